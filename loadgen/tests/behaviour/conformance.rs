@@ -67,7 +67,7 @@ fn model_finds_a_portal_that_changes_documents() {
 }
 
 /// A directory with a link to one of the workspace's agents.
-fn with_agent(name: &str) -> TestDir {
+pub(crate) fn with_agent(name: &str) -> TestDir {
     let agent = Path::new(env!("CARGO_BIN_EXE_loadgen")).with_file_name(name);
     // `cargo test --workspace` has built it, but a test of this package alone has not.
     if !agent.exists() {

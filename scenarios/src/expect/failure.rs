@@ -14,6 +14,9 @@ impl Expectation {
     /// Such as `only 83.9 % of syncs succeeded (expected 99.9 %)`. `None` without a value.
     pub(crate) fn failure_text(&self, evaluation: &Evaluation, run: Window) -> Option<String> {
         let mut text = self.expected.measurement(&Value::of(evaluation)?);
+        if self.state_of_lost_agents().is_some() {
+            text += " or had given up";
+        }
         match (&self.expected, self.each.len()) {
             (Expected::Recovery { after, .. }, 0) => {
                 text += &format!(" after {}", Micros::from(*after).format_elapsed());

@@ -188,7 +188,10 @@ impl EachAgent {
 
 /// What qualifies the count of a decided expectation.
 fn remark(reactions: &Reactions) -> Option<String> {
-    let slowest = reactions.slowest.map(|it| format!("slowest: {it}"));
+    // An agent that never reacted is slower than any that did.
+    let is_slowest_known = reactions.failed.agents() == reactions.late;
+    let slowest = reactions.slowest.filter(|_| is_slowest_known);
+    let slowest = slowest.map(|it| format!("slowest: {it}"));
     let undecided =
         (reactions.undecided > 0).then(|| format!("{} undecided", grouped(reactions.undecided)));
     join(slowest, undecided)
