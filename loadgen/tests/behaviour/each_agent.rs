@@ -270,44 +270,34 @@ fn shrinking_keeps_the_steps_that_make_the_reaction_possible() {
     );
 }
 
+/// The default build of `pbx-agent` ignores the tempo, so the `own-agent` tier compares that one.
 #[test]
-fn processes_of_both_agents_agree_with_engines() {
-    let fleets = [
-        ("pbx", "pbx-agent", "--command=./pbx-agent --root {dir} run"),
-        (
-            "check-in",
-            "opensource-agent",
-            "--command=./opensource-agent --root {dir}",
-        ),
-    ];
-    for (protocol, agent, command) in fleets {
-        let dir = with_agent(agent);
-        dir.write(
-            "s.toml",
-            format!(
-                "name = 'processes'
-                duration = '20s'
-                generator = {{ lateness_p99_at_most = '30s', dropped_share_at_most = 1.0 }}
-                population = [{{ name = 'nodes', protocol = '{protocol}', count = 2, tempo = 0.05, node.boot_time = '0s' }}]
-                timeline = [{{ at = '0s', do.inject = {{ name = 'once', fault.page = 502, when.from = 3, times = 1 }} }}]
-                expect = [
-                    {{ each_agent = {{ after.fault = 'once', then = 'success', within = '10s' }} }},
-                    {{ each_agent = {{ after = 502, never = 'request' }} }},
-                    {{ count = {{ outcome = 502, exactly = 2 }} }},
-                ]"
-            ),
+fn processes_agree_with_engines() {
+    let dir = with_agent("opensource-agent");
+    dir.write(
+        "s.toml",
+        "name = 'processes'
+        duration = '20s'
+        generator = { lateness_p99_at_most = '30s', dropped_share_at_most = 1.0 }
+        population = [{ name = 'hosts', protocol = 'check-in', count = 2, tempo = 0.05, node.boot_time = '0s' }]
+        timeline = [{ at = '0s', do.inject = { name = 'once', fault.page = 502, when.from = 3, times = 1 } }]
+        expect = [
+            { each_agent = { after.fault = 'once', then.document = 'applied', within = '10s' } },
+            { each_agent = { after = 502, never = 'request' } },
+            { count = { outcome = 502, exactly = 2 } },
+        ]",
+    );
+    let processes = dir.run(&["--command=./opensource-agent --root {dir}"]);
+    for output in [processes, simulate(&dir)] {
+        output.assert_verdict(1, "FAIL");
+        assert_line(
+            &output,
+            "pass    2 of 2 agents reported the newest document",
         );
-        for output in [simulate(&dir), dir.run(&[command])] {
-            output.assert_verdict(1, "FAIL");
-            assert_line(
-                &output,
-                "pass    2 of 2 agents had a successful request within 10 s",
-            );
-            assert_line(
-                &output,
-                "fail    2 of 2 agents sent a request after a 502: nodes-",
-            );
-            assert_line(&output, "pass    exactly 2 requests end as `502`");
-        }
+        assert_line(
+            &output,
+            "fail    2 of 2 agents sent a request after a 502: hosts-",
+        );
+        assert_line(&output, "pass    exactly 2 requests end as `502`");
     }
 }

@@ -380,7 +380,15 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         scenario: "portal-outage",
         detected_by: PEAK,
         also_allowed: &[Invariant(6)],
-        allowed_elsewhere: &[UPDATING, OPERATIONS, DEFICIT, RETRIES, SYNCS],
+        allowed_elsewhere: &[
+            UPDATING,
+            OPERATIONS,
+            DEFICIT,
+            RETRIES,
+            SYNCS,
+            UPDATE_AFTER_426,
+            RETRY_AFTER_PROXY_401,
+        ],
     },
     Mutant {
         name: "syncs-only-with-an-api",
@@ -421,7 +429,7 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         name: "takes-any-image",
         scenario: "refused-tokens",
         detected_by: ENROLL_REQUESTS,
-        also_allowed: &[],
+        also_allowed: &[ONE_WRONG_IMAGE],
         allowed_elsewhere: &[],
     },
     Mutant {
