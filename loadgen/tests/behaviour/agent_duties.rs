@@ -49,7 +49,10 @@ const STATUS_CODES: &[Row] = &[
     Row {
         expectation: r#"after.outcome = "replayed", then.outcome = "success", within = "5s""#,
         steps: &[
-            "at = '3m', do.inject = { name = 'it', fault.problem.code = 'replayed', when.endpoint = 'sync', times = 1 }",
+            // The portal has seen the first signature, so it rejects that one for real.
+            "at = '3m', do.inject = { name = 'lost', fault.reset = 'after', when.endpoint = 'events', times = 1 }",
+            "at = '3m', do.inject = { name = 'it', fault.problem.code = 'replayed', when = { endpoint = 'events', from = 2 }, times = 1 }",
+            SNAPSHOT,
         ],
         wrong: Mutant("uses-a-signature-again"),
     },
@@ -96,10 +99,10 @@ const STATUS_CODES: &[Row] = &[
 
 const ENROLLMENT: &[Row] = &[
     Row {
-        expectation: r#"after = { endpoint = "enroll", outcome = 200 }, then = "sync", within = "3m""#,
+        expectation: r#"after = { endpoint = "enroll", outcome = 200 }, then = { endpoint = "sync", outcome = 200 }, within = "3m""#,
         steps: &[],
         wrong: BrokenNode(
-            "at = '0s', do.inject = { name = 'stuck', fault.task = 'fails', lasts = '15m' }",
+            "at = '0s', do.inject = { name = 'mute', fault = 'partition', when.endpoint = 'sync' }",
         ),
     },
     Row {

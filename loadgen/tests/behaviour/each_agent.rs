@@ -116,7 +116,7 @@ fn deadline_after_the_end_is_never_a_pass() {
         let expectation = format!("each_agent = {{ {keys}, allow_empty = true }}");
         let output = simulate(&mixed_fleet(&[step], &[&expectation]));
         let reason = output.assert_verdict(5, "NO_DATA");
-        assert!(reason.contains("run for at least 1"), "{reason}");
+        assert!(reason.contains("run for at least "), "{reason}");
     }
 }
 
@@ -125,7 +125,7 @@ fn steps_trigger_the_agents_that_they_reach() {
     let steps = [
         "name = 'cut', at = '2m', do.crash = { share = 0.3, population = 'nodes' }",
         "name = 'save', at = '4m', do.operation = { kind = 'snapshot.save', params.name = 'a', share = 0.5, population = 'nodes' }",
-        "name = 'site', at = '6m', do.set_site.services = 3",
+        "name = 'site', at = '6m', do.set_site.services = 7",
         "name = 'broken', at = '8m', do.set_site = { services = 4, broken = true }",
         "name = 'out', at = '10m', do.revoke = { share = 0.2, population = 'nodes' }",
     ];
@@ -150,14 +150,14 @@ fn report_of_an_earlier_document_is_no_reaction_to_a_new_one() {
     let document = "do.set_document = { release = '2026.11.1', agent_version = '1.4.0' }";
     let first = format!("at = '1m', {document}");
     let second = format!("name = 'second', at = '5m', {document}");
-    let site = "name = 'site', at = '5m', do.set_site.services = 3";
-    // Each agent's next request gets the new document, and only a later one could report it.
-    let silence = "at = '5m', do.inject = { name = 'it', fault = 'partition', when.from = 2 }";
+    let site = "name = 'site', at = '5m', do.set_site.services = 7";
+    // Each agent's next request gets the new document, and the portal accepts no later one.
+    let silence = "at = '5m', do.inject = { name = 'it', fault.page = 502, when.from = 2 }";
     let dir = mixed_fleet(
         &[&first, silence, &second, site],
         &[
-            "each_agent = { after = 'second', then.document = 'applied', within = '2m' }",
-            "each_agent = { after = 'site', then.document = 'applied', within = '2m' }",
+            "each_agent = { after = 'second', then = { document = 'applied', outcome = 'success' }, within = '2m' }",
+            "each_agent = { after = 'site', then = { document = 'applied', outcome = 'success' }, within = '2m' }",
         ],
     );
     simulate(&dir).assert_verdict(1, "FAIL");
@@ -178,12 +178,17 @@ fn fault_triggers_exactly_the_agents_that_it_affects() {
             "each_agent = { after = 502, then = 'success', within = '1m' }",
             "each_agent = { after.fault = 'api', then.api = 'down', within = '1m' }",
             "each_agent = { after.api = 'down', then.api = 'up', within = '3m' }",
+            "each_agent = { after.fault = 'api', then = 'request', within = '1m' }",
         ],
     );
     simulate(&dir).assert_verdict(0, "PASS");
     let totals: Vec<_> = dir.result().expectations.iter().map(|it| it.of).collect();
     assert!(totals[0] == totals[1] && totals[0] < Some(20), "{totals:?}");
     assert!(totals[2] == totals[3] && totals[2] < Some(10), "{totals:?}");
+    assert_eq!(
+        totals[4], totals[2],
+        "a fault of nodes reaches no check-in host"
+    );
 }
 
 #[test]

@@ -596,7 +596,7 @@ impl FaultRule {
     }
 
     /// The protocol of the agents that the rule can affect, or `None` if it can affect both.
-    pub(crate) fn protocol(&self) -> Option<Protocol> {
+    pub fn protocol(&self) -> Option<Protocol> {
         let applies = |endpoint: &Endpoint| self.fault.applies_to(Some(*endpoint));
         let mut endpoints = Endpoint::ALL.iter().filter(|endpoint| applies(endpoint));
         let first = endpoints.next().filter(|_| !self.fault.site().is_at_node());

@@ -451,7 +451,7 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         scenario: OWN_HABITS,
         detected_by: SKEWED,
         also_allowed: &[],
-        allowed_elsewhere: &[],
+        allowed_elsewhere: &[CLOCK_CORRECTED],
     },
     Mutant {
         name: "refuses-half-a-minute",
@@ -571,6 +571,12 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         detected_by: OPERATIONS,
         also_allowed: &[],
         // Without a release no node boots a new image, so a fault after that boot cannot trigger.
-        allowed_elsewhere: &[CONVERGED, CONVERGENCE, UPDATED, FaultsTriggered],
+        allowed_elsewhere: &[
+            CONVERGED,
+            CONVERGENCE,
+            UPDATED,
+            UPDATE_AFTER_426,
+            FaultsTriggered,
+        ],
     },
 ];

@@ -1,5 +1,6 @@
 //! The names that a scenario gives its nodes and clusters.
 
+use protocol::checkin::SiteId;
 use scenario::Population;
 use scenario::internal::Injection;
 
@@ -30,4 +31,9 @@ pub fn scenario_names(population: &Population, index: u64) -> (String, String) {
         format!("clu_{prefix}-{}", population.cluster_of(index) + 1),
         format!("{prefix}-{}", index + 1),
     )
+}
+
+/// The cluster of a check-in host. Each site counts as its own.
+pub(crate) fn site_cluster(site: SiteId) -> String {
+    format!("site_{site}")
 }

@@ -175,7 +175,8 @@ impl AgentSpec {
         let node = format!("{}-{}", name_prefix(&population.name), index + 1);
         Ok(Self {
             index,
-            cluster: ClusterId::new(format!("site_{site}")).map_err(|error| error.to_string())?,
+            cluster: ClusterId::new(super::names::site_cluster(site))
+                .map_err(|error| error.to_string())?,
             node: NodeName::new(node).map_err(|error| error.to_string())?,
             server_id: ServerId(site.0),
             boot_image: agent_seed.derive(Purpose::BootImage).hash(),

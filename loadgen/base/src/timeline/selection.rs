@@ -10,7 +10,7 @@ use record::result::{IndexRange, Protocol};
 use scenario::internal::{Action, Scenario};
 use scenario::{OperationSpec, Population, ServerSelector, Share};
 
-use crate::plan::names::{resolve_names, scenario_names};
+use crate::plan::names::{resolve_names, scenario_names, site_cluster};
 use crate::plan::population::site_of;
 use crate::plan::roster::ClusterServers;
 use crate::targets::control::NewOperation;
@@ -125,8 +125,13 @@ impl Selection {
             Action::Inject(injection) => {
                 let rule = resolve_names(injection, populations).rule;
                 self.agents_where(|population, index| {
-                    let (cluster, node) = scenario_names(&populations[population], index);
-                    rule.selects_node(scenario.seed, &cluster, &node)
+                    let (mut cluster, node) = scenario_names(&populations[population], index);
+                    let protocol = populations[population].protocol;
+                    if protocol == Protocol::CheckIn {
+                        cluster = site_cluster(site_of(populations, population, index));
+                    }
+                    rule.protocol().is_none_or(|it| it == protocol)
+                        && rule.selects_node(scenario.seed, &cluster, &node)
                 })
             }
             Action::ResetPortal | Action::RestartPortal { .. } | Action::Clear(_) => {
