@@ -216,7 +216,7 @@ impl FromToml for TriggerForm {
             (
                 "nth",
                 Ordinal::schema(),
-                "Only this occurrence counts for each agent, such as 1 for the first. Default: every one.",
+                "It counts only once, when an agent has met it this many times, such as 1 for the first. Default: every time.",
             ),
         ])
     }
