@@ -1,7 +1,7 @@
 """An agent that stores everything that its duties need: `python FILE [KEY-restart | KEY-update]`.
 
-Each defect loses one KEY of the stored state. Unlike `pbx.py`, this agent goes on syncing and updating while an operation or its
-result is stuck.
+Each defect loses one KEY of the stored state. Unlike `pbx.py`, this agent goes on syncing and updating while an operation or
+its result is stuck.
 """
 
 import json
