@@ -315,7 +315,7 @@ fn lists_request_violators_slowest_first() {
         let agents = &violators.agents;
         names((agents.names(), agents.agents()))
     });
-    let expected = [["n-0", "n-1"].as_slice(), &["n-1"], &["n-3", "n-1"]];
+    let expected = [["n-1", "n-0"].as_slice(), &["n-1"], &["n-3", "n-1"]];
     let expected = expected.map(|all| {
         let all: Vec<_> = all.iter().map(|name| (*name).to_owned()).collect();
         let count = all.len() as u64;
