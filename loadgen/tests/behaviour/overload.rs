@@ -29,7 +29,7 @@ fn suspend(process: &RunningProcess) {
 fn late_run_reports_its_lateness_and_names_no_agent() {
     let dir = strict_scenario(FRESH, "16s");
     let mut process = dir.start(&[]);
-    process.wait_for_line("s/16s ");
+    process.wait_for_line(" of 16 s: ");
     suspend(&process);
     let line = process.wait_for_line("LATE by ");
     assert!(
@@ -59,7 +59,7 @@ fn abort_on_failure_stops_a_run_that_can_only_be_overloaded() {
     let scenario = std::fs::read_to_string(dir.path("s.toml")).unwrap();
     dir.write("s.toml", scenario.replace("count = 5", "count = 40"));
     let mut process = dir.start(&["--abort-on-failure"]);
-    process.wait_for_line("s/20s ");
+    process.wait_for_line(" of 20 s: ");
     for _ in 0..2 {
         suspend(&process);
         sleep(Duration::from_millis(500));

@@ -82,7 +82,7 @@ fn queued(result: &RunResult) -> u64 {
 #[test]
 fn progress_goes_on_during_a_slow_step_and_later_steps_wait_0() {
     let mut run = SlowRun::start("12s", ENROLLED, &["--shards", "2"]);
-    run.process.wait_for_line("s/12s 20/20 enrolled");
+    run.process.wait_for_line(" of 12 s: 20/20 enrolled");
     run.released.set(()).unwrap();
     run.process.wait().assert_verdict(0, "PASS");
     let result = read_result(&run.dir);
@@ -99,7 +99,7 @@ fn progress_goes_on_during_a_slow_step_and_later_steps_wait_0() {
 #[test]
 fn interrupt_queues_no_further_operation_130() {
     let mut run = SlowRun::start("10m", ENROLLED, &[]);
-    run.process.wait_for_line("s/600s 20/20 enrolled");
+    run.process.wait_for_line(": 20/20 enrolled");
     run.process.signal("-INT");
     run.process.wait_for_line("interrupted: waiting");
     run.released.set(()).unwrap();
