@@ -65,7 +65,7 @@ impl EachAgent {
         format!("{}{object} {period}", verb.past)
     }
 
-    /// Such as `a 409 `clock_skew`` or `its first 426`.
+    /// Such as `a 5xx` or `its first 426`.
     pub(super) fn trigger_phrase(&self, possessive: &str) -> String {
         let request = |noun: String| match self.nth {
             Some(nth) => format!("{possessive} {} {noun}", ordinal(nth)),
