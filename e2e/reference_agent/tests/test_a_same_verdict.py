@@ -17,7 +17,7 @@ population = [{ name = "real", count = 2, tempo = 0.1 }]
 # No limit is close to what any of the timelines measures, so that chance does not decide.
 EXPECTATIONS = """
 expect = [
-    { latency = { of = "response", endpoint = "sync", percentile = 50, at_most = "2s" } },
+    { latency = { of = "service", endpoint = "sync", percentile = 50, at_most = "10s" } },
     { count = { endpoint = "sync", outcome = "ok", at_least = 4, from = "30s" } },
     { count = { outcome = "internal", at_most_per_agent = 0 } },
     { share = { endpoint = "sync", outcome = "ok", at_least = 0.95, from = "30s" } },
