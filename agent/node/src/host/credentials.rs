@@ -156,3 +156,30 @@ fn parse_bootstrap(record: &RawValue) -> Result<EnrollResponse, TaskError> {
     serde_json::from_str(record.get())
         .map_err(|reason| TaskError(format!("bootstrap.json: {reason}")))
 }
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    #[test]
+    fn rotation_keeps_the_old_keys_while_the_bootstrap_is_unreadable() {
+        let directory = tempfile::tempdir().unwrap();
+        let state_dir = StateDir::open(&Root::new(directory.path())).unwrap();
+        let credentials = Credentials::new(&state_dir, Records::open(&state_dir).unwrap().0);
+        let old = credentials.records().add_keys([1; 32], [2; 32]).unwrap();
+        let new = credentials.records().add_keys([3; 32], [4; 32]).unwrap();
+        let bootstrap = state_dir.path().join(BOOTSTRAP);
+
+        // Even root cannot read a directory as a file.
+        fs::create_dir(&bootstrap).unwrap();
+        let error = credentials.promote_keys(&new, &[]).unwrap_err();
+        assert!(error.0.contains(BOOTSTRAP), "{}", error.0);
+        assert!(credentials.records().holds(&old));
+
+        fs::remove_dir(&bootstrap).unwrap();
+        credentials.promote_keys(&new, &[]).unwrap();
+        assert!(!credentials.records().holds(&old));
+    }
+}

@@ -555,4 +555,21 @@ ExecStart=/k3s server "--node-ip" "${IP}" "--server" "https://a" "/a b/%%i$$c\"\
             expected
         );
     }
+
+    #[test]
+    fn unreadable_etcd_config_is_not_a_missing_member() {
+        let (_directory, datastore) = node();
+        let config = datastore.0.path(DATA).join("etcd/config");
+        assert_eq!(datastore.client_url().unwrap(), None);
+
+        // Even root cannot read a directory as a file.
+        fs::create_dir_all(&config).unwrap();
+        let error = datastore.client_url().unwrap_err().to_string();
+        assert!(error.contains("etcd/config"), "{error}");
+
+        fs::remove_dir(&config).unwrap();
+        fs::write(&config, "advertise-client-urls: https://10.0.0.1:2379").unwrap();
+        let url = datastore.client_url().unwrap();
+        assert_eq!(url.as_deref(), Some("https://10.0.0.1:2379"));
+    }
 }

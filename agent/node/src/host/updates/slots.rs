@@ -513,6 +513,20 @@ mod tests {
         slots.identify().unwrap();
     }
 
+    fn download(slots: &Slots, content: &[u8]) -> Image {
+        let image = Image {
+            entry: "pbx-3-amd64.efi".parse().unwrap(),
+            url: String::new(),
+            sha256: Sha256Hex::of(content),
+            size: content.len() as u64,
+            image_sha256: Sha256Hex::of(content),
+            k3s_version: String::new(),
+        };
+        fs::create_dir_all(slots.root.path(FETCHED)).unwrap();
+        fs::write(slots.download_path(&image), content).unwrap();
+        image
+    }
+
     // rule ENR-3
     #[test]
     fn identifies_image_once_the_esp_is_mounted() {
@@ -555,20 +569,30 @@ mod tests {
         mount_esp(&slots);
         let mut content = boot_image("a kernel");
         content.pop();
-        let image = Image {
-            entry: "pbx-3-amd64.efi".parse().unwrap(),
-            url: String::new(),
-            sha256: Sha256Hex::of(&content),
-            size: content.len() as u64,
-            image_sha256: Sha256Hex::of(&content),
-            k3s_version: String::new(),
-        };
-        fs::create_dir_all(slots.root.path(FETCHED)).unwrap();
-        fs::write(slots.download_path(&image), content).unwrap();
+        let image = download(&slots, &content);
         let error = slots.stage(&image, &RUNNING.parse().unwrap()).unwrap_err();
         assert!(error.to_string().contains("truncated"), "{error}");
         assert!(slots.images().join(PREVIOUS).exists() && !slots.image_path(&image.entry).exists());
         assert_eq!(slots.variables.text(Variable::Default).unwrap(), None);
         assert!(!slots.download_path(&image).exists());
+    }
+
+    // rule OP-5
+    #[test]
+    fn staging_keeps_a_running_image_that_is_unidentified() {
+        let (_directory, slots) = node();
+        fs::create_dir_all(slots.images()).unwrap();
+        fs::write(slots.images().join(PREVIOUS), PREVIOUS).unwrap();
+        // After a rollback, the running image is the older one, which is the first to be deleted.
+        let running = File::create(slots.images().join(RUNNING)).unwrap();
+        running.set_modified(SystemTime::UNIX_EPOCH).unwrap();
+        assert_eq!(slots.report(), entry::unknown());
+
+        let image = download(&slots, &boot_image("a kernel"));
+        slots.stage(&image, &RUNNING.parse().unwrap()).unwrap();
+
+        assert!(slots.images().join(RUNNING).exists());
+        assert!(slots.image_path(&image.entry).exists());
+        assert!(!slots.images().join(PREVIOUS).exists());
     }
 }

@@ -242,4 +242,17 @@ mod tests {
         assert_eq!(files.settings().text("server").unwrap(), "https://b");
         assert_eq!(files.settings().switch("cluster-init"), Some(false));
     }
+
+    // rule OP-14
+    #[test]
+    fn failed_listing_of_drop_ins_is_not_an_empty_one() {
+        let (_directory, k3s) = node();
+        put(&k3s, CONFIG, "token: a");
+        assert_eq!(k3s.config_files().unwrap().0.len(), 1);
+
+        // Even root cannot list a file.
+        put(&k3s, DROP_INS, "");
+        let error = k3s.config_files().err().unwrap().to_string();
+        assert!(error.contains("config.yaml.d"), "{error}");
+    }
 }
