@@ -47,6 +47,8 @@ class Application:
     # Text that would be untrue in a finding.
     untrue_claims: tuple[str, ...] = ()
     sync_seconds = 0.022
+    # Directives for the `server` block of nginx.
+    nginx_settings = ""
 
     def __init__(self, speed: float) -> None:
         self.speed = speed

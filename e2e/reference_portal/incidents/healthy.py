@@ -41,6 +41,12 @@ class ComputingTwice(Computing):
     sync_seconds = 2 * Computing.sync_seconds
 
 
+class ShortKeepalive(Application):
+    """nginx closes each connection after ten requests, and announces that. All agents reconnect at about the same time."""
+
+    nginx_settings = "keepalive_requests 10;"
+
+
 VARIANTS: dict[str, type[Application]] = {
     "healthy": Application,
     "healthy-after-outage": AfterOutage,
@@ -48,4 +54,5 @@ VARIANTS: dict[str, type[Application]] = {
     "healthy-uneven": Uneven,
     "healthy-computing": Computing,
     "healthy-computing-twice": ComputingTwice,
+    "healthy-short-keepalive": ShortKeepalive,
 }

@@ -45,7 +45,8 @@ def main() -> None:
     control, listener, upstream = (serve.listen(0) for _ in range(3))
     threading.Thread(target=serve.serve_json, args=(control, control_api), daemon=True).start()
     threading.Thread(target=serve.serve_json, args=(upstream, agent_api), kwargs={"threads": True}, daemon=True).start()
-    nginx = serve.start_nginx(options.directory, listener, [upstream], "access_log access.log timing;")
+    settings = f"access_log access.log timing; {application.nginx_settings}"
+    nginx = serve.start_nginx(options.directory, listener, [upstream], settings)
     application.nginx_pid = nginx.pid
     # A normal exit would wait for the threads that hang.
     os._exit(serve.announce_and_wait(nginx, listener, control))

@@ -25,6 +25,7 @@ expect = [{ share = { endpoint = "sync", outcome = "ok", at_least = 0.999 } }]
         ("stopped-application", "FAIL"),
         ("periodic-lock", "PASS"),
         ("healthy", "PASS"),
+        ("healthy-short-keepalive", "PASS"),
         ("oversized-reports+signing-stampede", "FAIL"),
     ],
 )
