@@ -64,8 +64,10 @@ class Trial:
 
     def untrue_statements(self) -> Iterator[str]:
         outage = OUTAGES.get(self.result["run"]["scenario"])
+        errors = [it["measured"] for it in self.incidents if it["kind"] == "errors"]
+        unlogged = sum(it["affected"] for it in errors if it["symptom"]["outcome"] == "stale_connection")
         for number, incident in enumerate(self.incidents, 1):
-            for contradiction in Witness(incident, self.log, self.duration, outage).contradictions():
+            for contradiction in Witness(incident, self.log, self.duration, outage, unlogged).contradictions():
                 yield f"incident {number}: {contradiction}"
         words = " ".join(self.output.split())
         yield from (f"the output says `{claim}`" for claim in self.variant.untrue_claims if claim in words)

@@ -27,6 +27,8 @@ class Witness:
     duration: float
     # When the scenario refuses connections inside the generator, so that no request reaches nginx.
     outage: tuple[float, float] | None
+    # Requests that failed before they reached nginx. The new connection after each one only looks like a symptom in the log.
+    unlogged_failures: int = 0
 
     def contradictions(self) -> list[str]:
         match self.incident["origin"]:
@@ -85,6 +87,11 @@ class Witness:
                 return self.may_be_affected(request) and all(it.is_success for it in earlier[-1:])
         return request.status == self.status
 
+    @property
+    def excused(self) -> int:
+        """How many of the requests that look affected may not be."""
+        return self.unlogged_failures if self.incident["kind"] == "reconnects" else 0
+
     def check_count(self, name: str, stated: int, least: int, most: int) -> Iterator[str]:
         if not least <= stated <= most:
             yield f"{name} is {stated}, but the log allows {least} to {most}"
@@ -97,7 +104,7 @@ class Witness:
         unseen = 0 if self.is_visible else affected
         yield from self.check_count("sent", incident["sent"], len(certain), len(possible) + unseen)
         if self.is_visible:
-            least = sum(map(self.is_affected, certain))
+            least = sum(map(self.is_affected, certain)) - self.excused
             yield from self.check_count("affected", affected, least, sum(map(self.may_be_affected, possible)))
 
     def check_agents(self) -> Iterator[str]:
@@ -107,7 +114,7 @@ class Witness:
         agents = self.incident["measured"]["agents"]
         certain = {it.agent for it in self.within(-SEND_TOLERANCE) if self.is_affected(it)}
         possible = {it.agent for it in self.within(SEND_TOLERANCE) if self.may_be_affected(it)}
-        least = 0 if agents.get("is_lower_bound") else len(certain)
+        least = 0 if agents.get("is_lower_bound") else len(certain) - self.excused
         yield from self.check_count("agents", agents["count"], least, len(possible))
 
     def check_times(self) -> Iterator[str]:

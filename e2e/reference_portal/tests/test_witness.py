@@ -43,3 +43,12 @@ def test_true_incident_is_accepted():
 def test_wrong_field_is_noticed(change, contradiction):
     [found] = Witness(TRUE | change, LOG, 60, None).contradictions()
     assert contradiction in found
+
+
+def test_reconnect_after_a_failure_that_nginx_did_not_see_is_excused():
+    log = [Request(at + 0.5, 0.02, 200, "sync", f"agt_{at % 5}", 20 <= at < 25) for at in range(60)]
+    measured = {"symptom": {}, "affected": 4, "agents": {"count": 4}}
+    periods = [{"from_s": 20, "until_s": 25}]
+    incident = TRUE | {"kind": "reconnects", "periods": periods, "sent": 5, "recovery": "unknown", "measured": measured}
+    assert len(Witness(incident, log, 60, None).contradictions()) == 2
+    assert Witness(incident, log, 60, None, unlogged_failures=1).contradictions() == []

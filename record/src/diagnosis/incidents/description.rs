@@ -327,7 +327,7 @@ impl<'a> Description<'a> {
             } => format!("got {}", self.what()),
             Symptom::Error { status: None, .. } => format!("failed with {}", self.what()),
             Symptom::Slow { .. } => format!("took {}", self.slowness()),
-            Symptom::Reconnect => "needed a new connection".to_owned(),
+            Symptom::Reconnect => "needed a new connection without any failure".to_owned(),
             Symptom::Document { .. } => format!("got a {}", self.what()),
             Symptom::FailedCheck { .. } => self.what(),
         }
