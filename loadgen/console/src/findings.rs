@@ -24,7 +24,7 @@ pub fn with_incidents(details: &Details) -> Vec<String> {
     }
     let mut lines = vec![
         String::new(),
-        "incidents, by the time when the requests were sent:".to_owned(),
+        "incidents, most important first (times are when the requests were sent):".to_owned(),
     ];
     lines.extend(incidents::lines(details));
     lines.push(String::new());
