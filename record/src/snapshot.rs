@@ -528,6 +528,8 @@ mod tests {
             "0 s of 0 s: 0/0 enrolled | ok 0 | -/s done"
         );
         let short = Snapshot {
+            at: Micros::from_seconds(3),
+            duration: Micros::from_seconds(9),
             account: RequestCounters::default(),
             ..snapshot()
         };

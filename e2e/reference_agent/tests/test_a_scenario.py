@@ -115,7 +115,7 @@ def test_stall_of_loadgen_is_not_blamed_on_the_agents(lab) -> None:
     (lab.directory / "s.toml").write_text(STALLED)
     process = lab.start("run", "s.toml", *lab.pbx_agent())
     try:
-        progress = (line for line in process.stderr if "/s done" in line)
+        progress = (line for line in process.stderr if " enrolled | " in line and "LATE" not in line)
         next(progress), next(progress)
         process.send_signal(signal.SIGSTOP)
         time.sleep(12)

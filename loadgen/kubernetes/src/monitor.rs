@@ -1,5 +1,6 @@
 //! Decides from statuses and pods whether each shard is active, finished or lost.
 
+use record::Micros;
 use record::evaluation::grouped;
 use serde_json::Value;
 
@@ -140,16 +141,14 @@ fn pending_reason(pod: &Value) -> String {
 pub(crate) fn progress_line(state: &State) -> String {
     let statuses = || state.shards.iter().flatten();
     let sum = |field: fn(&Status) -> u64| grouped(statuses().map(field).sum());
-    let duration = match state.spec.is_search {
-        true => String::new(),
-        false => format!("/{}s", state.spec.duration_seconds),
-    };
+    let latest = statuses().map(|it| it.progress.at).max();
+    let mut time = latest.unwrap_or_default().format_whole_seconds();
+    if !state.spec.is_search {
+        let duration = Micros::from_seconds(state.spec.duration_seconds);
+        time += &format!(" of {}", duration.format_elapsed());
+    }
     format!(
-        "{}s{duration} {}/{} enrolled | {} requests, {} failed | {}/{} shards running",
-        statuses()
-            .map(|it| it.progress.at.as_seconds() as u64)
-            .max()
-            .unwrap_or(0),
+        "{time}: {}/{} enrolled | {} requests, {} failed | {}/{} shards running",
         sum(|it| it.progress.enrolled),
         grouped(state.spec.agents),
         sum(|it| it.progress.requests),
