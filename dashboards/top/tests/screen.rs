@@ -736,7 +736,7 @@ fn arrivals_can_be_paused_until_all_started() {
     screen.update(held);
     for (width, banner) in [
         (100, "RAMP-UP PAUSED 10 s of 2 min"),
-        (80, "PAUSED 10 s of 2 min"),
+        (80, "RAMP-UP PAUSED 10 s"),
         (40, "PAUSED 10 s of 2 min"),
     ] {
         let output = render(&screen, width, 12);

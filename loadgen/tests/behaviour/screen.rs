@@ -519,7 +519,7 @@ fn assert_shown_live_and_in_replay(scenario: &str, parts: &[&str]) {
     ));
     let live = [&RUN[..], &["--shards", "2"]].concat();
     for arguments in [&live[..], &["view", "out", "--screen", "on"]] {
-        let mut pty = Pty::new(80, 30);
+        let mut pty = Pty::new(80, 50);
         let running = pty.start(&mut dir.loadgen(arguments));
         for part in parts {
             pty.wait_for_screen(part);

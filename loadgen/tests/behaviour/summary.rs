@@ -256,7 +256,7 @@ fn wrong_responses_show_in_progress_lines_incidents_and_the_first_chart() {
     assert!(text.contains(" STALE documents, "), "{text}");
     assert!(text.contains(" FAILED checks"), "{text}");
     let report = std::fs::read_to_string(dir.path("out/report.html")).unwrap();
-    for name in ["got a stale document", "failed check", " UTC."] {
+    for name in ["<td>stale document: ", "failed check", " UTC."] {
         assert!(report.contains(name), "{name}: {text}");
     }
     let verdict = lines.last().unwrap();

@@ -210,7 +210,7 @@ fn right_title(scene: &Scene<'_>, width: usize, tabs_width: usize) -> String {
         Arrivals::GoOn | Arrivals::Over => ["", ""],
     };
     let elapsed = scene.now.at.format_whole_seconds();
-    let progress = format!("{elapsed} of {}", scene.now.duration.format_elapsed());
+    let progress = format!("{elapsed} of {}", scene.now.duration.format_whole_seconds());
     let join = |labels: [&str; 4]| {
         let labels = Vec::from_iter(labels.into_iter().filter(|label| !label.is_empty()));
         format!(" {} ", labels.join(" "))
@@ -219,7 +219,10 @@ fn right_title(scene: &Scene<'_>, width: usize, tabs_width: usize) -> String {
     let short = join([frozen, paused[1], scene.status, &progress]);
     let shortest = join([frozen, paused[1], scene.status, &elapsed]);
     let fits = |text: &&String| tabs_width + text.chars().count() <= width;
-    if let Some(text) = [&long, &short, &shortest].into_iter().find(fits) {
+    // In a live run, `PAUSED` alone could mean the whole run.
+    let without_duration = join([frozen, paused[0], scene.status, &elapsed]);
+    let variants = [&long, &without_duration, &short, &shortest];
+    if let Some(text) = variants.into_iter().find(fits) {
         return text.clone();
     }
     let variants = [
