@@ -1,5 +1,10 @@
 //! Runs the shipped scenarios more slowly than they are written, with `--real-pace` and with `--tempo`.
 
+#![expect(
+    clippy::unwrap_used,
+    reason = "an unwrap in a test reports the failing line"
+)]
+
 use std::collections::BTreeMap;
 
 use fleet::virtual_time::{Options, Processors, Progress, Wire, simulate_scenario};

@@ -1,10 +1,5 @@
 //! A setting either changes the run or prevents a PASS. This is the counterpart of `worse_faults` for settings.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "an unwrap in a test reports the failing line"
-)]
-
 use std::collections::BTreeSet;
 
 use protocol::pbx::operation::Step;
