@@ -17,7 +17,7 @@ const COMMAND_GROUPS: [(&str, &str); 6] = [
 const OPTION_GROUPS: [(&str, &str); 6] = [
     (
         "Scenario",
-        "agents duration seed tempo ramp abort_on_failure declarations",
+        "agents duration seed tempo real_pace ramp abort_on_failure declarations",
     ),
     (
         "Your portal or Manager",
@@ -27,7 +27,10 @@ const OPTION_GROUPS: [(&str, &str); 6] = [
         "Connection",
         "header user_agent ca_file client_cert client_key proxy source_address",
     ),
-    ("Several processes or machines", "shards shard start_at"),
+    (
+        "Several processes or machines",
+        "shards shard start_at skip_memory_check",
+    ),
     (
         "Output",
         "out json metrics screen ascii junit evidence trace history",
