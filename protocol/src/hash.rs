@@ -61,9 +61,10 @@ impl FromStr for Sha256Hex {
 
     fn from_str(text: &str) -> Result<Self, InvalidHash> {
         let mut hash = [0; 32];
-        match read_hex(text, &mut hash) {
-            true => Ok(Self(hash)),
-            false => Err(InvalidHash(crate::id::truncate_for_error(text).to_owned())),
+        if read_hex(text, &mut hash) {
+            Ok(Self(hash))
+        } else {
+            Err(InvalidHash(crate::id::truncate_for_error(text).to_owned()))
         }
     }
 }

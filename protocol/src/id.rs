@@ -278,13 +278,14 @@ impl FromStr for KeyId {
 
     fn from_str(text: &str) -> Result<Self, InvalidId> {
         let mut id = [0; 8];
-        match crate::hash::read_hex(text, &mut id) {
-            true => Ok(Self(id)),
-            false => Err(InvalidId {
+        if crate::hash::read_hex(text, &mut id) {
+            Ok(Self(id))
+        } else {
+            Err(InvalidId {
                 what: "key ID",
                 value: truncate_for_error(text).to_owned(),
                 alphabet: "16 lower-case hex digits",
-            }),
+            })
         }
     }
 }

@@ -302,7 +302,7 @@ mod tests {
     fn finds_special_string_bytes_at_every_offset() {
         for length in 0..40 {
             for filler in ['x', ' ', '\u{7f}', '\u{80}', 'ÿ', '!', '#', '[', ']'] {
-                let run = String::from_iter(std::iter::repeat_n(filler, length));
+                let run: String = std::iter::repeat_n(filler, length).collect();
                 for (text, fault) in [
                     (format!("\"{run}\""), None),
                     (format!("\"{run}\\n{run}\""), None),
@@ -465,7 +465,8 @@ mod tests {
             let mut bytes = serde_json::to_vec(&value).unwrap();
             let index = index.index(bytes.len());
             bytes[index] = byte;
-            let (ours, theirs) = (scan(&bytes), serde_json::from_slice::<Value>(&bytes));
+            let ours = scan(&bytes);
+            let theirs = serde_json::from_slice::<Value>(&bytes);
             match ours {
                 Ok(_) => {
                     // A number outside the range of f64 is still valid syntax.

@@ -286,7 +286,8 @@ mod tests {
 
     #[test]
     fn signature_is_bound_to_key_and_message() {
-        let (signer, other) = (key(1), key(2));
+        let signer = key(1);
+        let other = key(2);
         let signature = signer.sign(b"hello");
         let verify = |signing_key: &SigningKey, bytes: &[u8]| {
             VerifyingKey::parse(&signing_key.public())

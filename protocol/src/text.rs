@@ -42,9 +42,10 @@ pub fn mask_url(url: &str) -> String {
     let has_invalid_port = authority
         .rsplit_once(':')
         .is_some_and(|(_, port)| !port.contains([']', '@']) && port.parse::<u16>().is_err());
-    let credentials_end = match has_invalid_port {
-        true => rest.rfind('@'),
-        false => authority.rfind('@'),
+    let credentials_end = if has_invalid_port {
+        rest.rfind('@')
+    } else {
+        authority.rfind('@')
     };
     let (credentials, rest) = credentials_end.map_or(("", rest), |at| ("…", &rest[at..]));
     match rest.split_once('?') {

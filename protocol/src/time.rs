@@ -165,7 +165,9 @@ fn read_rfc3339(text: &[u8]) -> Option<i64> {
         number(8, 2)? as i8,
     )
     .ok()?;
-    let (hour, minute, second) = (number(11, 2)?, number(14, 2)?, number(17, 2)?);
+    let hour = number(11, 2)?;
+    let minute = number(14, 2)?;
+    let second = number(17, 2)?;
     let (ms, rest) = read_fraction(text.get(19..)?)?;
     let leap_second = second == 60 && hour == 23 && minute == 59;
     let in_range = hour < 24

@@ -169,7 +169,10 @@ impl ReleaseKeys {
     pub fn signer_ids(&self, signed: &SignedManifest) -> Vec<KeyId> {
         let bytes = pae(&signed.payload_type, &signed.payload);
         let has_signed = |key: &&VerifyingKey| {
-            (signed.signatures.iter().take(MANIFEST_SIGNATURES_MAX))
+            signed
+                .signatures
+                .iter()
+                .take(MANIFEST_SIGNATURES_MAX)
                 .filter_map(|signature| <[u8; 64]>::try_from(&*signature.sig).ok())
                 .any(|signature| key.verify(&bytes, &Signature(signature)))
         };
@@ -202,7 +205,8 @@ impl ReleaseKeys {
             return Err(ManifestRejected::Signature);
         }
         let manifest = match &self.dialect {
-            Some(dialect) => (dialect.to_canonical(Message::Manifest, &signed.payload))
+            Some(dialect) => dialect
+                .to_canonical(Message::Manifest, &signed.payload)
                 .and_then(|payload| json::parse(&payload)),
             None => json::parse(&signed.payload),
         };

@@ -64,8 +64,9 @@ impl DialectFile {
             None if has_other => return Err("this path takes no placeholder; remove it".to_owned()),
             _ => {}
         }
-        let mut others =
-            (Endpoint::ALL.iter()).filter(|it| ![endpoint, Endpoint::CheckIn].contains(it));
+        let mut others = Endpoint::ALL
+            .iter()
+            .filter(|it| ![endpoint, Endpoint::CheckIn].contains(it));
         match others.find(|other| overlap(path, self.path(**other))) {
             Some(other) => Err(format!(
                 "a request could also match {other} at {}; give each endpoint its own path",
@@ -86,7 +87,8 @@ const fn parameter(endpoint: Endpoint) -> Option<&'static str> {
 
 /// Whether one path can match both templates. A segment with a parameter counts as matching any segment.
 fn overlap(one: &str, other: &str) -> bool {
-    let (one, other) = (one.split('/'), other.split('/'));
+    let one = one.split('/');
+    let other = other.split('/');
     one.clone().count() == other.clone().count()
         && one
             .zip(other)

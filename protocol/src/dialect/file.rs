@@ -195,11 +195,13 @@ pub struct DialectError {
 
 impl DialectError {
     pub(super) fn new(key: &[&str], reason: impl std::fmt::Display) -> Self {
-        let quoted =
-            |part: &&str| match part.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'_') {
-                true => crate::id::truncate_for_error(part).to_owned(),
-                false => format!("{:?}", crate::id::truncate_for_error(part)),
-            };
+        let quoted = |part: &&str| {
+            if part.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'_') {
+                crate::id::truncate_for_error(part).to_owned()
+            } else {
+                format!("{:?}", crate::id::truncate_for_error(part))
+            }
+        };
         let path: Vec<String> = key.iter().map(quoted).collect();
         Self {
             key: key.iter().map(|part| (*part).to_owned()).collect(),
@@ -301,7 +303,10 @@ impl DialectFile {
 }
 
 pub(super) fn is_path(path: &str) -> bool {
-    path.starts_with('/') && (path.bytes()).all(|b| b.is_ascii_graphic() && b != b'?' && b != b'#')
+    path.starts_with('/')
+        && path
+            .bytes()
+            .all(|b| b.is_ascii_graphic() && b != b'?' && b != b'#')
 }
 
 /// Whether `name` is a token as defined in RFC 9110, section 5.6.2.

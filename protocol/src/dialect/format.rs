@@ -133,7 +133,8 @@ impl SealedForm {
         let fill = |template: &String| Value::from(template.replace(BOX, &text));
         match self {
             Self::String(template) => fill(template),
-            Self::Object(fields) => (fields.iter())
+            Self::Object(fields) => fields
+                .iter()
                 .map(|(name, template)| (name.clone(), fill(template)))
                 .collect(),
         }

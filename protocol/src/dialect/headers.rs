@@ -101,26 +101,28 @@ impl HeaderTemplate {
             HeaderField::KeyId => &values.extras.key_id,
             HeaderField::BodyHash => &values.extras.body_hash,
         };
-        match self.is_plain() {
-            true => value(self.fields[0].0).into(),
-            false => self
-                .fields
+        if self.is_plain() {
+            value(self.fields[0].0).into()
+        } else {
+            self.fields
                 .iter()
                 .fold(self.prefix.clone(), |line, (field, text)| {
                     line + value(*field) + text
                 })
-                .into(),
+                .into()
         }
     }
 
     /// Extracts a field, if the whole line fits the template.
     pub fn read<'a>(&self, wanted: HeaderField, line: &'a str) -> Option<&'a str> {
-        let (mut rest, mut found) = (line.strip_prefix(&self.prefix)?, None);
+        let mut rest = line.strip_prefix(&self.prefix)?;
+        let mut found = None;
         for (number, (field, text)) in (1..).zip(&self.fields) {
             let value;
-            (value, rest) = match number == self.fields.len() {
-                true => (rest.strip_suffix(text)?, ""),
-                false => rest.split_once(text)?,
+            (value, rest) = if number == self.fields.len() {
+                (rest.strip_suffix(text)?, "")
+            } else {
+                rest.split_once(text)?
             };
             if *field == HeaderField::Nonce
                 && (value.is_empty() || !value.bytes().all(is_token_byte))

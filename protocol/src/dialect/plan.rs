@@ -102,7 +102,9 @@ impl Conversion {
 
 impl Scope {
     fn changes(&self) -> bool {
-        (self.fields.iter()).any(|field| field.path.differs() || field.conversion.changes())
+        self.fields
+            .iter()
+            .any(|field| field.path.differs() || field.conversion.changes())
     }
 }
 
@@ -224,8 +226,10 @@ struct Compiler<'a> {
 impl Compiler<'_> {
     /// The setting that renames a field, and the wire path that it gives.
     fn rename(&self, canonical: &str) -> Result<Option<(Vec<String>, Path)>, DialectError> {
-        let member = (self.file.members().into_iter())
-            .find(|it| self.message == Message::Error && it.1 == canonical && it.2 != canonical);
+        let member =
+            self.file.members().into_iter().find(|it| {
+                self.message == Message::Error && it.1 == canonical && it.2 != canonical
+            });
         let table = self.file.fields.get(self.message.name());
         let Some(wire) = table.and_then(|table| table.get(canonical)) else {
             return Ok(member.map(|(key, _, name)| (vec![key.to_owned()], vec![name.to_owned()])));
@@ -389,15 +393,14 @@ impl Compiler<'_> {
 
 /// Rejects a wire path from which the field could not be read back.
 fn check_placement(field: &Field, all: &[Field]) -> Result<(), DialectError> {
-    let (canonical, wire) = (&field.path[Side::Canonical], &field.path[Side::Wire]);
+    let canonical = &field.path[Side::Canonical];
+    let wire = &field.path[Side::Wire];
     for other in all
         .iter()
         .filter(|it| it.path[Side::Canonical] != *canonical)
     {
-        let (name, other_name) = (
-            format_path(canonical),
-            format_path(&other.path[Side::Canonical]),
-        );
+        let name = format_path(canonical);
+        let other_name = format_path(&other.path[Side::Canonical]);
         let reason = if other.path[Side::Wire] == *wire {
             format!(
                 "{name} and {other_name} would both be at {}; rename one of them",

@@ -192,7 +192,8 @@ impl Mode {
         if source.as_object().is_none() {
             return Ok(source);
         }
-        let (from, to) = (self.source(), self.source().other());
+        let from = self.source();
+        let to = self.source().other();
         let mut removed: Vec<Vec<Node<'a>>> = scope.fields.iter().map(|_| Vec::new()).collect();
         let mut depth = usize::MAX;
         for &index in &scope.deepest_first[from] {
@@ -313,7 +314,8 @@ impl Mode {
         conversion: &'a Conversion,
         mut node: Node<'a>,
     ) -> Result<Node<'a>, JsonError> {
-        let (from, to) = (self.source(), self.source().other());
+        let from = self.source();
+        let to = self.source().other();
         let converted = match conversion {
             _ if node.is_null() => return Ok(node),
             Conversion::Copy | Conversion::Object { .. } => return Ok(node),
@@ -348,10 +350,13 @@ impl Mode {
                     (None, None) => return Ok(node),
                 }
             }
-            Conversion::Time(formats) => (formats[from].read(&node.value()))
+            Conversion::Time(formats) => formats[from]
+                .read(&node.value())
                 .map(|time| formats[to].write(time))
                 .ok_or_else(|| format!("a time in {}", formats[from])),
-            Conversion::Bytes(encodings) => (node.value().as_str())
+            Conversion::Bytes(encodings) => node
+                .value()
+                .as_str()
                 .and_then(|text| encodings[from].decode(text))
                 .map(|bytes| encodings[to].encode(&bytes).into())
                 .ok_or_else(|| format!("a string in {}", encodings[from])),

@@ -334,10 +334,8 @@ impl FromStr for TimeOfDay {
         let digit = |b: u8| b.is_ascii_digit().then(|| u16::from(b - b'0'));
         let minutes = match text.as_bytes() {
             [h1, h2, b':', m1, m2] => (|| {
-                let (hour, minute) = (
-                    digit(*h1)? * 10 + digit(*h2)?,
-                    digit(*m1)? * 10 + digit(*m2)?,
-                );
+                let hour = digit(*h1)? * 10 + digit(*h2)?;
+                let minute = digit(*m1)? * 10 + digit(*m2)?;
                 (hour < 24 && minute < 60).then_some(hour * 60 + minute)
             })(),
             _ => None,

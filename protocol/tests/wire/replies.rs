@@ -493,7 +493,8 @@ fn document_stays_raw_and_may_be_invalid() {
 fn cached_reader_matches_uncached_parser() {
     const TIME: &str = r#""portal_time": "2026-11-30T01:02:03Z""#;
     let document = |generation: u32| format!(r#"{{"generation": {generation}, "addons": []}}"#);
-    let (known, other) = (document(19), document(20));
+    let known = document(19);
+    let other = document(20);
     let operation = |params: &str| {
         format!(
             r#""operation": {{"id": "op_1", "kind": "diag.collect", "target": "n1", "params": {params}}}"#
@@ -501,7 +502,8 @@ fn cached_reader_matches_uncached_parser() {
     };
     let mut reader = ReplyReader::default();
     let mut read = |body: &str| {
-        let (dialect, body) = (Dialect::default(), body.as_bytes());
+        let dialect = Dialect::default();
+        let body = body.as_bytes();
         let expected = read_reply(&dialect, Endpoint::Sync, 200, &[], body);
         let reply = reader.read(&dialect, Endpoint::Sync, 200, &[], body);
         assert_eq!(reply, expected, "{}", String::from_utf8_lossy(body));

@@ -123,11 +123,9 @@ fn check(topic: &str) {
             let actual = outcome(text(vector, "kind"), &vector["input"]);
             let is_match = actual.as_ref() == Some(&vector["expect"]);
             (!is_match).then(|| {
-                let (id, kind, comment) = (
-                    text(vector, "id"),
-                    text(vector, "kind"),
-                    text(vector, "comment"),
-                );
+                let id = text(vector, "id");
+                let kind = text(vector, "kind");
+                let comment = text(vector, "comment");
                 format!(
                     "{id} ({kind}: {comment}): expected {}, found {actual:?}",
                     vector["expect"]
@@ -164,10 +162,8 @@ fn outcome(kind: &str, input: &Value) -> Option<Value> {
         "sign_request" => sign_request(input),
         "verify_request" => json!({"valid": verified_request(input).is_some()}),
         "replay" => {
-            let (first, second) = (
-                verified_request(&input["first"]),
-                verified_request(&input["second"]),
-            );
+            let first = verified_request(&input["first"]);
+            let second = verified_request(&input["second"]);
             json!({"both_valid": first.is_some() && second.is_some(), "replay": first == second})
         }
         "sign" => {
@@ -196,11 +192,10 @@ fn outcome(kind: &str, input: &Value) -> Option<Value> {
             json!({"signed_hex": to_hex(&signed), "proof_b64": new.sign(&signed).to_string()})
         }
         "rotation_check" => {
-            let (old, new) = (
-                value(input, "old_public_b64"),
-                value(input, "new_public_b64"),
-            );
-            let (signed, proof) = (rotation_proof_bytes(&old, &new), value(input, "proof_b64"));
+            let old = value(input, "old_public_b64");
+            let new = value(input, "new_public_b64");
+            let signed = rotation_proof_bytes(&old, &new);
+            let proof = value(input, "proof_b64");
             json!({"valid": VerifyingKey::parse(&new).is_ok_and(|new| new.verify(&signed, &proof))})
         }
         "seal" => {
@@ -275,7 +270,8 @@ fn sign_request(input: &Value) -> Value {
         .get("query")
         .and_then(Value::as_str)
         .unwrap_or_default();
-    let (method, path) = (route.endpoint.method(), route.path(&dialect) + query);
+    let method = route.endpoint.method();
+    let path = route.path(&dialect) + query;
     let at = UnixSeconds(input["timestamp"].as_u64().expect("seconds"));
     let body_hash = Sha256Hex::of(text(input, "body").as_bytes());
     let signed = canonical(&dialect, method, &path, at, &body_hash);

@@ -211,9 +211,10 @@ impl RetryValue {
     fn from_header_value(text: &str) -> Option<Self> {
         let text = text.trim_matches([' ', '\t']);
         let is_digits = |part: &str| !part.is_empty() && part.bytes().all(|b| b.is_ascii_digit());
-        match text.splitn(2, '.').all(is_digits) {
-            true => Some(Self::from_number(text)),
-            false => read_http_date(text).map(Self::At),
+        if text.splitn(2, '.').all(is_digits) {
+            Some(Self::from_number(text))
+        } else {
+            read_http_date(text).map(Self::At)
         }
     }
 
@@ -234,7 +235,9 @@ impl RetryValue {
 
 /// Selects the longest delay (ANS-7). An invalid value is returned only if there is no valid one.
 fn merge(values: impl Iterator<Item = RetryValue>) -> RetryAfter {
-    let (mut seconds, mut until, mut unreadable) = (None, None, None);
+    let mut seconds = None;
+    let mut until = None;
+    let mut unreadable = None;
     for value in values {
         match value {
             RetryValue::Seconds(value) => seconds = seconds.max(Some(value)),
