@@ -248,7 +248,7 @@ impl NamedRows {
             self.0.entry(name.clone()).or_default().add(theirs);
         }
         if self.0.len() > NAMES_MAX {
-            let mut rows = Vec::from_iter(std::mem::take(&mut self.0));
+            let mut rows: Vec<_> = std::mem::take(&mut self.0).into_iter().collect();
             rows.sort_by_cached_key(|(_, row)| {
                 std::cmp::Reverse(row.buckets().iter().map(CompactBins::count).sum::<u64>())
             });

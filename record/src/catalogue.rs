@@ -243,7 +243,8 @@ mod tests {
                 name.bytes().all(|b| b.is_ascii_lowercase() || b == b'_'),
                 "{name}"
             );
-            let (total, seconds) = (name.ends_with("_total"), name.ends_with("_seconds"));
+            let total = name.ends_with("_total");
+            let seconds = name.ends_with("_seconds");
             match metric.kind() {
                 Type::Counter => assert!(total, "{name}"),
                 Type::Histogram => assert!(seconds, "{name}"),

@@ -228,12 +228,14 @@ mod tests {
         let sizes = |(name, sizes): &(&str, &GroupSizes)| {
             (
                 (*name).to_owned(),
-                Vec::from_iter(sizes.before([0, 5, 6].map(Micros::from_seconds))),
+                sizes
+                    .before([0, 5, 6].map(Micros::from_seconds))
+                    .collect::<Vec<_>>(),
             )
         };
         assert_eq!(charts.len(), 1);
         assert_eq!(
-            Vec::from_iter(charts[0].1.iter().map(sizes)),
+            charts[0].1.iter().map(sizes).collect::<Vec<_>>(),
             [
                 ("1.9.0".to_owned(), vec![0, 2, 1]),
                 ("1.10.0".to_owned(), vec![0, 0, 1])

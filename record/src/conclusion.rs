@@ -57,7 +57,7 @@ impl Conclusion {
                 .find(|text| text.chars().count() <= 94)
                 .or(it.last())
         });
-        let mut remarks = Vec::from_iter(fitting.map(|it| format!("also: {it}")));
+        let mut remarks: Vec<_> = fitting.map(|it| format!("also: {it}")).collect();
         if let more @ 1.. = further.len().saturating_sub(FURTHER_MAX) {
             remarks.push(format!("also: {more} more"));
         }

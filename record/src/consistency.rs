@@ -78,7 +78,8 @@ impl Checker {
         let mut file = to_json(result);
         file["run"]["seed"] = Value::Null;
         self.check_count_limits_in(&mut String::new(), &file);
-        let (len, stored_len) = (result.series.len(), result.series.stored_len());
+        let len = result.series.len();
+        let stored_len = result.series.stored_len();
         if len > BUCKETS_MAX || stored_len > len {
             let message = format!(
                 "the length is {len}, but {stored_len} entries exist; the limit is {BUCKETS_MAX}"
@@ -114,7 +115,8 @@ impl Checker {
 
     /// Compares the time series and the window's samples with the counters of the whole run.
     fn check_sums(&mut self, result: &RunResult) {
-        let (series, samples) = (&result.series, &result.samples);
+        let series = &result.series;
+        let samples = &result.samples;
         let buckets = 0..series.len();
         for (endpoint, counters) in result.account.by_endpoint() {
             let sum = |in_bucket: &dyn Fn(usize) -> u64| -> u128 {
@@ -146,7 +148,8 @@ impl Checker {
         }
         for (endpoint, outcome, cell) in samples.cells() {
             let field = format!("samples.cells.{endpoint}.{outcome}");
-            let (response, service) = (cell.response.count(), cell.service.count());
+            let response = cell.response.count();
+            let service = cell.service.count();
             if outcome != Outcome::Aborted && response + cell.injected != cell.count {
                 let message = format!("{response} durations for {} requests", cell.count);
                 self.push(format!("{field}.response"), message);
@@ -222,7 +225,8 @@ impl Checker {
     }
 
     fn check_evaluation(&mut self, index: usize, evaluation: &Evaluation) {
-        let (bound, verdict) = (&evaluation.bound, evaluation.verdict);
+        let bound = &evaluation.bound;
+        let verdict = evaluation.verdict;
         let expected = bound.verdict(evaluation.figure);
         let may_be_noise = (expected, verdict) == (Verdict::Fail, Verdict::NoData);
         let is_skipped = (expected, verdict) == (Verdict::NoData, Verdict::Skipped);
@@ -260,7 +264,8 @@ impl Checker {
 
     /// Checks the exit code against the data that determines it.
     fn check_verdict(&mut self, result: &RunResult) {
-        let (code, verdict) = (result.exit_code, result.verdict);
+        let code = result.exit_code;
+        let verdict = result.verdict;
         let mut exits = Exit::ALL.iter();
         let Some(exit) = exits.find(|exit| exit.code() == code && exit.verdict().is_some()) else {
             self.push("exit_code", format!("unknown exit code {code}"));

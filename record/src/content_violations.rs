@@ -110,18 +110,18 @@ impl ContentViolations {
 
     /// An example of each kind of violation of an invariant, or else its first example.
     pub fn describe(&self, report: &InvariantReport) -> Option<String> {
-        let kinds = Vec::from_iter(self.of(report.number));
+        let kinds: Vec<_> = self.of(report.number).collect();
         if kinds.len() < 2 {
             return report.broken.first().cloned();
         }
         let describe = |it: &&KindCount| format!("{} like {}", grouped(it.count), it.example);
-        Some(Vec::from_iter(kinds.iter().map(describe)).join("; "))
+        Some(kinds.iter().map(describe).collect::<Vec<_>>().join("; "))
     }
 
     /// A list for the terminal, of the violations of these invariants. It is empty if the verdict has the only kind.
     pub fn lines(&self, reports: &[InvariantReport]) -> Vec<String> {
         let is_reported = |it: &&KindCount| reports.iter().any(|own| own.number == it.invariant);
-        let kinds = Vec::from_iter(self.0.iter().filter(is_reported));
+        let kinds: Vec<_> = self.0.iter().filter(is_reported).collect();
         if kinds.len() < 2 {
             return Vec::new();
         }

@@ -245,7 +245,8 @@ impl RequestCounters {
                     });
                 }
             }
-            let (ours, lost) = (counters.portal_responses(), counters.max_lost_responses());
+            let ours = counters.portal_responses();
+            let lost = counters.max_lost_responses();
             if sent.total() > ours + lost {
                 errors.push(CounterMismatch::NotArrived {
                     endpoint,

@@ -28,7 +28,8 @@ impl Declarations {
     /// The declaration that covers a field such as `addons.registry.secret_options.token`.
     pub fn shared_secret(&self, field: &str) -> Option<&Declaration> {
         self.shared_secrets.iter().find(|it| {
-            let (pattern, field) = (it.name.split('.'), field.split('.'));
+            let pattern = it.name.split('.');
+            let field = field.split('.');
             pattern.clone().count() == field.clone().count()
                 && pattern.zip(field).all(|(a, b)| a == "*" || a == b)
         })
@@ -90,7 +91,11 @@ pub fn shared_secrets_clause(used: &[&Declaration]) -> Option<String> {
 
 fn count_and_name(declarations: &[&Declaration], noun: &str, suffix: &str) -> Option<String> {
     const NAMES_MAX: usize = 3;
-    let mut names = Vec::from_iter(declarations.iter().take(NAMES_MAX).map(|it| &*it.name));
+    let mut names: Vec<_> = declarations
+        .iter()
+        .take(NAMES_MAX)
+        .map(|it| &*it.name)
+        .collect();
     names.extend((declarations.len() > NAMES_MAX).then_some("…"));
     match declarations.len() {
         0 => None,

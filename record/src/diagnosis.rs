@@ -176,7 +176,7 @@ pub fn diagnose(observed: &Observed<'_>) -> Diagnosis {
 }
 
 fn trends(history: &History<'_>, incidents: &[Incident]) -> Vec<Finding> {
-    let mut findings = Vec::from_iter(load::saturation(history));
+    let mut findings: Vec<_> = load::saturation(history).into_iter().collect();
     let mut has_trend = true;
     if findings.is_empty() {
         let drift = drift::detect(history);

@@ -193,9 +193,10 @@ impl Evaluation {
         let limit = self.bound.limit();
         // Show more digits if rounding would make a failing value look equal to the limit.
         let is_violated = !self.bound.holds(*value);
-        let value = match is_violated && value.to_string() == limit.to_string() {
-            true => value.format_precise(),
-            false => value.to_string(),
+        let value = if is_violated && value.to_string() == limit.to_string() {
+            value.format_precise()
+        } else {
+            value.to_string()
         };
         Some(match self.of {
             Some(total) => format!("{value} of {}", grouped(total)),
@@ -228,7 +229,7 @@ impl ViolationDetails {
 
     /// Adds histories to the details. If those name no agents, the agents of the histories are named as examples.
     pub fn with_histories(details: Option<Self>, histories: Vec<AgentHistory>) -> Option<Self> {
-        let agents = Vec::from_iter(histories.iter().map(|it| it.agent.clone()));
+        let agents: Vec<_> = histories.iter().map(|it| it.agent.clone()).collect();
         let examples = (!agents.is_empty()).then_some(Violators {
             agents,
             more: 0,
@@ -280,7 +281,7 @@ impl fmt::Display for ViolationDetails {
             } else {
                 ""
             };
-            let names = Vec::from_iter(agents.iter().map(AgentName::to_string));
+            let names: Vec<_> = agents.iter().map(AgentName::to_string).collect();
             write!(f, "{separator}by {whole}{}", names.join(", "))?;
             if *more > 0 {
                 write!(f, " and {} more", grouped(*more))?;
@@ -450,9 +451,10 @@ fn format_rounded(value: f64) -> String {
         _ => (1.0 - value.log10().floor()).min(9.0) as usize,
     };
     let text = format!("{value:.decimals$}");
-    match text.contains('.') {
-        true => text.trim_end_matches('0').trim_end_matches('.').to_owned(),
-        false => text,
+    if text.contains('.') {
+        text.trim_end_matches('0').trim_end_matches('.').to_owned()
+    } else {
+        text
     }
 }
 

@@ -139,9 +139,10 @@ impl Collector for Exposition {
                 let labels: Vec<_> = names
                     .zip(series.labels.iter().map(String::as_str))
                     .collect();
-                match labels.is_empty() {
-                    true => series.encode(metric.kind(), &mut encoder)?,
-                    false => series.encode(metric.kind(), &mut encoder.encode_family(&labels)?)?,
+                if labels.is_empty() {
+                    series.encode(metric.kind(), &mut encoder)?;
+                } else {
+                    series.encode(metric.kind(), &mut encoder.encode_family(&labels)?)?;
                 }
             }
         }

@@ -35,7 +35,10 @@ impl FailedCheck {
     /// The name of the HAR file of the check at `index`. A result can come from anywhere, so its text must not choose a path.
     pub fn file_name(&self, index: usize) -> String {
         let words = self.name.split(|c: char| !c.is_ascii_alphanumeric());
-        let mut name = Vec::from_iter(words.filter(|it| !it.is_empty())).join("-");
+        let mut name = words
+            .filter(|it| !it.is_empty())
+            .collect::<Vec<_>>()
+            .join("-");
         name.truncate(50);
         format!("failed-{}-{}.har", index + 1, name.trim_end_matches('-'))
     }
@@ -84,7 +87,9 @@ pub struct ExchangePool(Vec<ExchangeGroup>);
 impl ExchangePool {
     pub fn new(mut groups: Vec<ExchangeGroup>) -> Self {
         groups.sort_by(|a, b| (&a.rank, &a.topic).cmp(&(&b.rank, &b.topic)));
-        let (mut by_topic, mut failed, mut agents) = (BTreeMap::new(), 0, 0);
+        let mut by_topic = BTreeMap::new();
+        let mut failed = 0;
+        let mut agents = 0;
         groups.retain(|group| {
             let count = by_topic.entry(group.topic.clone()).or_insert(0);
             *count += 1;
@@ -116,7 +121,7 @@ impl ExchangePool {
     fn select_dyn(&self, is_wanted: &dyn Fn(&Topic) -> bool) -> Vec<RecordedExchange> {
         let groups = self.0.iter().filter(|it| is_wanted(&it.topic));
         let groups = groups.take(2 * GROUPS_PER_TOPIC);
-        let mut exchanges = Vec::from_iter(groups.flat_map(|it| it.exchanges.iter().cloned()));
+        let mut exchanges: Vec<_> = groups.flat_map(|it| it.exchanges.iter().cloned()).collect();
         let key = |it: &RecordedExchange| (it.at, it.sender.clone(), it.duration_us);
         // The copy that describes a problem comes first, and stays.
         exchanges.sort_by_key(|it| (key(it), it.problem.is_none()));
@@ -176,11 +181,14 @@ impl std::fmt::Display for StalledOperations {
             1 => ("operation was", ""),
             _ => ("operations were", "such as "),
         };
-        let state = match self.were_offered {
-            true => "offered, but never ended",
-            false => "queued, but never offered",
+        let state = if self.were_offered {
+            "offered, but never ended"
+        } else {
+            "queued, but never offered"
         };
-        let (count, kind, example) = (grouped(self.count), &self.kind, &self.example);
+        let count = grouped(self.count);
+        let kind = &self.kind;
+        let example = &self.example;
         write!(f, "{count} `{kind}` {subject} {state} ({such_as}{example})")
     }
 }
@@ -203,7 +211,8 @@ mod tests {
             };
             ExchangePool::new(topics.map(group).into())
         };
-        let (mut forwards, mut backwards) = (ExchangePool::default(), ExchangePool::default());
+        let mut forwards = ExchangePool::default();
+        let mut backwards = ExchangePool::default();
         for number in 0..100 {
             forwards.add(pool(number));
             backwards.add(pool(99 - number));

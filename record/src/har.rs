@@ -146,9 +146,10 @@ fn header<'a>(headers: &'a [(String, String)], name: &str) -> &'a str {
 }
 
 fn truncate(text: &str, bytes_max: usize) -> String {
-    match text.len() > bytes_max {
-        true => format!("{}…", &text[..text.floor_char_boundary(bytes_max)]),
-        false => text.to_owned(),
+    if text.len() > bytes_max {
+        format!("{}…", &text[..text.floor_char_boundary(bytes_max)])
+    } else {
+        text.to_owned()
     }
 }
 
@@ -188,7 +189,7 @@ impl RecordedExchange {
 pub fn har(title: &str, exchanges: &[RecordedExchange]) -> String {
     const PAGE: &str = "page_1";
     let omitted = exchanges.len().saturating_sub(HAR_ENTRIES_MAX);
-    let mut exchanges = Vec::from_iter(&exchanges[omitted..]);
+    let mut exchanges: Vec<_> = exchanges[omitted..].iter().collect();
     exchanges.sort_by_key(|it| it.at);
     let pages = exchanges.first().map(|first| {
         json!({"id": PAGE, "title": title, "startedDateTime": first.at, "pageTimings": {"onContentLoad": -1, "onLoad": -1}})
@@ -200,8 +201,8 @@ pub fn har(title: &str, exchanges: &[RecordedExchange]) -> String {
             0 => "Secrets and unknown values are redacted.".to_owned(),
             _ => format!("Secrets and unknown values are redacted. Earlier exchanges omitted: {omitted}."),
         },
-        "pages": Vec::from_iter(pages),
-        "entries": Vec::from_iter(exchanges.iter().map(|it| it.to_har(PAGE))),
+        "pages": pages.into_iter().collect::<Vec<_>>(),
+        "entries": exchanges.iter().map(|it| it.to_har(PAGE)).collect::<Vec<_>>(),
     }});
     format!("{log:#}\n")
 }
@@ -228,7 +229,7 @@ mod tests {
             portal_request_id: None,
             problem: None,
         };
-        let text = har("case", &Vec::from_iter((0..150).map(exchange)));
+        let text = har("case", &(0..150).map(exchange).collect::<Vec<_>>());
         assert!(text.len() < HAR_ENTRIES_MAX * 24_000, "{}", text.len());
         let file: Value = serde_json::from_str(&text).unwrap();
         let entries = file["log"]["entries"].as_array().unwrap();

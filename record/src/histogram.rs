@@ -418,7 +418,8 @@ mod tests {
                 values.iter().filter(|(_, l)| *l == left).map(|(v, _)| *v).collect()
             };
             let whole = histogram_of(&values.iter().map(|(v, _)| *v).collect::<Vec<_>>());
-            let (mut one, other) = (histogram_of(&side(true)), histogram_of(&side(false)));
+            let mut one = histogram_of(&side(true));
+            let other = histogram_of(&side(false));
             let reversed = {
                 let mut sum = other.clone();
                 sum.add(&one);

@@ -215,12 +215,11 @@ impl AgentHistory {
         // Ranking them separately keeps many steps from displacing all problems.
         let [problems, steps] =
             [HistoryEventKind::Problem, HistoryEventKind::Timeline].map(|kind| {
-                Vec::from_iter(
-                    (0..length)
-                        .filter(|index| !is_last(*index) && self.events[*index].kind == kind),
-                )
+                (0..length)
+                    .filter(|index| !is_last(*index) && self.events[*index].kind == kind)
+                    .collect::<Vec<_>>()
             });
-        let mut shown = Vec::from_iter(0..length);
+        let mut shown: Vec<_> = (0..length).collect();
         shown.sort_by_key(|&index| {
             let event = &self.events[index];
             let from_end = length - index;
@@ -312,7 +311,7 @@ mod tests {
             };
             AgentHistory::new(agent, (0..20).map(event).collect(), 1)
         };
-        let times = |it: AgentHistory| Vec::from_iter(it.events.iter().map(|event| event.at.0));
+        let times = |it: AgentHistory| it.events.iter().map(|event| event.at.0).collect::<Vec<_>>();
         assert_eq!(times(history(&[3]).abridged(5)), [3, 16, 17, 18, 19]);
         assert_eq!(
             times(history(&[3, 4, 5, 6, 7]).abridged(5)),

@@ -124,9 +124,10 @@ impl Histories {
         (endpoint, outcome): (Endpoint, Outcome),
         duration: Micros,
     ) {
-        let kind = match outcome.is_success() && duration < SLOW {
-            true => HistoryEventKind::Routine,
-            false => HistoryEventKind::Problem,
+        let kind = if outcome.is_success() && duration < SLOW {
+            HistoryEventKind::Routine
+        } else {
+            HistoryEventKind::Problem
         };
         let text = Text::Request(outcome.index() * Endpoint::all().len() + endpoint.index());
         self.push(index, Entry::new(at, kind, text, duration));
@@ -147,7 +148,8 @@ impl Histories {
         let text = match self.text_numbers.get(text) {
             Some(number) => Text::Shared(*number),
             None if event.is_common && self.texts.len() < SHARED_TEXTS_MAX => {
-                let (text, number) = (Arc::<str>::from(text), self.texts.len());
+                let text = Arc::<str>::from(text);
+                let number = self.texts.len();
                 self.texts.push(Arc::clone(&text));
                 self.text_numbers.insert(text, number);
                 Text::Shared(number)
@@ -169,7 +171,7 @@ impl Histories {
             return false;
         };
         let bytes = history.bytes.clone();
-        let mut entries = Vec::from_iter(decode(&bytes));
+        let mut entries: Vec<_> = decode(&bytes).collect();
         // The agent's warnings about a response have its time, but no duration.
         let Some(failure) = entries.iter_mut().rfind(|entry| {
             entry.kind == HistoryEventKind::Problem
@@ -359,7 +361,9 @@ fn shrink(entries: &mut Vec<Entry<'_>>) -> u64 {
     let duplicate = old.iter().enumerate().find_map(|(index, entry)| {
         Some((old[..index].iter().position(|it| it.is_like(entry))?, index))
     });
-    let routine = (old.iter()).position(|it| it.kind == HistoryEventKind::Routine);
+    let routine = old
+        .iter()
+        .position(|it| it.kind == HistoryEventKind::Routine);
     if let Some((first, second)) = duplicate {
         let removed = entries.remove(second);
         entries[first].absorb(&removed);
@@ -496,7 +500,12 @@ fn read_number(bytes: &mut &[u8]) -> Option<u64> {
     let length = bytes.iter().position(|byte| *byte < 0x80)? + 1;
     let (digits, rest) = bytes.split_at(length);
     *bytes = rest;
-    Some((digits.iter().rev()).fold(0, |number, byte| (number << 7) | u64::from(byte & 0x7f)))
+    Some(
+        digits
+            .iter()
+            .rev()
+            .fold(0, |number, byte| (number << 7) | u64::from(byte & 0x7f)),
+    )
 }
 
 #[cfg(test)]
@@ -516,7 +525,8 @@ mod tests {
 
         fn sync(&mut self, ms: u64) {
             self.1 += 1;
-            let (at, request) = (Micros::from_seconds(self.1), (Endpoint::Sync, Outcome::Ok));
+            let at = Micros::from_seconds(self.1);
+            let request = (Endpoint::Sync, Outcome::Ok);
             self.0.request(0, at, request, Micros::from_ms(ms));
         }
 

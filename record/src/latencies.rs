@@ -401,11 +401,12 @@ const fn midpoint(bin: usize) -> Micros {
 
 impl From<CompactBins> for Vec<u64> {
     fn from(bins: CompactBins) -> Self {
-        match bins.counts.is_empty() {
-            true => Vec::new(),
-            false => std::iter::once(bins.first as u64)
+        if bins.counts.is_empty() {
+            Vec::new()
+        } else {
+            std::iter::once(bins.first as u64)
                 .chain(bins.counts.into_iter().map(u64::from))
-                .collect(),
+                .collect()
         }
     }
 }
@@ -492,7 +493,8 @@ mod tests {
         let ms = |percentiles: Option<Percentiles>| {
             percentiles.map(|all| (all.p50.0 as f64 / 1_000.0).round() as u64)
         };
-        let (before, within) = (Micros::from_ms(900), Micros::from_ms(1_999));
+        let before = Micros::from_ms(900);
+        let within = Micros::from_ms(1_999);
         assert_eq!(latencies.response(Endpoint::Sync, before), None);
         assert_eq!(ms(latencies.response(Endpoint::Sync, within)), Some(111));
         assert_eq!(ms(latencies.service(Endpoint::Sync, within)), Some(102));
@@ -504,7 +506,8 @@ mod tests {
     fn quantiles_cover_only_requested_window() {
         let mut latencies = Latencies::default();
         for second in 0..100 {
-            let (at, duration) = (second * 1_000, if second < 50 { 10 } else { 500 });
+            let at = second * 1_000;
+            let duration = if second < 50 { 10 } else { 500 };
             latencies.record(&sync(Outcome::Ok, at, at + 1, at + duration));
         }
         let window = |from, until| Window {

@@ -139,7 +139,8 @@ impl Micros {
     /// Like [`Self::format_elapsed`], always with tenths of a second: `2 min 5.3 s`.
     #[doc(hidden)]
     pub fn format_precisely(self) -> String {
-        let (seconds, tenths) = (self.0 / 1_000_000, self.0 / 100_000 % 10);
+        let seconds = self.0 / 1_000_000;
+        let tenths = self.0 / 100_000 % 10;
         match seconds {
             0..120 => format!("{seconds}.{tenths} s"),
             120..7_200 => format!("{} min {}.{tenths} s", seconds / 60, seconds % 60),
@@ -201,9 +202,10 @@ fn three_digits(value: f64, unit: &str) -> String {
         _ => 2,
     };
     let digits = format!("{value:.decimals$}");
-    let digits = match digits.contains('.') {
-        true => digits.trim_end_matches('0').trim_end_matches('.'),
-        false => digits.as_str(),
+    let digits = if digits.contains('.') {
+        digits.trim_end_matches('0').trim_end_matches('.')
+    } else {
+        digits.as_str()
     };
     format!("{digits} {unit}")
 }

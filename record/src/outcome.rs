@@ -354,7 +354,7 @@ impl JsonSchema for Outcome {
     }
 
     fn json_schema(_: &mut SchemaGenerator) -> Schema {
-        let labels = Vec::from_iter(Self::all().iter().map(|outcome| outcome.label()));
+        let labels: Vec<_> = Self::all().iter().map(|outcome| outcome.label()).collect();
         json_schema!({ "enum": labels })
     }
 }

@@ -66,12 +66,13 @@ pub fn snapshots(result: &RunResult) -> Vec<Snapshot> {
         last.judgements.clone_from(&result.expectations);
         last.end = Some(RunEnd {
             verdict: result.verdict,
-            reason: match result.figures.suspect {
-                true => format!(
+            reason: if result.figures.suspect {
+                format!(
                     "{}; many requests failed to connect or timed out, see the notes",
                     result.reason
-                ),
-                false => result.reason.clone(),
+                )
+            } else {
+                result.reason.clone()
             },
         });
     }

@@ -55,7 +55,8 @@ impl RequestLog {
             return self.slowest.truncate(PER_KIND);
         }
         let kind = |it: &LoggedRequest| (it.endpoint, it.outcome, it.trace.status);
-        let (new, mut count) = (kind(&request), 0);
+        let new = kind(&request);
+        let mut count = 0;
         insert_sorted(&mut self.failed, request, |it| it.trace.at);
         self.failed.retain(|it| {
             count += usize::from(kind(it) == new);
@@ -114,8 +115,11 @@ mod tests {
         let [mut log, other] = logs;
         log.add(other);
         let numbers =
-            |list: &[LoggedRequest]| Vec::from_iter(list.iter().map(|it| it.duration_us.0));
-        assert_eq!(numbers(&log.failed), Vec::from_iter((0..20).chain([999])));
-        assert_eq!(numbers(&log.slowest), Vec::from_iter((979..999).rev()));
+            |list: &[LoggedRequest]| list.iter().map(|it| it.duration_us.0).collect::<Vec<_>>();
+        assert_eq!(
+            numbers(&log.failed),
+            (0..20).chain([999]).collect::<Vec<_>>()
+        );
+        assert_eq!(numbers(&log.slowest), (979..999).rev().collect::<Vec<_>>());
     }
 }

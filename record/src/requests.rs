@@ -92,9 +92,10 @@ pub fn whole_run(result: &RunResult) -> Vec<Row> {
                     .filter(|error| error.kind.injected && error.kind.endpoint == endpoint)
                     .map(|error| error.occurrences.count)
                     .sum(),
-                response: match is_approximate {
-                    true => approximate(),
-                    false => measured.response,
+                response: if is_approximate {
+                    approximate()
+                } else {
+                    measured.response
                 },
                 is_approximate,
             }

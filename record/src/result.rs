@@ -428,13 +428,14 @@ impl RunInfo {
             ours: &T,
             theirs: &T,
         ) -> Result<(), MergeError> {
-            match ours == theirs {
-                true => Ok(()),
-                false => Err(MergeError::Differs {
+            if ours == theirs {
+                Ok(())
+            } else {
+                Err(MergeError::Differs {
                     what: property,
                     mine: format!("{ours:?}"),
                     theirs: format!("{theirs:?}"),
-                }),
+                })
             }
         }
         check_equal("the scenario", &self.scenario, &other.scenario)?;
@@ -786,7 +787,8 @@ pub(crate) mod tests {
     #[test]
     fn merge_compares_build_ids_rather_than_commits() {
         let merge = |version: &str| {
-            let (mut sum, mut other) = (shard_result(0, 500, &[]), shard_result(500, 500, &[]));
+            let mut sum = shard_result(0, 500, &[]);
+            let mut other = shard_result(500, 500, &[]);
             sum.run.versions.insert("loadgen".into(), "0.2.0+aa".into());
             sum.run.commit = Some("9e975f1".into());
             other.run.versions.insert("loadgen".into(), version.into());
@@ -882,7 +884,8 @@ pub(crate) mod tests {
         let fields = |result: &RunResult| -> serde_json::Map<String, serde_json::Value> {
             serde_json::from_str(&result.to_text()).unwrap()
         };
-        let (one_fields, other_fields) = (fields(one), fields(other));
+        let one_fields = fields(one);
+        let other_fields = fields(other);
         for (name, value) in &one_fields {
             prop_assert_eq!(Some(value), other_fields.get(name), "{}", name);
         }

@@ -235,9 +235,10 @@ impl Connections {
     #[cold]
     fn record(&mut self, times: &ConnectTimes) {
         let resumed = times.tls.is_some_and(|tls| tls.resumed);
-        match resumed {
-            true => self.resumed.record(times.total),
-            false => self.full.record(times.total),
+        if resumed {
+            self.resumed.record(times.total);
+        } else {
+            self.full.record(times.total);
         }
         if let Some(dns) = times.dns {
             self.dns.record(dns);

@@ -440,11 +440,12 @@ impl TryFrom<u64> for Width {
     type Error = String;
 
     fn try_from(seconds: u64) -> Result<Self, Self::Error> {
-        match seconds.is_power_of_two() {
-            true => Ok(Width(seconds)),
-            false => Err(format!(
+        if seconds.is_power_of_two() {
+            Ok(Width(seconds))
+        } else {
+            Err(format!(
                 "a bucket of {seconds} s: its width is a power of two"
-            )),
+            ))
         }
     }
 }

@@ -444,7 +444,11 @@ fn verdict_counts(evaluations: &[Evaluation]) -> Vec<String> {
 /// Joins the parts with bars, and omits the least important ones until the line fits.
 fn join_to_fit(mut parts: Vec<(Part, String)>) -> String {
     loop {
-        let line = Vec::from_iter(parts.iter().map(|(_, text)| text.as_str())).join(" | ");
+        let line = parts
+            .iter()
+            .map(|(_, text)| text.as_str())
+            .collect::<Vec<_>>()
+            .join(" | ");
         let least_important = parts.iter().map(|(part, _)| *part).max();
         // Nothing else would show that the portal hangs.
         if line.chars().count() <= COLUMNS_MAX || least_important == Some(Part::Waiting) {

@@ -32,7 +32,10 @@ const BRIEF_EVENTS: usize = 12;
 /// The abridged history of the first agent of each failed expectation. No agent appears twice.
 pub fn brief_histories(result: &RunResult) -> Vec<String> {
     let mut seen = BTreeSet::new();
-    let firsts = (result.expectations.iter()).filter_map(|it| Some((it, it.histories().first()?)));
+    let firsts = result
+        .expectations
+        .iter()
+        .filter_map(|it| Some((it, it.histories().first()?)));
     firsts
         .filter(|(_, history)| seen.insert(history.agent.clone()))
         .take(BRIEF_HISTORIES)
@@ -44,7 +47,11 @@ pub fn brief_histories(result: &RunResult) -> Vec<String> {
 pub fn histories(result: &RunResult) -> Vec<String> {
     let expectations = result.expectations.iter();
     expectations
-        .flat_map(|it| (it.histories().iter()).flat_map(|history| history_lines(&it.text, history)))
+        .flat_map(|it| {
+            it.histories()
+                .iter()
+                .flat_map(|history| history_lines(&it.text, history))
+        })
         .collect()
 }
 

@@ -219,9 +219,12 @@ mod tests {
 
     /// Builds findings with one flag per list, in the order 130, 2, 4, 6, 3, 1, 5.
     fn findings(flags: [bool; 7]) -> Findings {
-        let list = |index: usize, text: &str| match flags[index] {
-            true => vec![text.to_owned()],
-            false => Vec::new(),
+        let list = |index: usize, text: &str| {
+            if flags[index] {
+                vec![text.to_owned()]
+            } else {
+                Vec::new()
+            }
         };
         Findings {
             interrupted: list(0, "interrupted"),

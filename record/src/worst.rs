@@ -210,7 +210,7 @@ impl WorstAgents {
     /// Like [`Self::names`], but in the order in which the agents failed if these are all of them.
     #[doc(hidden)]
     pub fn names_to_show(&self) -> Vec<AgentName> {
-        let mut named = Vec::from_iter(&self.named);
+        let mut named: Vec<_> = self.named.iter().collect();
         if self.agents <= NAMED as u64 {
             named.sort_by_key(|entry| entry.since);
         }

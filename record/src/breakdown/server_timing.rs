@@ -24,7 +24,7 @@ pub(super) fn parse<'a>(values: &[&'a [u8]]) -> Vec<(&'a str, Micros)> {
 /// The metrics that end within the size limit.
 fn complete_metrics(value: &[u8]) -> impl Iterator<Item = &[u8]> {
     let read = &value[..value.len().min(VALUE_BYTES_MAX)];
-    let mut metrics = Vec::from_iter(split_unquoted(read, b','));
+    let mut metrics: Vec<_> = split_unquoted(read, b',').collect();
     if read.len() < value.len() {
         metrics.pop();
     }
@@ -68,7 +68,7 @@ mod tests {
     use super::*;
 
     fn parsed(values: &[&str]) -> Vec<(String, u64)> {
-        let values = Vec::from_iter(values.iter().map(|value| value.as_bytes()));
+        let values: Vec<_> = values.iter().map(|value| value.as_bytes()).collect();
         let metrics = parse(&values).into_iter();
         metrics.map(|(name, it)| (name.to_owned(), it.0)).collect()
     }

@@ -163,7 +163,7 @@ impl Interval {
         let agents = |gauges: &[Gauge]| -> Option<f64> {
             let mut share = 0.0;
             for gauge in gauges {
-                let readings = Vec::from_iter(series.shares_during(window, *gauge));
+                let readings: Vec<_> = series.shares_during(window, *gauge).collect();
                 if readings.is_empty() {
                     return None;
                 }

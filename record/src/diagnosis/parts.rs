@@ -18,7 +18,7 @@ pub(super) fn diagnose(history: &History<'_>, has_trend: bool) -> Vec<Finding> {
     let phases = Phase::ALL
         .iter()
         .filter_map(|phase| slow_phase(history, *phase));
-    let mut findings = Vec::from_iter(phases);
+    let mut findings: Vec<_> = phases.into_iter().collect();
     if history.endpoint != Endpoint::Sync {
         return findings;
     }
@@ -28,7 +28,10 @@ pub(super) fn diagnose(history: &History<'_>, has_trend: bool) -> Vec<Finding> {
         Endpoint::RotateKey,
         Endpoint::Manifest,
     ];
-    let comparisons = Vec::from_iter(others.map(|other| Comparison::new(history, other)));
+    let comparisons: Vec<_> = others
+        .map(|other| Comparison::new(history, other))
+        .into_iter()
+        .collect();
     for it in &comparisons {
         if is_much_slower(&it.other, &it.syncs, &it.period.lateness) {
             findings.push(slow_endpoint(
@@ -71,10 +74,11 @@ impl Comparison {
         let service = |endpoint, interval: &Interval| {
             latencies.during(LatencyKind::Service(Some(endpoint)), interval.window)
         };
-        let intervals =
-            Vec::from_iter(history.intervals.iter().filter(|interval| {
-                !interval.is_delayed && service(endpoint, interval).count() > 0
-            }));
+        let intervals: Vec<_> = history
+            .intervals
+            .iter()
+            .filter(|interval| !interval.is_delayed && service(endpoint, interval).count() > 0)
+            .collect();
         let mut other = CompactBins::default();
         let mut syncs = CompactBins::default();
         for interval in &intervals {

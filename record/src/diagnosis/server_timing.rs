@@ -91,6 +91,6 @@ pub(super) fn largest(breakdown: &Breakdown, endpoint: Endpoint, periods: &[Wind
 fn main_metrics(mut metrics: Vec<(f64, String)>) -> Option<String> {
     metrics.retain(|(share, _)| *share >= SHARE_MIN);
     metrics.sort_by(|one, other| other.0.total_cmp(&one.0));
-    let texts = Vec::from_iter(metrics.into_iter().map(|(_, text)| text));
+    let texts: Vec<_> = metrics.into_iter().map(|(_, text)| text).collect();
     (!texts.is_empty()).then(|| texts.join(", "))
 }

@@ -42,7 +42,9 @@ fn delay(from: f64, until: f64) -> Cause {
 }
 
 fn locks(first: f64, period: f64, length: f64) -> Vec<(f64, f64)> {
-    Vec::from_iter((0..100).map(|number| (first + f64::from(number) * period, length)))
+    (0..100)
+        .map(|number| (first + f64::from(number) * period, length))
+        .collect()
 }
 
 #[test]

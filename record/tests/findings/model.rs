@@ -164,15 +164,20 @@ impl Model {
         let mut samples = Vec::new();
         let mut senders = Vec::new();
         let mut speed = 0.0;
-        let speeds = Vec::from_iter((0..=self.duration as usize).map(|_| {
-            speed = 0.9 * speed + 0.436 * self.wander * random.normal();
-            f64::exp(speed)
-        }));
+        let speeds: Vec<_> = (0..=self.duration as usize)
+            .map(|_| {
+                speed = 0.9 * speed + 0.436 * self.wander * random.normal();
+                f64::exp(speed)
+            })
+            .collect();
         let mut workers = BinaryHeap::from(vec![Reverse(Micros::ZERO); self.workers]);
-        let mut due = BinaryHeap::from_iter((0..self.agents).map(|agent| {
-            let arrival = self.ramp * agent as f64 / self.agents as f64 + random.between(0.0, 0.5);
-            Reverse((micros(arrival), agent, Endpoint::Enroll))
-        }));
+        let mut due: BinaryHeap<_> = (0..self.agents)
+            .map(|agent| {
+                let arrival =
+                    self.ramp * agent as f64 / self.agents as f64 + random.between(0.0, 0.5);
+                Reverse((micros(arrival), agent, Endpoint::Enroll))
+            })
+            .collect();
         let all_requests = self.rate() * (self.duration - self.ramp / 2.0);
         while let Some(Reverse((intended, agent, endpoint))) = due.pop() {
             let time = intended.as_seconds();

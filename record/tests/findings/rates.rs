@@ -62,8 +62,9 @@ fn with_cause(cause: FindingKind, mut model: Model, random: &mut Random) -> Mode
                 .max(5.0 * model.work)
                 .min(period / 4.0);
             let first = random.between(0.0, period);
-            model.locks =
-                Vec::from_iter((0..30).map(|it| (first + f64::from(it) * period, length)));
+            model.locks = (0..30)
+                .map(|it| (first + f64::from(it) * period, length))
+                .collect::<Vec<_>>();
         }
         FindingKind::Saturation => {
             model.workers = random.scale(1.0, 5.0) as usize;
@@ -101,7 +102,12 @@ fn doubles(cause: FindingKind, model: &Model, run: &Run) -> bool {
         _ => (0.5, model.warm_up),
     };
     let latency = |run: &Run| {
-        let mut times = Vec::from_iter(run.syncs.iter().filter(|it| it.0 >= from).map(|it| it.1));
+        let mut times: Vec<_> = run
+            .syncs
+            .iter()
+            .filter(|it| it.0 >= from)
+            .map(|it| it.1)
+            .collect();
         times.sort_by(f64::total_cmp);
         // All requests can have timed out.
         let time = times.get((quantile * times.len() as f64) as usize);
@@ -153,7 +159,7 @@ fn measure(agents: u64, runs: u64) {
             if !is_right {
                 println!(
                     "missed {cause}: {:?}",
-                    Vec::from_iter(run.findings.iter().map(|it| &it.text))
+                    run.findings.iter().map(|it| &it.text).collect::<Vec<_>>()
                 );
             }
             cases += 1;
@@ -164,10 +170,12 @@ fn measure(agents: u64, runs: u64) {
         all_cases += cases;
     }
     let healthy_runs = 5 * runs;
-    let false_findings = Vec::from_iter((0..healthy_runs).filter_map(|_| {
-        let findings = healthy(agents, &mut random).run().findings;
-        findings.into_iter().next().map(|finding| finding.text)
-    }));
+    let false_findings: Vec<_> = (0..healthy_runs)
+        .filter_map(|_| {
+            let findings = healthy(agents, &mut random).run().findings;
+            findings.into_iter().next().map(|finding| finding.text)
+        })
+        .collect();
     println!(
         "{agents} agents: {all_right} of {all_cases} right; {} of {healthy_runs} healthy runs have a finding",
         false_findings.len()
