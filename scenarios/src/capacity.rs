@@ -115,7 +115,7 @@ impl Scenario {
             }),
             _ => None,
         });
-        search.next_within(steps, &Vec::from_iter(limits))
+        search.next_within(steps, &limits.into_iter().collect::<Vec<_>>())
     }
 
     /// Evaluates one fleet size. `evidence.agents` is the number of running agents.
@@ -137,7 +137,8 @@ impl Scenario {
             .into_iter()
             .chain(recovery)
             .map(Expectation::plain);
-        let (mut evaluations, mut problems) = (Vec::new(), Vec::new());
+        let mut evaluations = Vec::new();
+        let mut problems = Vec::new();
         for expectation in self.expect.iter().cloned().chain(built_in) {
             // A limit applies as written at every size, and the agents that `broke` names may be from an earlier step.
             let expectation = Expectation {
@@ -161,7 +162,8 @@ impl Scenario {
             }
             evaluations.push(evaluation);
         }
-        let (mut successes, mut completed) = (Histogram::new(), 0);
+        let mut successes = Histogram::new();
+        let mut completed = 0;
         for (_, outcome, cell) in evidence.samples.cells() {
             completed += cell.count * u64::from(outcome != Outcome::Aborted);
             if outcome.is_success() {
@@ -261,7 +263,10 @@ impl Scenario {
         let history = History::new(&capacity.steps);
         let mut summary = explanation::summary(&capacity, &history);
         let allowed = Micros::from(self.generator.lateness_p99_at_most);
-        let bound = (capacity.steps.iter()).rfind(|it| Some(it.agents) == capacity.upper_bound);
+        let bound = capacity
+            .steps
+            .iter()
+            .rfind(|it| Some(it.agents) == capacity.upper_bound);
         if capacity.limited_by == Some(LimitedBy::Generator)
             && bound.is_some_and(|it| it.lateness_p99 > Some(allowed))
             && let Some(pressure) = CpuPressure::worst(&details.cpu_pressure)
@@ -272,7 +277,7 @@ impl Scenario {
         if let Some(clause) = cause.as_ref().and_then(|it| it.clause.as_ref()) {
             summary.push_str(&format!("; {clause}"));
         }
-        details.findings = Vec::from_iter(cause.map(|it| it.finding));
+        details.findings = cause.map(|it| it.finding).into_iter().collect::<Vec<_>>();
         if let Some(reason) = &result.stopped {
             summary.push_str(&format!("; stopped early: {reason}"));
         }

@@ -62,7 +62,8 @@ pub fn parse_declarations(file: &str, text: &str) -> Result<Declarations, Valida
 }
 
 fn validate(file: File, reader: &mut Reader) -> Declarations {
-    let (mut cases, mut checks) = (Vec::new(), Vec::new());
+    let mut cases = Vec::new();
+    let mut checks = Vec::new();
     for entry in file.expected_failure.value().unwrap_or_default() {
         let location = entry.location();
         match (entry.value.case, entry.value.check) {
@@ -113,7 +114,7 @@ fn declarations(
 }
 
 fn one_line(text: &Located<String>, reader: &mut Reader) -> Option<String> {
-    let line = Vec::from_iter(text.value.split_whitespace()).join(" ");
+    let line = text.value.split_whitespace().collect::<Vec<_>>().join(" ");
     let message = match line.chars().count() {
         0 => "must not be empty".to_owned(),
         1..=TEXT_CHARS_MAX => return Some(line),

@@ -54,7 +54,7 @@ impl Scenario {
             causes: &self.causes(result),
             side_effects: &self.side_effects(result),
             failed_expectations: &self.failed_expectations(evaluations, result.run.window),
-            changes: &Vec::from_iter(changes.map(|(at, _)| at)),
+            changes: &changes.map(|(at, _)| at).collect::<Vec<_>>(),
             has_unknown_faults: self.has_unknown_faults(result),
             has_real_times: is_live
                 && details.panics.is_empty()

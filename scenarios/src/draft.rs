@@ -126,8 +126,9 @@ pub(crate) fn duration_of(value: &Value) -> Option<Duration> {
 impl fmt::Display for Draft {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let is_section = |key: &str| matches!(key, "population" | "portal" | "timeline" | "expect");
-        let (sections, settings): (Vec<_>, Vec<_>) =
-            (entries(&self.0).into_iter()).partition(|(key, _)| is_section(key));
+        let (sections, settings): (Vec<_>, Vec<_>) = entries(&self.0)
+            .into_iter()
+            .partition(|(key, _)| is_section(key));
         for (key, value) in settings {
             writeln!(f, "{key} = {}", inline(value))?;
         }
@@ -160,9 +161,12 @@ fn entries(table: &Value) -> Vec<(String, &Value)> {
         (rank.unwrap_or(usize::MAX), *key)
     });
     let is_bare = |char: char| char.is_ascii_alphanumeric() || "_-".contains(char);
-    let render = |key: &str| match !key.is_empty() && key.chars().all(is_bare) {
-        true => key.to_owned(),
-        false => quoted(key),
+    let render = |key: &str| {
+        if !key.is_empty() && key.chars().all(is_bare) {
+            key.to_owned()
+        } else {
+            quoted(key)
+        }
     };
     let entries = entries.into_iter();
     entries.map(|(key, value)| (render(key), value)).collect()

@@ -53,7 +53,8 @@ impl Scenario {
         result: &mut record::internal::RunResult,
         is_live: bool,
     ) -> (Decision, Vec<String>) {
-        let (unchecked_content, details) = (result.unchecked_content, &mut result.details);
+        let unchecked_content = result.unchecked_content;
+        let details = &mut result.details;
         let result = &mut result.released;
         let declarations = details.declarations.clone();
         let mut outcomes = Outcomes::new(&declarations, details);
@@ -69,9 +70,10 @@ impl Scenario {
             let evidence = Evidence::from(&*result);
             let is_cut_short =
                 evidence.window.until < self.window().until || result.stopped.is_some();
-            let evaluate = match is_cut_short {
-                true => Expectation::evaluate_cut_short,
-                false => Expectation::evaluate,
+            let evaluate = if is_cut_short {
+                Expectation::evaluate_cut_short
+            } else {
+                Expectation::evaluate
             };
             let stage = if is_cut_short {
                 Stage::CutShort
@@ -361,7 +363,8 @@ impl Scenario {
     fn count_injections(&self, result: &mut RunResult, audit: &Audit) {
         let with_refusals = self.periods_with_refusals(result);
         let at_portal = result.portal.as_ref().map(|portal| &portal.struck);
-        let (at_portal, at_nodes) = (at_portal.cloned(), &result.fleet.struck);
+        let at_portal = at_portal.cloned();
+        let at_nodes = &result.fleet.struck;
         for (entry, step) in self.timeline.iter().zip(&mut result.timeline) {
             if let (Action::Inject(injection), StepStatus::Done(execution)) =
                 (&entry.action, &mut step.became)
@@ -576,9 +579,13 @@ impl Scenario {
             .iter()
             .map(|error| format!("request counters are inconsistent: {error}"))
             .collect();
-        let mut reports = Vec::from_iter(result.referees.iter().filter(|report| {
-            report.breaches > 0 && self.explaining_lateness(report, result).is_none()
-        }));
+        let mut reports: Vec<_> = result
+            .referees
+            .iter()
+            .filter(|report| {
+                report.breaches > 0 && self.explaining_lateness(report, result).is_none()
+            })
+            .collect();
         // Wrong content from an external portal can make a correct agent violate an invariant too.
         reports.sort_by_key(|it| !(result.run.portal.is_some() && is_about_portal(it.number)));
         reports.sort_by_key(|it| it.number != FLOOD);
@@ -645,9 +652,10 @@ pub(crate) fn panics(details: &Details) -> Vec<String> {
 }
 
 pub(crate) fn interrupted(result: &RunResult) -> Vec<String> {
-    match result.interrupted {
-        true => vec!["interrupted; the report is partial".to_owned()],
-        false => Vec::new(),
+    if result.interrupted {
+        vec!["interrupted; the report is partial".to_owned()]
+    } else {
+        Vec::new()
     }
 }
 

@@ -35,9 +35,10 @@ impl Scenario {
         let mut recorded = BTreeMap::new();
         let is_shard = result.shard.is_some();
         let mut collect = |ranking: &mut WorstAgents| {
-            let histories = match is_shard {
-                true => ranking.clone().take_histories(),
-                false => ranking.take_histories(),
+            let histories = if is_shard {
+                ranking.clone().take_histories()
+            } else {
+                ranking.take_histories()
             };
             recorded.extend(histories.into_iter().map(|it| (it.agent.clone(), it)));
         };
@@ -46,7 +47,9 @@ impl Scenario {
             visit_rankings(&mut cohort.fleet, &mut [], &mut collect);
         }
         // After an earlier evaluation, only its expectations have histories.
-        let mut complete: BTreeMap<AgentName, AgentHistory> = (result.expectations.iter())
+        let mut complete: BTreeMap<AgentName, AgentHistory> = result
+            .expectations
+            .iter()
             .flat_map(Evaluation::histories)
             .map(|it| (it.agent.clone(), it.clone()))
             .collect();
@@ -111,22 +114,26 @@ impl Scenario {
     ) {
         for (expectation, evaluation) in self.expect.iter().zip(evaluations) {
             let is_meant = |it: &&StalledOperations| {
-                (expectation.population.as_ref()).is_none_or(|name| *name == it.population)
+                expectation
+                    .population
+                    .as_ref()
+                    .is_none_or(|name| *name == it.population)
                     && match &expectation.expected {
                         Expected::Operations { kind, .. } => kind.as_str() == it.kind,
                         other => matches!(other, Expected::Results { .. }),
                     }
             };
-            let causes = Vec::from_iter(
-                stalled
-                    .iter()
-                    .filter(is_meant)
-                    .take(2)
-                    .map(ToString::to_string),
-            );
+            let causes: Vec<_> = stalled
+                .iter()
+                .filter(is_meant)
+                .take(2)
+                .map(ToString::to_string)
+                .collect();
             if !causes.is_empty() {
-                evaluation.broke =
-                    (evaluation.broke.take()).map(|it| it.with_cause(Some(causes.join("; "))));
+                evaluation.broke = evaluation
+                    .broke
+                    .take()
+                    .map(|it| it.with_cause(Some(causes.join("; "))));
             }
         }
     }
@@ -198,9 +205,10 @@ impl Scenario {
                 1 => "1 agent runs".to_owned(),
                 count => format!("{} agents run", grouped(*count)),
             };
-            match running == version.as_str() {
-                true => format!("{agents} {running} without having committed an update"),
-                false => format!("{agents} {running}"),
+            if running == version.as_str() {
+                format!("{agents} {running} without having committed an update")
+            } else {
+                format!("{agents} {running}")
             }
         });
         let clauses: Vec<String> = cause.into_iter().chain(running).collect();
@@ -213,7 +221,8 @@ impl Scenario {
         // Rules refer to the scenario's names, and an external target's tokens give agents other ones.
         let applies =
             |rule: &FaultRule| result.run.portal.is_some() || self.may_select(rule, &history.agent);
-        let (mut steps, mut faults) = (Vec::new(), BTreeSet::new());
+        let mut steps = Vec::new();
+        let mut faults = BTreeSet::new();
         for injection in self.portal.profile.initial_rules(self.portal.chance) {
             steps.push((Micros::ZERO, injection.rule.text()));
             faults.insert(injection.rule.name);
@@ -250,9 +259,17 @@ impl Scenario {
         let mut populations = self.populations.iter();
         let population = populations.find(|it| Some(it.name.as_str()) == prefix);
         let when = rule.when_by_names();
-        (when.node.as_ref()).is_none_or(|names| names.matches(&agent.node))
-            && (when.cluster.as_ref()).is_none_or(|names| names.matches(&agent.cluster))
-            && (when.label.as_ref().zip(population))
+        when.node
+            .as_ref()
+            .is_none_or(|names| names.matches(&agent.node))
+            && when
+                .cluster
+                .as_ref()
+                .is_none_or(|names| names.matches(&agent.cluster))
+            && when
+                .label
+                .as_ref()
+                .zip(population)
                 .is_none_or(|(labels, it)| it.has_labels(labels))
     }
 }
@@ -267,7 +284,8 @@ fn examples(fleet: &Fleet) -> Vec<AgentName> {
 /// dropped steps.
 fn bounded(steps: Vec<(Micros, String)>) -> (Vec<HistoryEvent>, u64) {
     let collapses = steps.len() > STEPS_MAX;
-    let (mut events, mut positions) = (Vec::<HistoryEvent>::new(), BTreeMap::new());
+    let mut events = Vec::<HistoryEvent>::new();
+    let mut positions = BTreeMap::new();
     for (at, text) in steps {
         let position = *positions.entry(text.clone()).or_insert(events.len());
         match events.get_mut(position).filter(|_| collapses) {
@@ -277,7 +295,8 @@ fn bounded(steps: Vec<(Micros, String)>) -> (Vec<HistoryEvent>, u64) {
     }
     let omitted = match events.len() {
         ..=STEPS_MAX => 0,
-        length => (events.drain(STEPS_MAX / 2..length - STEPS_MAX / 2))
+        length => events
+            .drain(STEPS_MAX / 2..length - STEPS_MAX / 2)
             .map(|event| event.count)
             .sum(),
     };

@@ -47,14 +47,17 @@ impl<'a> Outcomes<'a> {
                 name: "duplicate identities".to_owned(),
                 message: "identities are duplicated or shared between agents".to_owned(),
                 expected: None,
-                exchanges: Vec::from_iter(exchanges.into_iter().map(|it| RecordedExchange {
-                    problem: None,
-                    ..it
-                })),
+                exchanges: exchanges
+                    .into_iter()
+                    .map(|it| RecordedExchange {
+                        problem: None,
+                        ..it
+                    })
+                    .collect(),
             });
         }
         let messages = summary::violations(result);
-        let violated = Vec::from_iter(result.fleet.responses.violations.keys().copied());
+        let violated: Vec<_> = result.fleet.responses.violations.keys().copied().collect();
         for (violation, message) in violated.into_iter().zip(messages) {
             if self.fail(violation.label(), message, None).is_some() {
                 result.fleet.responses.violations.remove(&violation);
@@ -207,7 +210,10 @@ impl<'a> Outcomes<'a> {
                 declaration.name
             ));
         }
-        let (used, unused): (Vec<_>, Vec<_>) = (self.declarations.shared_secrets.iter())
+        let (used, unused): (Vec<_>, Vec<_>) = self
+            .declarations
+            .shared_secrets
+            .iter()
             .partition(|it| details.shared_secrets.contains(&it.name));
         notes.extend(
             used.iter()

@@ -18,7 +18,7 @@ const IN_FLIGHT_TOLERATED: u64 = 2;
 
 /// Returns one clause for each kind of widespread failure. The list is empty for a healthy run.
 pub(crate) fn describe(result: &RunResult) -> Vec<String> {
-    let mut clauses = Vec::from_iter(failed_requests(result));
+    let mut clauses: Vec<_> = failed_requests(result).into_iter().collect();
     let agents = result.fleet.agents as f64;
     // Backoff makes failed requests rare in a long outage, so the time counts too.
     let failing = failing_shares(result);

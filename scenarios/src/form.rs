@@ -292,10 +292,11 @@ impl<'a> Table<'a> {
     pub(crate) fn required<T: FromToml>(&self, key: &str, reader: &mut Reader) -> Slot<T> {
         match self.optional(key, reader) {
             Slot::Absent => {
-                let missing = match self.node.path.is_empty() {
+                let missing = if self.node.path.is_empty() {
                     // The root table has no span, so point to the first line.
-                    true => self.node.field_at(key, 0..0),
-                    false => self.node.field_at(key, self.node.span.clone()),
+                    self.node.field_at(key, 0..0)
+                } else {
+                    self.node.field_at(key, self.node.span.clone())
                 };
                 reader.report(&missing, "is missing", None);
                 Slot::Invalid
@@ -367,9 +368,10 @@ impl<'a> Node<'a> {
         Node {
             value: self.value,
             span,
-            path: match self.path.is_empty() {
-                true => key,
-                false => format!("{}.{key}", self.path),
+            path: if self.path.is_empty() {
+                key
+            } else {
+                format!("{}.{key}", self.path)
             },
         }
     }
@@ -390,7 +392,8 @@ pub(crate) fn size_of_value(value: &DeValue<'_>) -> u64 {
         + match value {
             DeValue::String(text) => text.len() as u64,
             DeValue::Array(array) => array.iter().map(|it| size_of_value(it.get_ref())).sum(),
-            DeValue::Table(table) => (table.iter())
+            DeValue::Table(table) => table
+                .iter()
                 .map(|(key, it)| key.get_ref().len() as u64 + size_of_value(it.get_ref()))
                 .sum(),
             _ => 0,

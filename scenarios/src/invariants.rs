@@ -235,11 +235,12 @@ impl Scenario {
         let mut required = self.required_invariants(portal);
         let mut unchecked = UncheckedInvariants {
             problems: Vec::new(),
-            caveats: Vec::from_iter(self.processes.untested(&required)),
+            caveats: self.processes.untested(&required).into_iter().collect(),
         };
         unchecked.caveats.extend(self.untested_on_node());
         required.retain(|it| !expected_to_fail.contains(&it.get()));
-        let (is_own, mut waived) = (self.has_own_invariants(), Vec::new());
+        let is_own = self.has_own_invariants();
+        let mut waived = Vec::new();
         let reports = &mut result.referees;
         for report in reports.iter_mut() {
             report.owed = false;
@@ -292,7 +293,10 @@ impl Scenario {
             return format!("{cause}; otherwise remove it from `invariants`");
         }
         let others = self.required_invariants(PortalKind::Embedded).into_iter();
-        let others = Vec::from_iter(others.filter(|it| *it != invariant).map(|it| it.0.name()));
+        let others: Vec<_> = others
+            .filter(|it| *it != invariant)
+            .map(|it| it.0.name())
+            .collect();
         format!("{cause}; otherwise set `invariants = {others:?}`")
     }
 }

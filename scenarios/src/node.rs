@@ -190,7 +190,8 @@ impl Cost {
                 Duration::from_secs_f64(seconds.clamp(0.0, DURATION_MAX.as_secs_f64()))
             }
             Cost::LogNormal(Quantiles { median, p99 }) => {
-                let (median, p99) = (median.as_secs_f64(), p99.as_secs_f64());
+                let median = median.as_secs_f64();
+                let p99 = p99.as_secs_f64();
                 let deviation = (p99 / median).ln() / P99_DEVIATIONS;
                 let seconds = median * (standard_normal(draw) * deviation).exp();
                 Duration::from_secs_f64(seconds.clamp(0.0, DURATION_MAX.as_secs_f64()))
@@ -393,7 +394,8 @@ mod tests {
                 (0..100_000_u64).map(|index| (index as f64 * 0.618_033_988_749_894_9).fract());
             let mut samples: Vec<Duration> = draws.map(|draw| cost.at(draw)).collect();
             samples.sort();
-            let (median, p99) = (samples[50_000].as_millis(), samples[99_000].as_millis());
+            let median = samples[50_000].as_millis();
+            let p99 = samples[99_000].as_millis();
             assert!((190..=210).contains(&median), "{cost:?}: {median}");
             assert!((940..=1_060).contains(&p99), "{cost:?}: {p99}");
         }

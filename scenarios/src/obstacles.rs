@@ -214,10 +214,10 @@ impl Scenario {
                 format!("agents start with version {version}, and no `release` step has another; expect a later version")
             });
         }
-        let releases = Vec::from_iter(
-            self.releases()
-                .filter(|release| release.agent_version == *version),
-        );
+        let releases: Vec<_> = self
+            .releases()
+            .filter(|release| release.agent_version == *version)
+            .collect();
         if releases.is_empty() {
             return Some(format!(
                 "no release has agent version {version}; publish one with a `release` step"

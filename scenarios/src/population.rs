@@ -119,7 +119,10 @@ impl Population {
         let protocol = raw.protocol.or(Protocol::Pbx)?;
         let inapplicable_key = match protocol {
             Protocol::Pbx => raw.wrong_keys.valid().map(Located::location),
-            Protocol::CheckIn => (raw.servers_per_cluster.valid().map(Located::location))
+            Protocol::CheckIn => raw
+                .servers_per_cluster
+                .valid()
+                .map(Located::location)
                 .or_else(|| raw.wrong_images.valid().map(Located::location)),
         };
         if let Some(at) = inapplicable_key {
@@ -280,9 +283,10 @@ pub(crate) fn apportion(shares: &[Share], count: u64) -> Vec<u64> {
         .enumerate()
         .map(|(index, share)| {
             cumulative += share.get();
-            let until = match last.is_some_and(|last| index >= last) {
-                true => count,
-                false => ((cumulative * count as f64).round() as u64).min(count),
+            let until = if last.is_some_and(|last| index >= last) {
+                count
+            } else {
+                ((cumulative * count as f64).round() as u64).min(count)
             };
             let part = until - assigned;
             assigned = until;

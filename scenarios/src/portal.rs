@@ -64,9 +64,10 @@ impl SiteSpec {
     /// The request body of the control API's `PUT /sites/{id}` for site number `site`.
     pub fn to_json(&self, site: u64) -> Value {
         let services = (1..=self.services).map(|number| {
-            let host = match self.broken && number == self.services {
-                true => format!("web-{number};"),
-                false => format!("web-{number}"),
+            let host = if self.broken && number == self.services {
+                format!("web-{number};")
+            } else {
+                format!("web-{number}")
             };
             json!({"type": "http", "port": 8080, "host": host, "domain": "apps.example"})
         });

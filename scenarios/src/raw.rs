@@ -786,9 +786,10 @@ impl crate::form::FromToml for Entry {
             name: table.optional("name", reader),
             repeat: table.optional("repeat", reader),
             action_bytes: crate::form::size_of_value(node.value),
-            at: match table.has("once") {
-                true => table.optional("at", reader),
-                false => table.required("at", reader),
+            at: if table.has("once") {
+                table.optional("at", reader)
+            } else {
+                table.required("at", reader)
             },
             once: table.optional("once", reader),
             action: table.required("do", reader),

@@ -71,8 +71,9 @@ pub fn scenario() -> String {
     describe(&mut page, &mut shared, "", &raw::Scenario::schema());
     for (key, values) in shared.value_lists {
         let meaning = |keyword: &String| Outcomes::description_of(keyword);
-        let (documented, plain): (Vec<_>, Vec<_>) =
-            (values.into_iter()).partition(|keyword| meaning(keyword).is_some());
+        let (documented, plain): (Vec<_>, Vec<_>) = values
+            .into_iter()
+            .partition(|keyword| meaning(keyword).is_some());
         if !documented.is_empty() {
             let rows = documented.iter().map(|keyword| {
                 let help = meaning(keyword).unwrap_or_default();

@@ -113,13 +113,14 @@ fn validate(source: &Located<String>, reader: &mut Reader) {
 impl ResponseCheck {
     /// A description, such as ``check `json`: all `sync` responses satisfy `status == 200` ``.
     pub fn text(&self) -> String {
-        let code = |source: &str| Vec::from_iter(source.split_whitespace()).join(" ");
-        let share = match self.tolerates_failures() {
-            true => format!("at least {} of the", Quantity::Share(self.at_least.get())),
-            false => "all".to_owned(),
+        let code = |source: &str| source.split_whitespace().collect::<Vec<_>>().join(" ");
+        let share = if self.tolerates_failures() {
+            format!("at least {} of the", Quantity::Share(self.at_least.get()))
+        } else {
+            "all".to_owned()
         };
         let endpoint = self.endpoint.map(|it| format!("{it} "));
-        let when = (self.when.as_ref()).map(|it| format!(" with `{}`", code(it)));
+        let when = self.when.as_ref().map(|it| format!(" with `{}`", code(it)));
         protocol::text::escape_controls(&format!(
             "check `{}`: {share} {}responses{} satisfy `{}`",
             self.name,
@@ -209,7 +210,8 @@ struct Headers(BTreeMap<String, Value>);
 impl Object for Headers {
     fn get_value(self: &Arc<Self>, key: &Value) -> Option<Value> {
         let name = key.as_str()?.to_ascii_lowercase();
-        (self.0.get(&name))
+        self.0
+            .get(&name)
             .or_else(|| self.0.get(&name.replace('_', "-")))
             .cloned()
     }
@@ -243,7 +245,8 @@ impl CompiledChecks {
                     .parse(source)
                     .expect("expressions are validated when the scenario is parsed")
             };
-            let (when, that) = (check.when.as_ref().map(&mut parse), parse(&check.that));
+            let when = check.when.as_ref().map(&mut parse);
+            let that = parse(&check.that);
             Compiled {
                 name: check.name.clone(),
                 endpoint: check.endpoint,
@@ -267,10 +270,18 @@ impl CompiledChecks {
 
     /// The name of each check that selects the response, with the cause if it fails. A cause never quotes the response.
     pub fn run(&self, response: &CheckedResponse<'_>) -> Vec<(&str, Result<(), String>)> {
-        let checks =
-            || (self.0.iter()).filter(|it| it.endpoint.is_none_or(|it| it == response.endpoint));
-        let used = BTreeSet::from_iter(checks().flat_map(|it| it.variables.iter().copied()));
-        let context = BTreeMap::from_iter(used.into_iter().map(|it| (it, response.variable(it))));
+        let checks = || {
+            self.0
+                .iter()
+                .filter(|it| it.endpoint.is_none_or(|it| it == response.endpoint))
+        };
+        let used: BTreeSet<_> = checks()
+            .flat_map(|it| it.variables.iter().copied())
+            .collect();
+        let context: BTreeMap<_, _> = used
+            .into_iter()
+            .map(|it| (it, response.variable(it)))
+            .collect();
         let outcomes = checks().filter_map(|check| {
             let outcome = match check.when.as_ref().map(|it| is_true(it, &context)) {
                 Some(Ok(false)) => return None,
@@ -281,7 +292,8 @@ impl CompiledChecks {
                     Err(cause) => Err(format!("`that` {cause}")),
                 },
             };
-            let (status, endpoint) = (response.status, response.endpoint);
+            let status = response.status;
+            let endpoint = response.endpoint;
             let locate = |cause| format!("for an HTTP {status} response to {endpoint}, {cause}");
             Some((check.name.as_str(), outcome.map_err(locate)))
         });

@@ -41,9 +41,10 @@ impl Share {
 
     /// `all agents`, `20 % of the agents`.
     pub(crate) fn describe(self, plural: &str) -> String {
-        match self.0 >= 1.0 {
-            true => format!("all {plural}"),
-            false => format!("{self} of the {plural}"),
+        if self.0 >= 1.0 {
+            format!("all {plural}")
+        } else {
+            format!("{self} of the {plural}")
         }
     }
 

@@ -130,7 +130,8 @@ fn has_deadline(check: &Check) -> bool {
 
 /// Removes the other checks from a scenario. Returns it with the check's new identity.
 fn isolate(case: &Case) -> (Draft, Check) {
-    let (mut draft, mut check) = (case.draft.clone(), case.failure.check.clone());
+    let mut draft = case.draft.clone();
+    let mut check = case.failure.check.clone();
     time::make_absolute(&mut draft);
     let mut required: Vec<Value> = Vec::new();
     if let Check::Expectation(failed) = check {
@@ -179,7 +180,8 @@ struct Shrinker<'a, R> {
 impl<R: Runner> Shrinker<'_, R> {
     /// Tries each edit in turn, and keeps those that preserve the failure. Returns whether any did.
     fn apply(&mut self, edits_of: impl Fn(&Draft) -> Vec<Edit>) -> bool {
-        let (mut position, mut has_shrunk) = (0, false);
+        let mut position = 0;
+        let mut has_shrunk = false;
         loop {
             let edits = edits_of(&self.best.draft);
             let edits = edits.get(position..).unwrap_or_default();
@@ -200,7 +202,8 @@ impl<R: Runner> Shrinker<'_, R> {
         if self.rejected.contains(edit) {
             return None;
         }
-        let (before, check) = (&self.best.draft, &self.best.failure.check);
+        let before = &self.best.draft;
+        let check = &self.best.failure.check;
         let draft = edit.apply(before);
         if draft == *before || self.has_deadline && !edit::keeps_goal_reachable(before, &draft) {
             return None;
@@ -281,7 +284,8 @@ mod tests {
         assert_eq!(shrunk.name(), "recovery");
         assert_eq!((draft.agents(), draft.steps()), (1, 3), "{draft}");
         let time = |pointer| crate::draft::duration_of(draft.get(pointer).unwrap()).unwrap();
-        let (cleared, after) = (time("/timeline/2/at"), time("/expect/0/recovery/after"));
+        let cleared = time("/timeline/2/at");
+        let after = time("/expect/0/recovery/after");
         assert!(cleared < Duration::from_secs(10), "{draft}");
         assert_eq!((after - cleared).as_secs(), 600);
         assert_eq!((draft.duration() - after).as_secs(), 1_800);

@@ -212,7 +212,9 @@ mod tests {
         let selected = |written: &str| {
             let range = range(written).unwrap();
             let versions = ["1.4.0", "1.5.0-rc.1", "1.5.0", "1.10.0", "dev"].into_iter();
-            Vec::from_iter(versions.filter(|version| range.contains(&version.parse().unwrap())))
+            versions
+                .filter(|version| range.contains(&version.parse().unwrap()))
+                .collect::<Vec<_>>()
         };
         assert_eq!(selected("{ below = '1.5.0' }"), ["1.4.0", "1.5.0-rc.1"]);
         assert_eq!(selected("{ at_least = '1.5' }"), ["1.5.0", "1.10.0"]);

@@ -151,7 +151,8 @@ impl Expected {
                 share,
                 within,
             } => {
-                let (after, within) = (Micros::from(*after), Micros::from(*within));
+                let after = Micros::from(*after);
+                let within = Micros::from(*within);
                 format!(
                     "after {after}, {} recover within {within}",
                     share.describe("agents")
@@ -268,13 +269,12 @@ impl Expected {
                 ..
             } => {
                 let at_most = Micros::from(*at_most);
-                match *percentile >= 100.0 {
-                    true => {
-                        format!("no agent goes longer than {at_most} without a successful sync")
-                    }
-                    false => format!(
+                if *percentile >= 100.0 {
+                    format!("no agent goes longer than {at_most} without a successful sync")
+                } else {
+                    format!(
                         "{percentile} % of the gaps between successful syncs are at most {at_most}"
-                    ),
+                    )
                 }
             }
             Expected::SyncDeficit { at_most, .. } => {
@@ -301,7 +301,8 @@ impl Expected {
                 share,
                 within,
             } => {
-                let (after, within) = (Micros::from(*after), Micros::from(*within));
+                let after = Micros::from(*after);
+                let within = Micros::from(*within);
                 format!("after {after}, {share} of the agents recover within {within}")
             }
             Expected::Agents { state, limit, .. } => {
@@ -320,7 +321,8 @@ impl Expected {
             }
             Expected::Peak { at_most, .. } => match at_most {
                 PeakLimit::Times(times, steady) => {
-                    let (ratio, steady) = (Quantity::Ratio(*times), steady.to_string());
+                    let ratio = Quantity::Ratio(*times);
+                    let steady = steady.to_string();
                     let text = format!("the peak rate is at most {ratio} the mean rate {steady}");
                     format!("{}, allowing for randomness", text.trim_end())
                 }

@@ -47,7 +47,9 @@ impl<'a> From<&'a RunResult> for Evidence<'a> {
         Evidence {
             window: result.run.window,
             agents: result.populations.iter().map(|part| part.count).sum(),
-            updatable: (result.populations.iter())
+            updatable: result
+                .populations
+                .iter()
                 .filter(|part| part.protocol == Protocol::Pbx)
                 .map(|part| part.count)
                 .sum(),

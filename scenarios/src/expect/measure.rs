@@ -178,7 +178,8 @@ impl Expected {
         bound: &Bound,
         evidence: &Evidence<'_>,
     ) -> Option<ViolationDetails> {
-        let (series, fleet) = (evidence.series, evidence.fleet);
+        let series = evidence.series;
+        let fleet = evidence.fleet;
         let window = self.window(evidence.window);
         let violates = |step: &Window| {
             let value = self.measure_in_series(*step, evidence);
@@ -187,7 +188,9 @@ impl Expected {
         // If the limit tolerates some offenders, the first one does not mark the time of the
         // violation.
         let first_violation = |agents: &WorstAgents, allowed: u64| {
-            (agents.since()).filter(|_| bound.limit() == Quantity::Count(allowed))
+            agents
+                .since()
+                .filter(|_| bound.limit() == Quantity::Count(allowed))
         };
         let step = match self {
             Expected::Enrolled { .. } => {
@@ -420,9 +423,10 @@ impl Expected {
                 let value = latencies.quantile(metric, window, percentile / 100.0)?;
                 let limit = Micros::from(*at_most);
                 // A value that the series cannot distinguish from the limit passes.
-                Some(Quantity::Micros(match are_distinguishable(value, limit) {
-                    true => value,
-                    false => value.min(limit),
+                Some(Quantity::Micros(if are_distinguishable(value, limit) {
+                    value
+                } else {
+                    value.min(limit)
                 }))
             }
             Expected::Peak { at_most, .. } => {
@@ -622,18 +626,20 @@ impl Expected {
     /// The request samples in the expectation's time range. `None` if the range is empty or was not
     /// recorded.
     pub(super) fn samples<'a>(&self, evidence: &Evidence<'a>) -> Option<&'a Samples> {
-        match self.during().is_unbounded() {
-            true => (evidence.window.length() > Micros::ZERO).then_some(evidence.samples),
-            false => Some(&self.find_excerpt(evidence)?.samples),
+        if self.during().is_unbounded() {
+            (evidence.window.length() > Micros::ZERO).then_some(evidence.samples)
+        } else {
+            Some(&self.find_excerpt(evidence)?.samples)
         }
     }
 
     /// The sync statistics in the expectation's time range. `None` if the range is empty or was not
     /// recorded.
     pub(super) fn syncs<'a>(&self, evidence: &Evidence<'a>) -> Option<&'a Syncs> {
-        match self.during().is_unbounded() {
-            true => Some(&evidence.fleet.syncs),
-            false => Some(&self.find_excerpt(evidence)?.syncs),
+        if self.during().is_unbounded() {
+            Some(&evidence.fleet.syncs)
+        } else {
+            Some(&self.find_excerpt(evidence)?.syncs)
         }
     }
 

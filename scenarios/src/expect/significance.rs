@@ -46,9 +46,10 @@ impl BusiestSecond {
 
     /// The limit including the allowance for random variation.
     pub(super) fn with_allowance(self) -> f64 {
-        match self.has_too_few_requests() {
-            true => self.limit,
-            false => self.limit + Self::DEVIATIONS * (self.limit / self.baseline).sqrt(),
+        if self.has_too_few_requests() {
+            self.limit
+        } else {
+            self.limit + Self::DEVIATIONS * (self.limit / self.baseline).sqrt()
         }
     }
 }

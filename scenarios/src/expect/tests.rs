@@ -55,7 +55,8 @@ impl Run {
             let outcome = if second == 50 { REPLAYED } else { Outcome::Ok };
             run.request(Endpoint::Sync, outcome, 10 + second, 5);
             // Nine of ten agents are healthy, and eight from 70 s on.
-            let (at, healthy) = (Micros::from_seconds(10 + second), 9 - second / 60);
+            let at = Micros::from_seconds(10 + second);
+            let healthy = 9 - second / 60;
             run.recorder.gauge(Gauge::Healthy, at, healthy);
             run.recorder.gauge(Gauge::InFlight, at, second / 60);
             run.recorder.gauge(Gauge::Down, at, 10 - healthy);
@@ -380,7 +381,7 @@ fn failure_names_time_and_agents() {
         limit: Limit::AtMost(0),
         during: until_90s,
     };
-    run.recorder = (run.recorder).with_windows(none_in_range.excerpt(WINDOW));
+    run.recorder = run.recorder.with_windows(none_in_range.excerpt(WINDOW));
     run.request(Endpoint::Sync, REPLAYED, 60, 5);
     for second in 20..30 {
         run.request(Endpoint::Sync, Outcome::Ok, second, 20);

@@ -43,10 +43,8 @@ impl TimeRange {
         schedule: &Schedule<'_>,
         reader: &mut Reader,
     ) -> Option<Self> {
-        let (from, to) = (
-            schedule.start_time(from, reader),
-            schedule.end_time(to, reader),
-        );
+        let from = schedule.start_time(from, reader);
+        let to = schedule.end_time(to, reader);
         let duration = schedule.duration;
         if let (Some(from), Some(duration)) = (from.valid(), duration)
             && from.value.0 >= duration.value
@@ -75,7 +73,8 @@ impl TimeRange {
         if let (Some(from), Some(to)) = (from.valid(), to.valid())
             && from.value.0 >= to.value.0
         {
-            let (first, last) = (duration_text(from.value.0), duration_text(to.value.0));
+            let first = duration_text(from.value.0);
+            let last = duration_text(to.value.0);
             let swapped = format!("from = \"{last}\", to = \"{first}\"");
             let swapped = (first != last).then_some(Suggestion::Write(swapped));
             let message =

@@ -247,7 +247,9 @@ impl FaultRules {
 
     /// Whether there is a rule for `site`, active or expired.
     pub fn has(&self, site: FaultSite) -> bool {
-        (self.rules.iter()).any(|active| active.rule.fault.site() == site)
+        self.rules
+            .iter()
+            .any(|active| active.rule.fault.site() == site)
     }
 
     /// The time from `at_ms` until the triggered rule expires, or `None` if it has expired or was
@@ -418,7 +420,10 @@ impl ActiveRule {
         } = &*self.rule;
         let seed = self.seed;
         let draw = |purpose, number| draw(seed, purpose, target_key, number);
-        if (when.share).is_some_and(|share| draw(DrawPurpose::Share, 0) >= share.get()) {
+        if when
+            .share
+            .is_some_and(|share| draw(DrawPurpose::Share, 0) >= share.get())
+        {
             return None;
         }
         counters.requests += 1;
@@ -428,10 +433,11 @@ impl ActiveRule {
         };
         let is_selected = when.from.is_none_or(|from| number >= from)
             && when.to.is_none_or(|to| number <= to)
-            && (when.every)
+            && when
+                .every
                 .is_none_or(|every| (number - when.from.unwrap_or(1)).is_multiple_of(every))
             && times.is_none_or(|times| counters.triggered < times)
-            && (when.probability).is_none_or(|probability: Share| {
+            && when.probability.is_none_or(|probability: Share| {
                 draw(DrawPurpose::Trigger, number) < probability.get()
             });
         if !is_selected || !is_applicable(fault) {
@@ -493,12 +499,17 @@ impl When {
             cluster,
         } = context.who;
         let matches_name = |names: &Option<NamePatterns>, name: Option<&str>| {
-            (names.as_ref()).is_none_or(|names| name.is_some_and(|name| names.matches(name)))
+            names
+                .as_ref()
+                .is_none_or(|names| name.is_some_and(|name| names.matches(name)))
         };
         self.endpoint
             .is_none_or(|endpoint| context.endpoint == Some(endpoint))
             && self.step.is_none_or(|step| context.step == Some(step))
-            && (self.agent.as_ref()).is_none_or(|expected| agent == Some(expected))
+            && self
+                .agent
+                .as_ref()
+                .is_none_or(|expected| agent == Some(expected))
             && matches_name(&self.node, node)
             && matches_name(&self.cluster, cluster)
     }

@@ -70,7 +70,9 @@ impl Scenario {
         lifetimes.retain(|it| !it.is_from_profile);
 
         let mut audit = Audit::default();
-        let active: BTreeSet<&str> = (lifetimes.iter().filter(|it| !it.is_empty()))
+        let active: BTreeSet<&str> = lifetimes
+            .iter()
+            .filter(|it| !it.is_empty())
             .map(|it| it.rule().name.as_str())
             .collect();
         let mut warned = BTreeSet::new();
@@ -80,7 +82,10 @@ impl Scenario {
         for lifetime in &lifetimes {
             let name = &lifetime.rule().name;
             if !active.contains(name.as_str()) {
-                (audit.never_active.entry(name.clone())).or_insert_with(|| late_start(lifetime));
+                audit
+                    .never_active
+                    .entry(name.clone())
+                    .or_insert_with(|| late_start(lifetime));
             } else if let Some(warning) = early_end(lifetime)
                 .or_else(|| blocks_update(lifetime.rule()))
                 .or_else(|| names.as_ref()?.unknown_in(lifetime.rule()))
@@ -106,7 +111,9 @@ impl Scenario {
         }
         if audit.warnings.len() > WARNINGS_MAX {
             let omitted = audit.warnings.drain(WARNINGS_MAX - 1..).count();
-            (audit.warnings).push(format!("{omitted} more warnings about faults are omitted"));
+            audit
+                .warnings
+                .push(format!("{omitted} more warnings about faults are omitted"));
         }
         audit
     }

@@ -49,7 +49,9 @@ impl FaultRule {
                 .as_ref()
                 .map(|it| format!("population `{it}`")),
             when.node.as_ref().map(|it| patterns("node", it)),
-            (when.label.is_some()).then(|| format!("nodes labelled {}", list(labels.collect()))),
+            when.label
+                .is_some()
+                .then(|| format!("nodes labelled {}", list(labels.collect()))),
             when.cluster.as_ref().map(|it| patterns("cluster", it)),
         ];
         let targets: Vec<_> = targets.into_iter().flatten().collect();
@@ -72,7 +74,9 @@ impl FaultRule {
                 (from, Some(to)) if from == to => Some(format!("only {event} {from}")),
                 (from, Some(to)) => Some(format!("{event}s {from} to {to}")),
             },
-            (when.every.filter(|it| *it > 1)).map(|it| format!("1 in {it} {event}s")),
+            when.every
+                .filter(|it| *it > 1)
+                .map(|it| format!("1 in {it} {event}s")),
             when.probability.map(|it| format!("with probability {it}")),
             self.times.map(|times| match times {
                 1 => "once per agent".to_owned(),
@@ -100,7 +104,8 @@ fn effect(fault: &Fault) -> String {
                 ResponsePart::Head => "response headers",
                 ResponsePart::Body => "response body",
             };
-            let (piece, every) = (bytes(slow.bytes), span(slow.every));
+            let piece = bytes(slow.bytes);
+            let every = span(slow.every);
             return format!("slow {part} ({piece} every {every})");
         }
         Fault::FlipBit(Bit::OfByte(byte)) => return format!("flipped bit in response byte {byte}"),
@@ -190,9 +195,10 @@ fn problem(problem: &Problem) -> String {
     ];
     let details: Vec<_> = details.into_iter().flatten().collect();
     let response = status_and_code(problem);
-    match details.is_empty() {
-        true => response,
-        false => format!("{response} ({})", details.join(", ")),
+    if details.is_empty() {
+        response
+    } else {
+        format!("{response} ({})", details.join(", "))
     }
 }
 

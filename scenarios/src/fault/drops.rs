@@ -36,7 +36,7 @@ impl Drops {
             .profile
             .initial_rules(scenario.portal.chance);
         let timed = scenario.timeline.iter().filter(|step| step.once.is_none());
-        let timed = Vec::from_iter(timed.map(|step| (step.at.into(), &step.action)));
+        let timed: Vec<_> = timed.map(|step| (step.at.into(), &step.action)).collect();
         let mut rules = Vec::new();
         let mut add = |window: Window, rule: &FaultRule| {
             rules.extend(

@@ -75,7 +75,9 @@ impl NumberedNames {
             .parse::<u64>()
             .ok()
             .filter(|_| !digits.starts_with('0'));
-        (number.zip(self.counts.get(prefix))).is_some_and(|(number, count)| number <= *count)
+        number
+            .zip(self.counts.get(prefix))
+            .is_some_and(|(number, count)| number <= *count)
     }
 
     fn has_match(&self, pattern: &Pattern) -> bool {
@@ -103,7 +105,8 @@ mod tests {
             ("a-0x-".to_owned(), 2),
             ("b2-".to_owned(), 1),
         ]);
-        let all: Vec<String> = (counts.iter())
+        let all: Vec<String> = counts
+            .iter()
             .flat_map(|(prefix, count)| (1..=*count).map(move |number| format!("{prefix}{number}")))
             .collect();
         let names = NumberedNames::new(counts);

@@ -47,7 +47,8 @@ pub(super) fn find<'a>(lifetimes: &[Lifetime<'a>], populations: &[Population]) -
                 && !overlaps.contains_key(hidden.name.as_str())
                 && may_select_same_event(by, hidden, populations)
             {
-                let (by, hidden) = (by.name.as_str(), hidden.name.as_str());
+                let by = by.name.as_str();
+                let hidden = hidden.name.as_str();
                 overlaps.insert(hidden, Overlap { hidden, by, window });
             }
         }
@@ -61,7 +62,8 @@ fn hiding_order<'a>(
     earlier: &'a FaultRule,
     later: &'a FaultRule,
 ) -> Option<(&'a FaultRule, &'a FaultRule)> {
-    let (first, second) = (&earlier.fault, &later.fault);
+    let first = &earlier.fault;
+    let second = &later.fault;
     let site = first.site();
     let takes_one_fault = match site {
         FaultSite::Connection => matches!((first, second), (Fault::Tls(_), Fault::Tls(_))),
@@ -116,13 +118,18 @@ fn selects_every_event(rule: &FaultRule) -> bool {
 fn may_select_same_event(a: &FaultRule, b: &FaultRule, populations: &[Population]) -> bool {
     /// Whether two conditions can both match. One that is not set matches everything.
     fn agree<T>(a: &Option<T>, b: &Option<T>, intersect: impl Fn(&T, &T) -> bool) -> bool {
-        (a.as_ref().zip(b.as_ref())).is_none_or(|(a, b)| intersect(a, b))
+        a.as_ref()
+            .zip(b.as_ref())
+            .is_none_or(|(a, b)| intersect(a, b))
     }
     let affects = |rule: &FaultRule, endpoint: Endpoint| {
         rule.when.endpoint.is_none_or(|it| it == endpoint) && rule.fault.applies_to(Some(endpoint))
     };
-    let (a_when, b_when) = (a.when_by_names(), b.when_by_names());
-    (Endpoint::ALL.iter()).any(|it| affects(a, *it) && affects(b, *it))
+    let a_when = a.when_by_names();
+    let b_when = b.when_by_names();
+    Endpoint::ALL
+        .iter()
+        .any(|it| affects(a, *it) && affects(b, *it))
         && agree(&a_when.step, &b_when.step, |a, b| a == b)
         && agree(&a_when.agent, &b_when.agent, |a, b| a == b)
         && agree(
@@ -133,7 +140,9 @@ fn may_select_same_event(a: &FaultRule, b: &FaultRule, populations: &[Population
         && agree(&a_when.node, &b_when.node, NamePatterns::intersect)
         && agree(&a_when.cluster, &b_when.cluster, NamePatterns::intersect)
         && agree(&a_when.label, &b_when.label, |a, b| {
-            (populations.iter()).any(|it| it.has_labels(a) && it.has_labels(b))
+            populations
+                .iter()
+                .any(|it| it.has_labels(a) && it.has_labels(b))
         })
 }
 
@@ -148,6 +157,9 @@ impl NamePatterns {
             }
         };
         self.0.len().saturating_mul(other.0.len()) > PAIRS_MAX
-            || (self.0.iter()).any(|a| other.0.iter().any(|b| covers(a, b) || covers(b, a)))
+            || self
+                .0
+                .iter()
+                .any(|a| other.0.iter().any(|b| covers(a, b) || covers(b, a)))
     }
 }

@@ -388,7 +388,8 @@ fn check(rule: &FaultRule, node: &Node<'_>, reader: &mut Reader) -> Option<()> {
     if let RuleDuration::For(lasts) = rule.lasts
         && rule.when.after >= lasts
     {
-        let (after, lasts) = (duration_text(rule.when.after), duration_text(lasts));
+        let after = duration_text(rule.when.after);
+        let lasts = duration_text(lasts);
         let message = format!(
             "`when.after` is {after}, but the rule expires after {lasts}: it would never trigger"
         );
@@ -617,7 +618,7 @@ impl FaultRule {
         let affected = Endpoint::ALL
             .iter()
             .filter(|endpoint| self.fault.applies_to(Some(**endpoint)));
-        let by_fault = match Vec::from_iter(affected)[..] {
+        let by_fault = match affected.into_iter().collect::<Vec<_>>()[..] {
             [only] => Some(*only),
             _ => None,
         };

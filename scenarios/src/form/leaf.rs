@@ -340,12 +340,13 @@ impl Name {
         let is_valid = (1..=40).contains(&text.len())
             && text.bytes().all(is_name_byte)
             && !text.starts_with('-');
-        match is_valid {
-            true => Ok(Self(text)),
-            false => Err(format!(
+        if is_valid {
+            Ok(Self(text))
+        } else {
+            Err(format!(
                 "`{}` is not a valid name: use 1 to 40 of a-z 0-9 -, not beginning with -",
                 sanitize(&text)
-            )),
+            ))
         }
     }
 }
@@ -548,14 +549,17 @@ impl_keyword!(
 );
 
 pub(crate) fn keywords_schema<K: Keyword>() -> Value {
-    let keywords = Vec::from_iter(K::keywords().into_iter().map(|(keyword, _)| keyword));
+    let keywords: Vec<_> = K::keywords()
+        .into_iter()
+        .map(|(keyword, _)| keyword)
+        .collect();
     json!({ "enum": keywords })
 }
 
 pub(crate) fn documented_keywords_schema<K: StringEnum>() -> Value {
     let keywords = K::NAMES.iter().zip(K::DESCRIPTIONS);
     let keywords = keywords.map(|(keyword, help)| json!({"const": keyword, "description": help}));
-    json!({"description": K::ABOUT, "oneOf": Vec::from_iter(keywords)})
+    json!({"description": K::ABOUT, "oneOf": keywords.into_iter().collect::<Vec<_>>()})
 }
 
 pub(crate) fn labels<L: Label>() -> Vec<(&'static str, L)> {
@@ -615,11 +619,10 @@ fn names_of_status(status: u16, is_known: impl Fn(&str) -> bool) -> Option<Sugge
     let names = codes
         .map(|code| code.as_str())
         .chain([Outcome::of_status(status).label()]);
-    let names = Vec::from_iter(
-        names
-            .filter(|name| is_known(name))
-            .map(|name| format!("\"{name}\"")),
-    );
+    let names: Vec<_> = names
+        .filter(|name| is_known(name))
+        .map(|name| format!("\"{name}\""))
+        .collect();
     Some(Suggestion::Write(if names.is_empty() {
         format!("the fault {{ page = {status} }}, because no code has this status")
     } else {
@@ -781,9 +784,10 @@ pub(crate) fn duration_text(duration: Duration) -> String {
             us %= length;
         }
     }
-    match text.is_empty() {
-        true => "0s".to_owned(),
-        false => text,
+    if text.is_empty() {
+        "0s".to_owned()
+    } else {
+        text
     }
 }
 

@@ -120,8 +120,9 @@ fn order(left: &Value, right: &Value) -> Result<Ordering, String> {
 
 /// Fails if minijinja, which orders all text by its characters, would put numbers or versions in the wrong order.
 pub(super) fn check_sortable(values: impl Iterator<Item = Value>) -> Result<(), String> {
-    let mut texts =
-        Vec::from_iter(values.filter(|value| value.as_str().and_then(Version::parse).is_some()));
+    let mut texts: Vec<_> = values
+        .filter(|value| value.as_str().and_then(Version::parse).is_some())
+        .collect();
     texts.sort();
     if texts.is_sorted_by(|left, right| order(left, right).is_ok_and(Ordering::is_le)) {
         return Ok(());
@@ -141,7 +142,8 @@ fn contains(container: &Value, item: &Value) -> Result<bool, String> {
         return Err(mismatch(item, container));
     }
     // A list may mix types, as long as one of them fits.
-    let (mut error, mut has_same_type) = (None, false);
+    let mut error = None;
+    let mut has_same_type = false;
     for other in items(container) {
         match equal(item, &other) {
             Ok(true) => return Ok(true),

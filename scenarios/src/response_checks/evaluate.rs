@@ -68,7 +68,11 @@ fn missing(path: Option<String>) -> String {
 }
 
 fn inapplicable(name: &str, operands: &[Value]) -> String {
-    let types = Vec::from_iter(operands.iter().map(type_name)).join(" and ");
+    let types = operands
+        .iter()
+        .map(type_name)
+        .collect::<Vec<_>>()
+        .join(" and ");
     format!(
         "cannot be evaluated: `{name}` does not accept the {} that it got ({types}); test or convert the value first",
         if operands.len() == 1 {
@@ -148,9 +152,10 @@ impl Evaluator<'_> {
             _ => {
                 let mut operands = Vec::with_capacity(nodes.len());
                 for node in nodes {
-                    operands.push(match operands.is_empty() && operation.accepts_missing() {
-                        true => self.optional(node)?,
-                        false => self.required(node)?,
+                    operands.push(if operands.is_empty() && operation.accepts_missing() {
+                        self.optional(node)?
+                    } else {
+                        self.required(node)?
                     });
                 }
                 return self.apply(operation, &operands);
@@ -264,9 +269,10 @@ impl Evaluator<'_> {
             "true" | "false" => all_are(ValueKind::Bool) || all_are(ValueKind::None),
             _ => true,
         };
-        match is_applicable {
-            true => self.call(name, operands, |state| state.perform_test(name, operands)),
-            false => Err(inapplicable(name, operands)),
+        if is_applicable {
+            self.call(name, operands, |state| state.perform_test(name, operands))
+        } else {
+            Err(inapplicable(name, operands))
         }
     }
 

@@ -59,7 +59,8 @@ pub(super) fn call(
     name: &str,
     operands: &[Value],
 ) -> Result<Value, Error> {
-    let (receiver, arguments) = (&operands[0], &operands[1..]);
+    let receiver = &operands[0];
+    let arguments = &operands[1..];
     let invalid = || Error::from(ErrorKind::InvalidOperation);
     if receiver.kind() == ValueKind::Map {
         return match (name, arguments) {
@@ -90,9 +91,10 @@ pub(super) fn call(
         "islower" => state.perform_test("lower", operands)?.into(),
         "isupper" => state.perform_test("upper", operands)?.into(),
         "startswith" | "endswith" => {
-            let choices = match super::compare::is_list(&arguments[0]) {
-                true => arguments[0].try_iter()?.collect(),
-                false => arguments.to_vec(),
+            let choices = if super::compare::is_list(&arguments[0]) {
+                arguments[0].try_iter()?.collect()
+            } else {
+                arguments.to_vec()
             };
             let choices: Option<Vec<_>> = choices.iter().map(Value::as_str).collect();
             let fits = |it: &str| {

@@ -34,7 +34,10 @@ pub(super) fn validate(node: &Node) -> Result<(), Mistake> {
 }
 
 fn check_endpoints(node: &Node, operation: &Operation, operands: &[Node]) -> Result<(), Mistake> {
-    let labels = Vec::from_iter(Endpoint::ALL.iter().map(|endpoint| endpoint.label()));
+    let labels: Vec<_> = Endpoint::ALL
+        .iter()
+        .map(|endpoint| endpoint.label())
+        .collect();
     let test = match operation {
         Operation::Compare(tests) => tests[0],
         Operation::Test(name) | Operation::Method(name) => name,
@@ -62,7 +65,7 @@ fn check_endpoints(node: &Node, operation: &Operation, operands: &[Node]) -> Res
     }
     let outcome =
         |label: &&str| is_true(node, &BTreeMap::from([("endpoint", (*label).into())])).ok();
-    let outcomes = Vec::from_iter(labels.iter().map(outcome));
+    let outcomes: Vec<_> = labels.iter().map(outcome).collect();
     match outcomes[0] {
         Some(first) if outcomes.iter().all(|other| *other == Some(first)) => Err(format!(
             "has a test that is {first} for every endpoint; their names are {}",
@@ -91,25 +94,25 @@ fn check_headers(operation: &Operation, operands: &[Node]) -> Result<(), Mistake
         (Operation::Filter(name), [subject, arguments @ ..])
             if matches!(name.as_str(), "select" | "reject") && has_header_names(subject, true) =>
         {
-            Vec::from_iter(arguments.iter().skip(1).flat_map(texts))
+            arguments.iter().skip(1).flat_map(texts).collect::<Vec<_>>()
         }
         (Operation::Filter(name), [subject, Node::Constant(position), arguments @ ..])
             if matches!(name.as_str(), "selectattr" | "rejectattr")
                 && is_header_pairs(subject)
                 && position.to_string() == "0" =>
         {
-            Vec::from_iter(arguments.iter().skip(1).flat_map(texts))
+            arguments.iter().skip(1).flat_map(texts).collect::<Vec<_>>()
         }
         (
             Operation::Compare(_) | Operation::Test(_),
             [Node::Apply(Operation::List, pair), pairs],
-        ) if is_header_pairs(pairs) => Vec::from_iter(pair.iter().take(1).flat_map(texts)),
+        ) if is_header_pairs(pairs) => pair.iter().take(1).flat_map(texts).collect::<Vec<_>>(),
         (Operation::Compare(_) | Operation::Test(_) | Operation::Method(_), _)
             if operands
                 .iter()
                 .any(|operand| has_header_names(operand, false)) =>
         {
-            Vec::from_iter(operands.iter().flat_map(texts))
+            operands.iter().flat_map(texts).collect::<Vec<_>>()
         }
         _ => Vec::new(),
     };
@@ -168,7 +171,7 @@ fn is_header_pairs(node: &Node) -> bool {
 /// The text of a constant, or that of the constants in a list.
 fn texts(node: &Node) -> Vec<&str> {
     match node {
-        Node::Constant(value) => Vec::from_iter(value.as_str()),
+        Node::Constant(value) => value.as_str().into_iter().collect::<Vec<_>>(),
         Node::Apply(Operation::List, items) => items.iter().flat_map(texts).collect(),
         _ => Vec::new(),
     }

@@ -76,7 +76,8 @@ pub(super) struct Parser {
 impl Parser {
     pub(super) fn parse(&mut self, source: &str) -> Result<Node, Mistake> {
         let parsed = minijinja::machinery::parse_expr(source).map_err(|error| {
-            let detail = (error.detail())
+            let detail = error
+                .detail()
                 .map_or_else(|| error.kind().to_string(), crate::validation::sanitize);
             format!("is not a valid expression: {detail}")
         })?;
@@ -212,7 +213,11 @@ impl Parser {
         subject: Option<&Expr<'_>>,
         arguments: &[CallArg<'_>],
     ) -> Result<Node, Mistake> {
-        let mut operands = Vec::from_iter(subject.map(|it| self.node(it)).transpose()?);
+        let mut operands: Vec<_> = subject
+            .map(|it| self.node(it))
+            .transpose()?
+            .into_iter()
+            .collect();
         // A test for absence still needs the parents, or a misspelt one would pass it.
         let is_optional = match &operation {
             Operation::Test(name) => {

@@ -41,12 +41,12 @@ impl Scenario {
     /// If agents are to update to `version` later, or a selector would match them differently.
     pub fn use_agent_version(&mut self, version: &AgentVersion) -> Result<(), String> {
         let first = self.first_agent_version();
-        let mut named = Vec::from_iter(
-            self.portal
-                .document
-                .iter_mut()
-                .map(|it| &mut it.agent_version),
-        );
+        let mut named: Vec<_> = self
+            .portal
+            .document
+            .iter_mut()
+            .map(|it| &mut it.agent_version)
+            .collect();
         named.extend(
             self.timeline
                 .iter_mut()
@@ -193,7 +193,8 @@ impl Scenario {
                 continue;
             };
             let eligible = self.populations.iter().filter(|it| operation.is_for(it));
-            let (share, clusters) = (operation.share, eligible.map(Population::clusters).sum());
+            let share = operation.share;
+            let clusters = eligible.map(Population::clusters).sum();
             if share.get() > 0.0
                 && share.part().is_none()
                 && share.of(clusters) == 0
@@ -227,9 +228,12 @@ impl Scenario {
                 .map(|it| (REAL_TIME.to_owned(), format!("instead of tempo {it}"))),
         );
         map.extend(
-            (processes.agent_version.iter()).map(|it| (AGENT_VERSION.to_owned(), it.to_string())),
+            processes
+                .agent_version
+                .iter()
+                .map(|it| (AGENT_VERSION.to_owned(), it.to_string())),
         );
-        let cut_off = Vec::from_iter(processes.cut_off.iter().map(AgentVersion::as_str));
+        let cut_off: Vec<_> = processes.cut_off.iter().map(AgentVersion::as_str).collect();
         if !cut_off.is_empty() {
             map.insert(CUT_OFF.to_owned(), cut_off.join(" "));
         }
@@ -254,9 +258,10 @@ impl Scenario {
         {
             self.cut_off(&AgentVersion::new(version).map_err(|it| it.to_string())?)?;
         }
-        match overrides.contains_key(REAL_TIME) {
-            true => self.use_real_time(),
-            false => Ok(()),
+        if overrides.contains_key(REAL_TIME) {
+            self.use_real_time()
+        } else {
+            Ok(())
         }
     }
 }
@@ -427,7 +432,9 @@ mod tests {
 
     /// A scenario whose times are `n` times those at a tempo of 0.2.
     fn scenario(n: u32, version: &str) -> Scenario {
-        let (tempo, drift, rate) = (f64::from(n) / 5.0, 5000 / n, 10 / n);
+        let tempo = f64::from(n) / 5.0;
+        let drift = 5000 / n;
+        let rate = 10 / n;
         let [t1, t2, t3, t9] = [10, 20, 30, 90].map(|it| it * n);
         let text = format!(
             r#"
@@ -455,7 +462,8 @@ mod tests {
 
     #[test]
     fn an_adapted_scenario_equals_one_written_for_the_agent() {
-        let (mut adapted, mut expected) = (scenario(1, "1.4.0"), scenario(5, "0.2.0"));
+        let mut adapted = scenario(1, "1.4.0");
+        let mut expected = scenario(5, "0.2.0");
         adapted
             .use_agent_version(&"0.2.0".parse().unwrap())
             .unwrap();

@@ -71,9 +71,11 @@ impl RampChange {
     /// Changes the arrivals and the duration. The caller passes the other times through [`Self::time`].
     pub(super) fn apply(wanted: Duration, scenario: &mut raw::Scenario) -> Self {
         let mut arrivals = match &mut scenario.population {
-            Slot::Valid(populations) => {
-                Vec::from_iter(populations.value.iter_mut().map(|at| &mut at.value.arrival))
-            }
+            Slot::Valid(populations) => populations
+                .value
+                .iter_mut()
+                .map(|at| &mut at.value.arrival)
+                .collect::<Vec<_>>(),
             Slot::Absent | Slot::Invalid => Vec::new(),
         };
         let lengths = arrivals
@@ -242,7 +244,11 @@ mod tests {
         let scenario = with_ramp(text, "20s", None).unwrap();
         assert_eq!(times(&scenario), [20, 0, 80]);
         assert_eq!(
-            Vec::from_iter(scenario.timeline.iter().map(|step| step.at.as_secs())),
+            scenario
+                .timeline
+                .iter()
+                .map(|step| step.at.as_secs())
+                .collect::<Vec<_>>(),
             [0, 50, 56]
         );
     }

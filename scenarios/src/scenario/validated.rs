@@ -299,7 +299,7 @@ impl Scenario {
                 ramp.map(|ramp| RampChange::apply(as_written(ramp.length()), &mut raw));
             apply_overrides(&mut raw, &overrides, as_written, reader);
             let expectations = raw.expect.valid().into_iter().flat_map(|list| &list.value);
-            let locations = Vec::from_iter(expectations.map(Located::location));
+            let locations: Vec<_> = expectations.map(Located::location).collect();
             let earlier_errors = reader.errors.len();
             let mut scenario = Scenario::from_raw(raw, &counts, reader);
             if let Some(pace) = pace {
@@ -795,7 +795,11 @@ fn parse_timeline(
 /// Reports `wrong_keys` if the Manager does not require keys.
 fn check_keys(raw: &raw::Scenario, reader: &mut Reader) {
     let requires_keys = |portal: &Located<raw::Portal>| {
-        (portal.value.check_in_keys.valid()).is_some_and(|flag| flag.value)
+        portal
+            .value
+            .check_in_keys
+            .valid()
+            .is_some_and(|flag| flag.value)
     };
     if raw.portal.valid().is_some_and(requires_keys) {
         return;
@@ -818,7 +822,9 @@ fn check_cleared(raw: &[Located<raw::Entry>], initial_rules: &[Injection], reade
         raw::Action::Inject(inject) => Some(&inject.injection),
         _ => None,
     });
-    let known: BTreeSet<&str> = (initial_rules.iter().chain(injected))
+    let known: BTreeSet<&str> = initial_rules
+        .iter()
+        .chain(injected)
         .map(|injection| injection.rule.name.as_str())
         .collect();
     for action in actions() {

@@ -78,7 +78,11 @@ pub(super) fn fewer_agents(draft: &Draft) -> Vec<Edit> {
         let powers = powers.take_while(|power| *power < now);
         let counts: BTreeSet<u64> = powers.flat_map(|power| [power, now - power]).collect();
         edits.push(Edit::RemovePopulation(population));
-        edits.extend((counts.into_iter()).map(|count| Edit::SetCount { population, count }));
+        edits.extend(
+            counts
+                .into_iter()
+                .map(|count| Edit::SetCount { population, count }),
+        );
     }
     edits
 }
@@ -176,7 +180,9 @@ pub(super) fn keeps_goal_reachable(before: &Draft, after: &Draft) -> bool {
     let ends_on_defect = |draft: &Draft| {
         let last = values(draft, "/do/set_document/release").pop();
         let releases = values(draft, "/do/release");
-        (releases.iter()).any(|it| it.get("defect").is_some() && it.get("version") == last.as_ref())
+        releases
+            .iter()
+            .any(|it| it.get("defect").is_some() && it.get("version") == last.as_ref())
     };
     let releases_in_use = |draft| {
         [

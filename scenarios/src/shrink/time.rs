@@ -33,7 +33,8 @@ pub(super) fn shorter(draft: &Draft, has_deadline: bool) -> Vec<Edit> {
     let events: Vec<Duration> = events.range(..=limit).copied().collect();
     let mut edits = Vec::new();
     for period in events.windows(2).rev() {
-        let (end, seconds) = (period[1], period[1].saturating_sub(period[0]).as_secs());
+        let end = period[1];
+        let seconds = period[1].saturating_sub(period[0]).as_secs();
         let lengths = [seconds.saturating_sub(1), seconds / 2, seconds / 8, 1];
         let lengths = BTreeSet::from(lengths).into_iter().rev();
         // Single seconds are only worth their runs at the end of the scenario.

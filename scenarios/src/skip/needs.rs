@@ -93,12 +93,16 @@ impl Scenario {
                     Some(_) => format!("`{kind}`"),
                     None => format!("whether `{kind}` did what the agent reported"),
                 });
-        let mut parts = BTreeSet::from_iter(operations);
+        let mut parts: BTreeSet<_> = operations.into_iter().collect();
         if !self.processes.cut_off.is_empty() {
             parts.insert("the rollback of a binary that hangs or crashes".to_owned());
         }
-        (!parts.is_empty())
-            .then(|| format!("untested on the node: {}", Vec::from_iter(parts).join(", ")))
+        (!parts.is_empty()).then(|| {
+            format!(
+                "untested on the node: {}",
+                parts.into_iter().collect::<Vec<_>>().join(", ")
+            )
+        })
     }
 
     /// Whether the clock of a process is ever wrong.
@@ -131,7 +135,9 @@ impl Scenario {
                 && !matches!(rule.lasts, RuleDuration::For(it) if it < self.duration);
             matches!(&rule.fault, Fault::NodeClock(it) if it.drift_ppm != 0 || !is_permanent)
         });
-        let mut parts = BTreeSet::from_iter(changing.map(|(_, it)| format!("fault `{}`", it.name)));
+        let mut parts: BTreeSet<_> = changing
+            .map(|(_, it)| format!("fault `{}`", it.name))
+            .collect();
         let drifting = self
             .process_populations()
             .filter(|it| it.node.clock_drift_ppm != Spread::Fixed(0));
@@ -147,7 +153,7 @@ impl Scenario {
         (!parts.is_empty() && !self.processes.has_own_clock).then(|| {
             format!(
                 "the agent's own clock does not move, so its timers are untested under {} ({remedy})",
-                Vec::from_iter(parts).join(", ")
+                parts.into_iter().collect::<Vec<_>>().join(", ")
             )
         })
     }

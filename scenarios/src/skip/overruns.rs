@@ -36,7 +36,7 @@ impl Skips<'_, '_> {
             };
             skip.is_none()
         });
-        let errors = Vec::from_iter(needed.map(|overrun| overrun.error.clone()));
+        let errors: Vec<_> = needed.map(|overrun| overrun.error.clone()).collect();
         if errors.is_empty() {
             Ok(())
         } else {
@@ -80,7 +80,8 @@ mod tests {
         let unavailable = Unavailable::from_iter(lacking.iter().map(|it| (*it, String::new())));
         let errors = scenario.skips(&unavailable).check_duration().err();
         let keys = errors.iter().flat_map(|it| it.iter()).map(|it| &it.key);
-        Vec::from_iter(keys.map(|key| key.split('.').next().unwrap().to_owned()))
+        keys.map(|key| key.split('.').next().unwrap().to_owned())
+            .collect()
     }
 
     #[test]

@@ -147,9 +147,12 @@ impl Processes {
             NodeDrain, S3Verify, SnapshotSave,
         };
 
-        let has_peers = (operation.population.as_ref()).map_or(!self.with_peers.is_empty(), |it| {
-            self.with_peers.contains(it)
-        });
+        let has_peers = operation
+            .population
+            .as_ref()
+            .map_or(!self.with_peers.is_empty(), |it| {
+                self.with_peers.contains(it)
+            });
         match &operation.kind {
             kind if kind.steps().is_empty() => None,
             AccessIssue | AccessRevoke | AgentRotateKey | DiagCollect | S3Verify => None,
@@ -180,10 +183,8 @@ impl Processes {
         if self.populations.is_empty() {
             return None;
         }
-        let (expected, has_processes) = (
-            &expectation.expected,
-            self.are_in(expectation.population.as_ref()),
-        );
+        let expected = &expectation.expected;
+        let has_processes = self.are_in(expectation.population.as_ref());
         if has_processes && is_client_side(expected) {
             return Some(NOT_VISIBLE);
         }

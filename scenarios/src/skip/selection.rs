@@ -185,7 +185,7 @@ impl<'a> Skips<'_, 'a> {
                     .push((index, step.at, skip));
             }
         }
-        let mut repetitions = Vec::from_iter(repetitions);
+        let mut repetitions: Vec<_> = repetitions.into_iter().collect();
         repetitions.sort_by_key(|(_, steps)| steps[0].0);
         repetitions.into_iter().map(|(text, mut steps)| {
             let (_, at, skip) = steps.remove(0);
@@ -244,7 +244,7 @@ impl<'a> Skips<'_, 'a> {
     /// Describes the omissions that prevent a PASS.
     pub(crate) fn required(self) -> Vec<String> {
         let parts = self.parts().filter(|(_, skip)| !skip.is_optional);
-        let mut lines = Vec::from_iter(parts.map(|(text, _)| text));
+        let mut lines: Vec<_> = parts.map(|(text, _)| text).collect();
         lines.extend(self.scenario.untested_clock_changes());
         if let Some((untested, true)) = self.untested_invariants() {
             lines.push(format!("{untested}; remove these from `invariants`"));

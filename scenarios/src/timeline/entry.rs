@@ -485,9 +485,10 @@ impl Action {
             Action::Clear(Some(name)) => format!("fault `{name}` is cleared"),
             Action::Clear(None) => "all faults are cleared".to_owned(),
             Action::Crash { share, lasts } => {
-                let lasts = match lasts.is_zero() {
-                    true => "briefly".to_owned(),
-                    false => format!("for {}", record::Micros::from(*lasts).format_elapsed()),
+                let lasts = if lasts.is_zero() {
+                    "briefly".to_owned()
+                } else {
+                    format!("for {}", record::Micros::from(*lasts).format_elapsed())
                 };
                 format!(
                     "{}{} lose power {lasts}",
@@ -644,9 +645,10 @@ fn check_params(kind: &OperationKind, params: &Located<Map<String, Value>>, read
             }
             None => message,
         };
-        let suggestion = match known.is_empty() {
-            true => Some(Suggestion::Write("`params = {}`: it has none".to_owned())),
-            false => reader.suggest(name, known.keys().map(String::as_str)),
+        let suggestion = if known.is_empty() {
+            Some(Suggestion::Write("`params = {}`: it has none".to_owned()))
+        } else {
+            reader.suggest(name, known.keys().map(String::as_str))
         };
         report_param(params, &sanitize(name), message, suggestion, reader);
     }
@@ -742,9 +744,10 @@ fn report_param(
     suggestion: Option<Suggestion>,
     reader: &mut Reader,
 ) {
-    let key = match path.is_empty() {
-        true => params.path.clone(),
-        false => format!("{}.{path}", params.path),
+    let key = if path.is_empty() {
+        params.path.clone()
+    } else {
+        format!("{}.{path}", params.path)
     };
     let mut ancestor = key.as_str();
     let origin = loop {

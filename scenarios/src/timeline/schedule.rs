@@ -516,7 +516,8 @@ impl<'a> Schedule<'a> {
         let Some(duration) = self.duration.filter(|duration| time >= duration.value) else {
             return Some(());
         };
-        let (time, end) = (duration_text(time), duration_text(duration.value));
+        let time = duration_text(time);
+        let end = duration_text(duration.value);
         let message = format!("{subject}{time} is not before the end of the run, {end}");
         if reader.defers_overruns && matches!(duration.origin, Origin::Option(_)) {
             self.steps[index].overrun.get_or_insert(PendingError {
@@ -558,7 +559,8 @@ impl<'a> Schedule<'a> {
             (_, Slot::Valid(until)) => {
                 let end = self.resolve_or_wait(index, until, reader)?;
                 if end <= start {
-                    let (end, start) = (duration_text(end), duration_text(start));
+                    let end = duration_text(end);
+                    let start = duration_text(start);
                     reader.report_at(
                         until,
                         format!("{end} is not after the step's first time, {start}"),
@@ -611,7 +613,8 @@ impl<'a> Schedule<'a> {
         };
         let mut is_visited = vec![false; self.steps.len()];
         for first in 0..self.steps.len() {
-            let (mut path, mut next) = (Vec::new(), Some(first));
+            let mut path = Vec::new();
+            let mut next = Some(first);
             while let Some(index) = next.filter(|index| !is_visited[*index]) {
                 is_visited[index] = true;
                 path.push(index);
@@ -668,7 +671,8 @@ fn repeat_conflict(entry: &raw::Entry, repeat: &raw::Repeat, every: Duration) ->
         _ => return None,
     };
     (length >= every).then(|| {
-        let (length, every) = (duration_text(length), duration_text(every));
+        let length = duration_text(length);
+        let every = duration_text(every);
         format!("`every` is {every}, but the fault's `{key}` is {length}; `every` must be longer")
     })
 }
@@ -696,9 +700,10 @@ fn shift<T>(
         );
         reader.report_at(at, message, None);
     }
-    let time = match relative.is_before {
-        true => base.checked_sub(relative.offset)?,
-        false => base + relative.offset,
+    let time = if relative.is_before {
+        base.checked_sub(relative.offset)?
+    } else {
+        base + relative.offset
     };
     reader.resolved_times.insert(relative.clone(), time);
     Some(time)

@@ -160,7 +160,8 @@ fn outage_run(scenario: &Scenario) -> RunResult {
     for agent in 0..9 {
         let recovery_time = Micros::from_seconds(agent + 1);
         recovery.record(|| name(agent), recovery_time);
-        let (since, until) = (Micros::from_seconds(40), recovery.after + recovery_time);
+        let since = Micros::from_seconds(40);
+        let until = recovery.after + recovery_time;
         fleet.syncs.staleness.gap(until.since(since));
         for excerpt in recorder.windows_mut() {
             if let Some(gap) = excerpt.window.clamped_duration(since, until) {
@@ -679,7 +680,8 @@ fn invariant_violation_overrides_passed_expectations() {
         6,
         "FAIL 1 identity is duplicated or shared between agents",
     );
-    let (at, span) = (Micros::from_seconds(3), Micros::ZERO);
+    let at = Micros::from_seconds(3);
+    let span = Micros::ZERO;
     duplicated.fleet.doubled.record_at(at, span, || name(7));
     let line = "FAIL 1 identity is duplicated or shared between agents, violated first at 3 s, by n-7 in c";
     check(&mut duplicated, 6, line);
@@ -782,9 +784,12 @@ fn random_variation_does_not_fail_reduced_fleet() {
         ),
     ];
     for (one_in, code, line) in rows {
-        let mut result = run(|second| match second > 0 && second % one_in == 0 {
-            true => (1, Outcome::Reset),
-            false => on_time(second),
+        let mut result = run(|second| {
+            if second > 0 && second % one_in == 0 {
+                (1, Outcome::Reset)
+            } else {
+                on_time(second)
+            }
         });
         let decision = small.evaluate(&mut result);
         assert_eq!(decision.line().as_deref(), Some(line));

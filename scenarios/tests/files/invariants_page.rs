@@ -8,7 +8,8 @@ const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/rules.md");
 const MARKER: &str = "<!-- The rest is generated from record/src/invariant/table.rs. -->\n";
 
 fn tables() -> String {
-    let (mut text, mut previous) = (String::new(), None);
+    let mut text = String::new();
+    let mut previous = None;
     let mut invariants = Invariant::ALL;
     invariants.sort_by_key(|it| it.definition().scope as u8);
     for invariant in invariants {
@@ -24,7 +25,8 @@ fn tables() -> String {
                 "\n### {heading}\n\n| Name and number | Meaning | Needs |\n|---|---|---|\n"
             );
         }
-        let (number, needs) = (invariant.number(), row.needs.text());
+        let number = invariant.number();
+        let needs = row.needs.text();
         text += &format!("| `{invariant}` ({number}) | {} | {needs} |\n", row.meaning);
     }
     text

@@ -232,13 +232,13 @@ fn split_operation_selects_each_of_its_clusters_once() {
         .unwrap()
         .timeline;
     let selected = steps.iter().map(|step| match &step.action {
-        Action::Operation(it) => {
-            Vec::from_iter((0..20).filter(|cluster| it.share.selects(*cluster)))
-        }
+        Action::Operation(it) => (0..20)
+            .filter(|cluster| it.share.selects(*cluster))
+            .collect::<Vec<_>>(),
         other => panic!("{other:?}"),
     });
     assert_eq!(
-        Vec::from_iter(selected),
+        selected.into_iter().collect::<Vec<_>>(),
         [&[1, 7, 13, 19][..], &[3, 9, 15], &[5, 11, 17]]
     );
     assert!(

@@ -27,13 +27,17 @@ fn outcome(expression: &str) -> String {
 
 /// Each line is an expression, and after `=>` a part of its message.
 fn assert_all(verdict: &str, lines: &str) {
-    let wrong = Vec::from_iter(lines.lines().filter_map(|line| {
-        let (expression, part) = line.split_once(" => ").unwrap_or((line, ""));
-        let outcome = outcome(expression.trim());
-        let is_right =
-            outcome.starts_with(verdict) && outcome.contains(part) && !outcome.contains("hunter2");
-        (!is_right).then(|| format!("{line}: {outcome}"))
-    }));
+    let wrong: Vec<_> = lines
+        .lines()
+        .filter_map(|line| {
+            let (expression, part) = line.split_once(" => ").unwrap_or((line, ""));
+            let outcome = outcome(expression.trim());
+            let is_right = outcome.starts_with(verdict)
+                && outcome.contains(part)
+                && !outcome.contains("hunter2");
+            (!is_right).then(|| format!("{line}: {outcome}"))
+        })
+        .collect();
     assert!(wrong.is_empty(), "{wrong:#?}");
 }
 

@@ -64,7 +64,8 @@ fn run(mut at: impl FnMut(u64) -> Second) -> RunResult {
     let (scenario, mut result) = empty();
     let mut recorder = Recorder::new(scenario.window());
     for second in 0..140 {
-        let (it, intended) = (at(second), Micros::from_seconds(second));
+        let it = at(second);
+        let intended = Micros::from_seconds(second);
         recorder.gauge(Gauge::Healthy, intended, it.agents);
         recorder.gauge(Gauge::Waiting, intended, 100 - it.agents);
         let started = intended + Micros::from_ms(it.lateness_ms);
