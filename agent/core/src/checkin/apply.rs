@@ -489,7 +489,9 @@ impl Apply {
                 }
                 None => DesiredFiles::default(),
             };
-        let all_content: String = (desired.files.iter())
+        let all_content: String = desired
+            .files
+            .iter()
             .map(|file| format!("{} {:o}\n{}\n", file.path, file.mode, file.content))
             .collect();
         self.content_hash = Sha256Hex::of(all_content.as_bytes());
@@ -519,7 +521,9 @@ impl Apply {
             self.skipped.extend(self.udp_limit.clone());
         }
         self.skipped.extend(host_state.udp_drops_error.clone());
-        self.changed = (desired.files.into_iter())
+        self.changed = desired
+            .files
+            .into_iter()
             .filter(|file| !host_state.has_file(file))
             .collect();
         self.needs_restart = self
@@ -580,9 +584,10 @@ impl Apply {
     /// Continues after the directories have been created.
     fn start_staging(&mut self) -> Progress {
         if self.changed.is_empty() {
-            return match self.is_on && !self.postsrsd_is_down {
-                true => self.follow_up(),
-                false => self.start_enabling(),
+            return if self.is_on && !self.postsrsd_is_down {
+                self.follow_up()
+            } else {
+                self.start_enabling()
             };
         }
         self.step = Step::Stage;
@@ -639,15 +644,18 @@ impl Apply {
         let suspension = self.suspension.map(|it| it.to_string());
         let hint = (has_failed && !self.local_files.is_empty())
             .then(|| format!("check your settings in {}", self.local_files.join(" and ")));
-        let mut problems: Vec<String> = (self.error.into_iter())
+        let mut problems: Vec<String> = self
+            .error
+            .into_iter()
             .chain(self.rollback_error)
             .chain(hint)
             .chain(suspension)
             .chain(self.skipped)
             .collect();
-        let last = match problems.is_empty() {
-            true => LastApply::Success,
-            false => LastApply::Failure,
+        let last = if problems.is_empty() {
+            LastApply::Success
+        } else {
+            LastApply::Failure
         };
         if self.is_waiting {
             findings.problems_while_waiting = (!problems.is_empty()).then(|| problems.join("; "));

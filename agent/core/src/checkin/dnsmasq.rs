@@ -127,7 +127,8 @@ pub(super) fn has_blocking_leases(desired: &[File], host_state: &HostState) -> b
 
 /// The value of `dhcp-range`.
 fn range(site: &Field<'_>) -> Result<String, RenderError> {
-    let (field, mask) = (site.get("dhcpRange"), site.get("subnetMask").read(mask)?);
+    let field = site.get("dhcpRange");
+    let mask = site.get("subnetMask").read(mask)?;
     let text = field.text()?;
     let ends: Vec<_> = text
         .split([',', '-'])
@@ -172,7 +173,8 @@ fn hosts(nodes: &[Field<'_>], domain: &str, skipped: &mut Skipped) -> [String; 2
         .iter()
         .filter(|it| it.optional("ipv4Address").is_some())
         .map(|it| (it, "name"));
-    let (mut leases, mut hosts) = (String::new(), String::new());
+    let mut leases = String::new();
+    let mut hosts = String::new();
     for (entry, key) in nodes.chain(containers.iter().map(|it| (it, "hostname"))) {
         let host = skipped.ok(entry.get(key).read(name)).unwrap_or_default();
         let Some(address) = skipped.ok_for(&host, entry.get("ipv4Address").read(address)) else {

@@ -153,7 +153,8 @@ mod tests {
     #[test]
     fn chk_6_retry_delay_doubles_from_30_s_to_15_min() {
         let content_hash = Sha256Hex::of(b"this");
-        let (mut retry, mut now) = (None, 1_771_234_560);
+        let mut retry = None;
+        let mut now = 1_771_234_560;
         let mut waits = Vec::new();
         for _ in 0..8 {
             let next = Retry::after(retry, content_hash, Seconds(now));

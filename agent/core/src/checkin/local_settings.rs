@@ -105,7 +105,9 @@ impl LocalSettings {
         }
         // Every Postfix process would log a warning for a repeated entry.
         let entries = settings.lines().filter(|_| Self::POSTFIX.contains(&self));
-        let replaced = BTreeSet::from_iter(entries.filter_map(|line| self.postfix_key(line).ok()));
+        let replaced: BTreeSet<_> = entries
+            .filter_map(|line| self.postfix_key(line).ok())
+            .collect();
         let mut is_replaced = false;
         let kept = managed.split_inclusive('\n').filter(|line| {
             if !is_continuation(line) {
@@ -129,9 +131,10 @@ impl LocalSettings {
             ),
         };
         let words: Vec<_> = key.split_whitespace().take(2).collect();
-        match words.len() == length && !is_continuation(line) {
-            true => Ok(words),
-            false => Err(expected),
+        if words.len() == length && !is_continuation(line) {
+            Ok(words)
+        } else {
+            Err(expected)
         }
     }
 }

@@ -189,7 +189,9 @@ pub(super) fn opendkim(
 ) -> Result<DesiredFiles, RenderError> {
     let mut problems = Vec::new();
     let directory = format!("{}/mail", facts.mail.state);
-    let (mut keys, mut table, mut signed) = (Vec::new(), String::new(), String::new());
+    let mut keys = Vec::new();
+    let mut table = String::new();
+    let mut signed = String::new();
     let current_table = host_state.text(&format!("{directory}/opendkim-keytable"));
     for (index, key) in mail.dkim.iter().enumerate() {
         let field = |key_name: &str| format!("mail.dkim[{index}].{key_name}");
@@ -365,8 +367,11 @@ pub(super) fn postfix(
             it.name.trim_start_matches('*')
         )
     });
-    let chains = (certificates.others.iter()).filter_map(|it| it.chain(host_state));
-    let chains = BTreeMap::from_iter(chains.map(|it| (it.path.clone(), it)));
+    let chains = certificates
+        .others
+        .iter()
+        .filter_map(|it| it.chain(host_state));
+    let chains: BTreeMap<_, _> = chains.map(|it| (it.path.clone(), it)).collect();
     let secret = |path: &str, content: String| File {
         mode: 0o600,
         ..File::world_readable(path, content)
@@ -417,8 +422,9 @@ impl Relay {
         let all = relay(|| field("host"), &settings.host)?;
         // Postfix has one TLS mode for all relays.
         let is_implicit = all.split(", ").next().is_some_and(has_implicit_tls);
-        let (hosts, skipped): (Vec<_>, Vec<_>) =
-            (all.split(", ")).partition(|host| has_implicit_tls(host) == is_implicit);
+        let (hosts, skipped): (Vec<_>, Vec<_>) = all
+            .split(", ")
+            .partition(|host| has_implicit_tls(host) == is_implicit);
         let skipped = skipped.iter().map(|host| {
             let field = field("host");
             format!("{field}: {host} is skipped; use port 465 for all relays or for none")

@@ -59,9 +59,10 @@ pub fn collect(scan: MailboxScan, accounts: &[String], retention: u64) -> Option
         unclaimed: previous,
         now,
     } = scan;
-    let elapsed = match now.boot == previous.at.boot {
-        true => now.seconds.saturating_sub(previous.at.seconds),
-        false => 0,
+    let elapsed = if now.boot == previous.at.boot {
+        now.seconds.saturating_sub(previous.at.seconds)
+    } else {
+        0
     };
     let accounts: BTreeSet<&String> = accounts.iter().collect();
     let is_unclaimed = |name: &String| !name.starts_with('.') && !accounts.contains(name);

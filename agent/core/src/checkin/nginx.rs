@@ -188,7 +188,8 @@ pub(super) fn udp_limit_problem(snapshot: &RawSnapshot, host_state: &HostState) 
 
 /// A warning if old workers pile up (SVC-16). It omits their memory, because each new text causes a check-in.
 pub(super) fn old_workers_warning(host_state: &HostState) -> Option<String> {
-    let (count, path) = (host_state.nginx_old_workers, LocalSettings::Nginx.path());
+    let count = host_state.nginx_old_workers;
+    let path = LocalSettings::Nginx.path();
     (count > OLD_WORKERS_USUAL).then(|| {
         format!(
             "{count} old workers keep their memory until their connections end; `opensource-agent status` lists them, \
@@ -212,7 +213,8 @@ fn open_ports<'a>(
     build: &Build,
     host_state: &HostState,
 ) -> (Vec<&'a StreamEntry>, Vec<String>) {
-    let (mut open, mut problems) = (Vec::new(), Vec::new());
+    let mut open = Vec::new();
+    let mut problems = Vec::new();
     if !build.stream && !entries.streams.is_empty() {
         let reason = "nginx lacks the stream module; install libnginx-mod-stream";
         return (open, vec![reason.to_owned()]);
@@ -222,7 +224,8 @@ fn open_ports<'a>(
         used_ports.insert((443, true));
     }
     for stream in &entries.streams {
-        let (field, port) = (&stream.field, stream.port);
+        let field = &stream.field;
+        let port = stream.port;
         if host_state.busy_ports.contains(&(port, stream.is_udp)) {
             problems.push(format!(
                 "{field} is {port}, which another program on this host uses"
@@ -378,9 +381,10 @@ impl<'a> TemplateContext<'a> {
             udp_timeout_ms: own_settings::UDP_TIMEOUT_MS_MAX,
             is_new: entries.is_new,
             has_ipv6: host_state.has_ipv6(),
-            site: match host_state.files.contains_key(DOCUMENTATION) {
-                true => DOCUMENTATION.to_owned(),
-                false => format!("{SHARE}/site"),
+            site: if host_state.files.contains_key(DOCUMENTATION) {
+                DOCUMENTATION.to_owned()
+            } else {
+                format!("{SHARE}/site")
             },
             hosts: hosts.collect(),
             domains: domains.collect(),

@@ -397,11 +397,13 @@ impl Agent {
         // backup files intact.
         let is_rolling_back =
             |it: &&ManagedService| self.journal.on_disk().underway.contains_key(&it.service);
-        let (active, others): (Vec<_>, Vec<_>) = (MANAGED.iter())
+        let (active, others): (Vec<_>, Vec<_>) = MANAGED
+            .iter()
             .filter(|it| !is_rolling_back(it))
             .partition(|it| enabled.contains(&it.service));
-        let (mail_services, active): (Vec<_>, Vec<_>) =
-            (active.into_iter()).partition(|it| it.service.group() == Group::Mail);
+        let (mail_services, active): (Vec<_>, Vec<_>) = active
+            .into_iter()
+            .partition(|it| it.service.group() == Group::Mail);
         let mut jobs: VecDeque<Job> = active.into_iter().map(Job::Service).collect();
         // rule MAIL-3: disable the services of a group that was removed from the settings.
         let to_disable = others
@@ -541,10 +543,8 @@ impl Agent {
     fn begin_service(&mut self, managed: &'static ManagedService, mut jobs: VecDeque<Job>) {
         let snapshot = self.journal.snapshot.clone();
         let service = managed.service;
-        let (is_running, is_enabled) = (
-            self.running.contains(&service),
-            self.journal.enabled.contains(&service),
-        );
+        let is_running = self.running.contains(&service);
+        let is_enabled = self.journal.enabled.contains(&service);
         let current_snapshot = snapshot.as_ref();
         let request =
             current_snapshot.map(|snapshot| managed.inspect_request(snapshot, &self.facts));
@@ -622,7 +622,8 @@ impl Agent {
             }
             Job::Apply(mut apply) => {
                 let snapshot = self.journal.snapshot.clone();
-                let (service, is_clearing) = (apply.service(), apply.is_clearing());
+                let service = apply.service();
+                let is_clearing = apply.is_clearing();
                 match apply.advance(result, snapshot.as_deref(), &self.facts) {
                     apply::Progress::Finished { .. } if is_clearing => self.start_next_job(jobs),
                     apply::Progress::Running => {

@@ -43,9 +43,10 @@ pub fn name(field: impl Fn() -> String, text: &str) -> Result<String, InvalidVal
     };
     let bare = text.trim();
     let bare = bare.strip_suffix('.').unwrap_or(bare);
-    match bare.len() <= 253 && bare.split('.').all(is_label) {
-        true => Ok(bare.to_ascii_lowercase()),
-        false => Err(invalid(field(), text, "host name")),
+    if bare.len() <= 253 && bare.split('.').all(is_label) {
+        Ok(bare.to_ascii_lowercase())
+    } else {
+        Err(invalid(field(), text, "host name"))
     }
 }
 
@@ -116,13 +117,14 @@ fn in_brackets(text: &str) -> Option<&str> {
 /// A MAC address with colons or hyphens; returned with colons.
 pub fn mac(field: impl Fn() -> String, text: &str) -> Result<String, InvalidValue> {
     let bytes: Vec<_> = text.trim().split([':', '-']).collect();
-    match bytes.len() == 6
+    if bytes.len() == 6
         && bytes
             .iter()
             .all(|it| (1..=2).contains(&it.len()) && it.bytes().all(|b| b.is_ascii_hexdigit()))
     {
-        true => Ok(bytes.join(":")),
-        false => Err(invalid(field(), text, "MAC address")),
+        Ok(bytes.join(":"))
+    } else {
+        Err(invalid(field(), text, "MAC address"))
     }
 }
 
@@ -138,18 +140,19 @@ pub fn server(field: impl Fn() -> String, text: &str) -> Result<String, InvalidV
     let (host, port) = split_port(authority);
     let is_host =
         is_name(host) || in_brackets(host).is_some_and(|it| it.parse::<Ipv6Addr>().is_ok());
-    match matches!(&*scheme, "http" | "https")
+    if matches!(&*scheme, "http" | "https")
         && is_host
         && port.is_none_or(is_port)
         && rest.len() <= 1024
         && consists_of(path, "/._~%-")
     {
-        true => Ok(format!("{scheme}://{rest}")),
-        false => Err(invalid(
+        Ok(format!("{scheme}://{rest}"))
+    } else {
+        Err(invalid(
             field(),
             text,
             "server URL, such as http://10.0.0.9:4180",
-        )),
+        ))
     }
 }
 
@@ -160,9 +163,10 @@ pub fn one_of<'a>(
     allowed: &[&str],
     expected: &'static str,
 ) -> Result<&'a str, InvalidValue> {
-    match allowed.contains(&text) {
-        true => Ok(text),
-        false => Err(invalid(field(), text, expected)),
+    if allowed.contains(&text) {
+        Ok(text)
+    } else {
+        Err(invalid(field(), text, expected))
     }
 }
 
@@ -187,9 +191,10 @@ pub fn forwarder(field: impl Fn() -> String, text: &str) -> Result<String, Inval
         None => is_server(text),
     };
     // dnsmasq reads the rest of a line above 1,024 bytes as another option.
-    match is_valid && text.len() <= 1000 {
-        true => Ok(text.to_owned()),
-        false => Err(invalid(field(), text, "name server address")),
+    if is_valid && text.len() <= 1000 {
+        Ok(text.to_owned())
+    } else {
+        Err(invalid(field(), text, "name server address"))
     }
 }
 
@@ -198,9 +203,10 @@ pub fn plain(field: impl Fn() -> String, text: &str) -> Result<String, InvalidVa
     let in_alphabet =
         |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'-' | b'.' | b'@' | b'+');
     let text = text.trim();
-    match (1..=128).contains(&text.len()) && text.bytes().all(in_alphabet) {
-        true => Ok(text.to_owned()),
-        false => Err(invalid(field(), text, "name")),
+    if (1..=128).contains(&text.len()) && text.bytes().all(in_alphabet) {
+        Ok(text.to_owned())
+    } else {
+        Err(invalid(field(), text, "name"))
     }
 }
 
@@ -210,9 +216,10 @@ const REDACTED: &str = "(not shown)";
 /// A password that is written as the last value on a line.
 pub fn printable(field: impl Fn() -> String, secret: &str) -> Result<String, InvalidValue> {
     let is_one_line = !secret.chars().any(char::is_control) && secret.trim() == secret;
-    match is_one_line && (1..=1024).contains(&secret.len()) {
-        true => Ok(secret.to_owned()),
-        false => Err(invalid(field(), REDACTED, "single-line password")),
+    if is_one_line && (1..=1024).contains(&secret.len()) {
+        Ok(secret.to_owned())
+    } else {
+        Err(invalid(field(), REDACTED, "single-line password"))
     }
 }
 
@@ -222,9 +229,10 @@ pub fn pem(field: impl Fn() -> String, secret: &str) -> Result<String, InvalidVa
         byte.is_ascii_alphanumeric() || matches!(byte, b'+' | b'/' | b'=' | b'-' | b' ' | b'\n')
     };
     let text = secret.trim_start().replace("\r\n", "\n");
-    match text.starts_with("-----BEGIN ") && text.bytes().all(in_alphabet) {
-        true => Ok(text.trim_end().to_owned() + "\n"),
-        false => Err(invalid(field(), REDACTED, "private key in PEM")),
+    if text.starts_with("-----BEGIN ") && text.bytes().all(in_alphabet) {
+        Ok(text.trim_end().to_owned() + "\n")
+    } else {
+        Err(invalid(field(), REDACTED, "private key in PEM"))
     }
 }
 
@@ -252,13 +260,14 @@ pub fn relay(field: impl Fn() -> String, text: &str) -> Result<String, InvalidVa
         .map(str::trim)
         .filter(|it| !it.is_empty())
         .collect();
-    match !relays.is_empty() && relays.iter().all(is_relay) {
-        true => Ok(relays.join(", ")),
-        false => Err(invalid(
+    if !relays.is_empty() && relays.iter().all(is_relay) {
+        Ok(relays.join(", "))
+    } else {
+        Err(invalid(
             field(),
             text,
             "relay, such as [relay.example.net]:587",
-        )),
+        ))
     }
 }
 
@@ -270,10 +279,11 @@ pub(super) fn has_implicit_tls(relay: &str) -> bool {
 
 /// A SASL user name, which ends at the first colon.
 pub(super) fn login(field: impl Fn() -> String, text: &str) -> Result<String, InvalidValue> {
-    match text.trim().contains(|c: char| c.is_control() || c == ':') {
-        false => Ok(text.trim().to_owned()),
+    if text.trim().contains(|c: char| c.is_control() || c == ':') {
         // The colon may be followed by the password.
-        true => Err(invalid(field(), REDACTED, "user name")),
+        Err(invalid(field(), REDACTED, "user name"))
+    } else {
+        Ok(text.trim().to_owned())
     }
 }
 

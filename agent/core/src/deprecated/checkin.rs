@@ -242,7 +242,10 @@ impl From<HostState> for internal::HostState {
             Some((probe, error.map_or(Ok(()), Err)))
         });
         // These hosts mark a missing file by starting the reason with its path.
-        let absent = (released.no_certificate.iter()).filter(|(_, reason)| reason.starts_with('/'));
+        let absent = released
+            .no_certificate
+            .iter()
+            .filter(|(_, reason)| reason.starts_with('/'));
         Self {
             probes: probes.collect(),
             absent_certificates: absent.map(|(domain, _)| domain.clone()).collect(),

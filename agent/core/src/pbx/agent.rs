@@ -97,7 +97,10 @@ impl Machine for Agent {
                 .as_deref()
                 .map(|running| running.offer.id.clone()),
             // A revoked agent is not idle yet, because it checks once more.
-            idle: (shared.journal.idle.clone())
+            idle: shared
+                .journal
+                .idle
+                .clone()
                 .filter(|reason| !matches!(reason, IdleReason::Revoked { .. })),
         });
         let rechecks_revocation = matches!(shared.journal.idle, Some(IdleReason::Revoked { .. }));

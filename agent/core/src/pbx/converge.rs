@@ -200,14 +200,19 @@ impl Converger {
             self.addons = None;
             self.has_scanned_cluster = false;
         }
-        let addons_pending =
-            (self.addons.as_deref()).is_some_and(AddonReconciler::wants_every_cycle);
+        let addons_pending = self
+            .addons
+            .as_deref()
+            .is_some_and(AddonReconciler::wants_every_cycle);
         if !may_change || addons_pending {
             self.reapply_at = shared.now.monotonic;
         }
         if self.progress.is_none()
             && self.reapply_at > shared.now.monotonic
-            && (self.addons.as_deref_mut()).is_some_and(AddonReconciler::begin_check)
+            && self
+                .addons
+                .as_deref_mut()
+                .is_some_and(AddonReconciler::begin_check)
         {
             self.is_checking_addons = true;
             self.progress = Some(ApplyProgress {
@@ -222,7 +227,9 @@ impl Converger {
 
     /// The add-on states for a report.
     pub(super) fn addon_reports(&self) -> Arc<[AddonReport]> {
-        (self.addons.as_deref()).map_or_else(Arc::default, AddonReconciler::reports)
+        self.addons
+            .as_deref()
+            .map_or_else(Arc::default, AddonReconciler::reports)
     }
 
     /// Whether this binary trusts the document's manifest and may therefore apply it.
@@ -268,7 +275,8 @@ impl Converger {
     /// When the window opens for a pending k3s restart. The window is checked again then, with the
     /// latest portal time.
     fn wake_at_window(&self, shared: &Shared) -> Option<Wake> {
-        let (pending_restart, time) = (self.pending_restart.as_deref()?, shared.portal_time()?);
+        let pending_restart = self.pending_restart.as_deref()?;
+        let time = shared.portal_time()?;
         let opens =
             Some(pending_restart.closed.end).filter(|_| pending_restart.closed.contains(&time))?;
         let wait_ms = opens.unix_ms().saturating_sub(time.unix_ms());
@@ -408,8 +416,10 @@ impl Converger {
         accepted: &AcceptedDocument,
     ) -> bool {
         let has_scanned_cluster = self.has_scanned_cluster;
-        let mut has_none =
-            || (self.desired_state(accepted)).is_some_and(|desired| desired.addons.is_empty());
+        let mut has_none = || {
+            self.desired_state(accepted)
+                .is_some_and(|desired| desired.addons.is_empty())
+        };
         match step {
             DocumentStep::WriteDropIns | DocumentStep::RestartK3s | DocumentStep::WriteSecrets => {
                 false
@@ -507,7 +517,8 @@ impl Converger {
             return;
         }
         if let Err(failure) = &result {
-            let (generation, message) = (accepted.generation, failure.message.clone());
+            let generation = accepted.generation;
+            let message = failure.message.clone();
             let work = Work::Document { generation, step };
             shared.log(LogEvent::TaskFailed { work, message });
         }
@@ -604,9 +615,10 @@ impl Converger {
             ) => 0,
         };
         let due = shared.now.monotonic.plus_ms(wait_ms);
-        self.reapply_at = match std::mem::take(&mut self.is_checking_addons) {
-            true => self.reapply_at.min(due),
-            false => due,
+        self.reapply_at = if std::mem::take(&mut self.is_checking_addons) {
+            self.reapply_at.min(due)
+        } else {
+            due
         };
         if !shared.journal.in_force {
             let durable = shared.journal.change();

@@ -30,9 +30,10 @@ pub(super) fn validate(mut schedule: &str) -> Result<(), String> {
         schedule = rest.trim();
     }
     if let Some(duration) = schedule.strip_prefix("@every ") {
-        return match is_duration(duration) {
-            true => Ok(()),
-            false => Err("@every needs a duration in h, m and s, such as 1h30m".to_owned()),
+        return if is_duration(duration) {
+            Ok(())
+        } else {
+            Err("@every needs a duration in h, m and s, such as 1h30m".to_owned())
         };
     }
     if matches!(

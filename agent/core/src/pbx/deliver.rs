@@ -56,9 +56,13 @@ impl Batch {
         let latest = shared.journal.outbox.first()?;
         let mut on_disk = shared.journal.on_disk().outbox.iter();
         let on_disk = on_disk.find(|outbox| outbox.operation == latest.operation)?;
-        let stored = (latest.events.iter()).take_while(|event| on_disk.events.contains(event));
+        let stored = latest
+            .events
+            .iter()
+            .take_while(|event| on_disk.events.contains(event));
         let events: Vec<OperationEvent> = fitting(stored.take(count_max)).cloned().collect();
-        let (first, last) = (events.first()?.sequence, events.last()?.sequence);
+        let first = events.first()?.sequence;
+        let last = events.last()?.sequence;
         let body = OperationEvents::new(events)
             .expect("events are numbered and size-limited when they are recorded");
         Some(Self {
@@ -126,7 +130,9 @@ impl EventSender {
     }
 
     fn recovery_of(&mut self, operation: &OperationId) -> Option<&mut Recovery> {
-        (self.recovery.as_deref_mut()).filter(|recovery| recovery.operation == *operation)
+        self.recovery
+            .as_deref_mut()
+            .filter(|recovery| recovery.operation == *operation)
     }
 
     /// Drops the events that the portal has acknowledged. Returns `false` if there was no progress,
@@ -149,7 +155,10 @@ impl EventSender {
             }
             return true;
         }
-        let is_superseded = (self.recovery.as_ref()).is_some_and(|it| it.operation != *operation);
+        let is_superseded = self
+            .recovery
+            .as_ref()
+            .is_some_and(|it| it.operation != *operation);
         if batch.first > accepted + 1 {
             if let Some(recovery) = self.recovery_of(operation)
                 && let Some(next) = batch.body.events().first()
@@ -183,7 +192,8 @@ impl EventSender {
         let [event] = batch.body.events() else {
             return;
         };
-        let (operation, sequence) = (batch.operation.clone(), event.sequence);
+        let operation = batch.operation.clone();
+        let sequence = event.sequence;
         if let Some(recovery) = self.recovery_of(&operation) {
             recovery.handle_rejection(event);
         }
@@ -241,7 +251,8 @@ impl EventSender {
 fn fitting<'a>(
     events: impl Iterator<Item = &'a OperationEvent>,
 ) -> impl Iterator<Item = &'a OperationEvent> {
-    let (mut log_bytes, mut bytes) = (0, 0);
+    let mut log_bytes = 0;
+    let mut bytes = 0;
     events.enumerate().map_while(move |(index, event)| {
         log_bytes += event
             .log_tail

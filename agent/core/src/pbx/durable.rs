@@ -504,7 +504,8 @@ impl Revocations {
         if self.subjects.len() > REVOCATIONS_MAX
             && let Some((oldest, at)) = self.subjects.iter().min_by_key(|(_, at)| **at)
         {
-            let (oldest, at) = (oldest.clone(), *at);
+            let oldest = oldest.clone();
+            let at = *at;
             self.subjects.remove(&oldest);
             self.everyone = self.everyone.max(Some(at));
         }

@@ -159,9 +159,10 @@ impl Enroller {
     /// at most one extra attempt (ENR-7, ENR-11).
     pub(super) fn is_ready_to_call(&self, shared: &mut Shared) -> bool {
         let is_last = self.rejections + 1 == TOKEN_REFUSALS_MAX;
-        let counted = match is_last {
-            true => TOKEN_REFUSALS_MAX + u32::from(self.is_last_repeated),
-            false => self.rejections,
+        let counted = if is_last {
+            TOKEN_REFUSALS_MAX + u32::from(self.is_last_repeated)
+        } else {
+            self.rejections
         };
         self.set_rejection_count(shared, counted);
         shared.journal.is_settled()
@@ -188,7 +189,8 @@ impl Enroller {
     /// Builds the request from persisted state, so that it is the same after a crash (ENR-3).
     pub(super) fn request(&self, shared: &Shared) -> Option<Request> {
         let enrollment = shared.journal.on_disk().enrollment.as_deref()?;
-        let (keys, facts) = (enrollment.keys?, &shared.facts);
+        let keys = enrollment.keys?;
+        let facts = &shared.facts;
         Some(Request::Enroll(Arc::new(EnrollRequest {
             protocol: ProtocolVersion::CURRENT,
             token: facts.config.token.clone()?,

@@ -161,7 +161,8 @@ impl LeaderElection {
         shared: &Shared,
         ticket: Ticket,
     ) -> Option<(LeaseCall, Deadline)> {
-        let (now, limits) = (shared.now.monotonic, &shared.facts.limits);
+        let now = shared.now.monotonic;
+        let limits = &shared.facts.limits;
         if self.in_flight.is_some() || self.due > now {
             return None;
         }
@@ -213,7 +214,8 @@ impl LeaderElection {
         let Some(request) = self.in_flight.take_if(|request| request.ticket == ticket) else {
             return;
         };
-        let (now, limits) = (shared.now.monotonic, &shared.facts.limits);
+        let now = shared.now.monotonic;
+        let limits = &shared.facts.limits;
         let wait_ms = match reply {
             Ok(LeaseReply::Written {
                 servers: Servers::OnlyThis,
@@ -344,7 +346,9 @@ impl LeaderElection {
         let unchanged_ms = request.started_at.since(since).as_millis();
         let has_expired = unchanged_ms >= u128::from(shared.facts.limits.lease_ms)
             || mutant!("takes-a-lease-that-lasts");
-        let is_absent_or_own = (lease.as_ref()).is_none_or(|lease| own.is_of_same_agent(lease));
+        let is_absent_or_own = lease
+            .as_ref()
+            .is_none_or(|lease| own.is_of_same_agent(lease));
         let observed = lease;
         self.state = if has_expired || servers == Servers::OnlyThis && is_absent_or_own {
             self.due = now;

@@ -120,7 +120,8 @@ impl OperationRunner {
         };
         if offer.target != shared.facts.config.node_name {
             // rule OPS-10
-            let (operation, target) = (offer.id.clone(), offer.target.clone());
+            let operation = offer.id.clone();
+            let target = offer.target.clone();
             shared.log(LogEvent::OperationForAnother { operation, target });
             return None;
         }
@@ -190,7 +191,8 @@ impl OperationRunner {
             data,
         }));
         shared.duties.retain(|duty| duty != Duty::Operation);
-        let (operation, kind) = (offer.id.clone(), offer.kind.clone());
+        let operation = offer.id.clone();
+        let kind = offer.kind.clone();
         shared.log(LogEvent::OperationAccepted { operation, kind });
         self.begin_step(shared, first);
     }
@@ -242,9 +244,10 @@ impl OperationRunner {
             let message = format!("the agent restarted {RESUMES_MAX} times during the operation");
             let reason = Some(Reason::ResumeLimit);
             // An undo may take as many restarts again.
-            match running.resumes < 2 * RESUMES_MAX {
-                true => runner.fail_after_undo(shared, message, reason, Vec::new()),
-                false => runner.fail(shared, message, reason, Vec::new()),
+            if running.resumes < 2 * RESUMES_MAX {
+                runner.fail_after_undo(shared, message, reason, Vec::new());
+            } else {
+                runner.fail(shared, message, reason, Vec::new());
             }
         } else {
             let wait_ms = shared.facts.limits.long_task_ms_max;
@@ -370,7 +373,8 @@ impl OperationRunner {
         }
         let result = result.map_err(|TaskFailure { message, log_tail }| {
             if let Some(running) = shared.journal.operation.as_deref() {
-                let (work, message) = (work_of(running), message.clone());
+                let work = work_of(running);
+                let message = message.clone();
                 shared.log(LogEvent::TaskFailed { work, message });
             }
             // Prefer the host's log, which survives a crash, to the lines buffered here.
@@ -442,7 +446,8 @@ impl OperationRunner {
         let Some(running) = durable.operation.as_deref() else {
             return;
         };
-        let (operation, step) = (running.offer.id.clone(), running.step);
+        let operation = running.offer.id.clone();
+        let step = running.step;
         let mut remaining = running
             .offer
             .kind
@@ -497,7 +502,8 @@ impl OperationRunner {
         let Some(running) = durable.operation.as_deref() else {
             return;
         };
-        let (operation, step) = (running.offer.id.clone(), running.step);
+        let operation = running.offer.id.clone();
+        let step = running.step;
         events::step_failed(durable, time, step, &message, reason.clone(), log);
         shared.log(LogEvent::StepEnded {
             operation,

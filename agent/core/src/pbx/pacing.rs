@@ -390,9 +390,10 @@ impl Pacer {
         let Some(portal_time) = response_time(&error_response) else {
             return self.retry_later(shared, endpoint, error_response);
         };
-        let clock_ms = match mutant!("corrects-a-corrected-clock") {
-            true => shared.time().unix_ms(),
-            false => shared.now.wall.unix_ms(),
+        let clock_ms = if mutant!("corrects-a-corrected-clock") {
+            shared.time().unix_ms()
+        } else {
+            shared.now.wall.unix_ms()
         };
         shared.clock_offset_ms = portal_time.unix_ms().saturating_sub(clock_ms);
         shared.log(LogEvent::ClockCorrected {
@@ -482,9 +483,10 @@ impl Pacer {
             return self.close();
         }
         let ends_at = shared.now.monotonic.plus_ms(wait_ms);
-        let at = match mutant!("comes-back-on-the-minute") {
-            true => ends_at.plus_ms(MINUTE_MS - ends_at.as_ms() % MINUTE_MS),
-            false => ends_at,
+        let at = if mutant!("comes-back-on-the-minute") {
+            ends_at.plus_ms(MINUTE_MS - ends_at.as_ms() % MINUTE_MS)
+        } else {
+            ends_at
         };
         self.gate = Gate::Until(Wake {
             at,
@@ -610,7 +612,8 @@ mod tests {
     // timestamp.
     #[test]
     fn ans_5_signature_timestamps_are_never_reused() {
-        let (start, year) = (1_796_000_000, 365 * 86_400);
+        let start = 1_796_000_000;
+        let year = 365 * 86_400;
         let by_years = [0, 10, 0, 3, 10, 2, 3, 0].map(|years| years * year);
         let by_seconds = [0, 60, 0, 59, 1, 60, 0, 61];
         for ahead in [by_years, by_seconds] {

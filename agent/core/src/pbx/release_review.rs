@@ -46,7 +46,10 @@ impl Rollout<'_> {
 
 /// Checks everything that needs neither the signatures, the downloads nor a cluster.
 pub fn review(manifest: &Manifest, rollout: Rollout<'_>) -> Vec<Finding> {
-    let mut rejections = Vec::from_iter(check_floor(manifest.floor, rollout.floor).err());
+    let mut rejections: Vec<_> = check_floor(manifest.floor, rollout.floor)
+        .err()
+        .into_iter()
+        .collect();
     rejections.extend(
         rollout
             .agent_version
@@ -78,13 +81,14 @@ pub fn accepts_binary(
     release: &ReleaseVersion,
     signed: &SignedManifest,
 ) -> bool {
-    trust::check_new(running, &Vec::from_iter(new.ids()), signed).is_ok()
+    trust::check_new(running, &new.ids().collect::<Vec<_>>(), signed).is_ok()
         && trust::check_own(new, release, Some(signed)).is_ok()
 }
 
 fn artifact_problems(manifest: &Manifest, required: &[Arch]) -> Vec<String> {
     let mut problems = Vec::new();
-    let (images, k3s) = (&manifest.image.artifacts, &manifest.image.k3s_version);
+    let images = &manifest.image.artifacts;
+    let k3s = &manifest.image.k3s_version;
     for &arch in Arch::ALL {
         let is_required = required.contains(&arch);
         match manifest.agent.artifacts.iter().find(|it| it.arch == arch) {

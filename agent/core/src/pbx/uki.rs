@@ -59,7 +59,8 @@ pub fn check_uki(data: &[u8], actual: u64, arch: Arch) -> Result<(), UkiDefect> 
         .map_err(UkiDefect::Malformed)?;
     // Unlike those of the other directories, the address of the signatures is a file offset.
     let signatures = directories.get(pe::IMAGE_DIRECTORY_ENTRY_SECURITY);
-    let described = (sections.iter())
+    let described = sections
+        .iter()
         .map(|it| (it.pointer_to_raw_data.get(LE), it.size_of_raw_data.get(LE)))
         .chain(signatures.map(|it| it.address_range()))
         .filter(|(_, size)| *size > 0)

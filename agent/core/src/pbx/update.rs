@@ -233,7 +233,7 @@ impl Updater {
             Ok(target) => {
                 let version = &target.program.version;
                 let banned = ban_of(shared, version).map(|ban| ban.reason.to_string());
-                let failed = (self.retry.as_deref()).map(|retry| retry.message.clone());
+                let failed = self.retry.as_deref().map(|retry| retry.message.clone());
                 let error = banned.or(failed)?;
                 Some(format!("agent_version {version}: {error}"))
             }
@@ -297,7 +297,8 @@ impl Updater {
         if self.is_downloading || shared.journal.update.as_deref() != Some(update) {
             return;
         }
-        let (step, work) = (update.step, record_of(update).work);
+        let step = update.step;
+        let work = record_of(update).work;
         if let Ok(TaskOutput::ProgramKeys(trusted)) = &result {
             // A 426 has named another release meanwhile. If the update survives that, it is checked again.
             let Some(signed) = self.manifest(shared) else {
@@ -416,7 +417,10 @@ impl Updater {
             .tried
             .as_deref()
             .map(|rejected| rejected.until);
-        if !(bans.chain(rejected)).any(|until| is_expired(until) || needs_clamping(until)) {
+        if !bans
+            .chain(rejected)
+            .any(|until| is_expired(until) || needs_clamping(until))
+        {
             return;
         }
         let durable = shared.journal.change();
@@ -576,7 +580,8 @@ fn ban_of<'a>(shared: &'a Shared, version: &AgentVersion) -> Option<&'a Ban> {
 
 /// Selects this node's binary from a release (UPD-1).
 fn binary_of(shared: &Shared, manifest: &Manifest) -> Result<Program, String> {
-    let (arch, version) = (shared.facts.arch, &manifest.agent.version);
+    let arch = shared.facts.arch;
+    let version = &manifest.agent.version;
     let mut artifacts = manifest.agent.artifacts.iter();
     let artifact = artifacts.find(|artifact| artifact.arch == arch);
     let artifact = artifact.ok_or_else(|| {

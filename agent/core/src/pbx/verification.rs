@@ -82,7 +82,9 @@ impl StartWatch {
         now: Monotonic,
         limits: &Limits,
     ) -> Result<bool, String> {
-        let deadline = *(self.deadline).get_or_insert(now.plus_ms(limits.return_after_ms));
+        let deadline = *self
+            .deadline
+            .get_or_insert(now.plus_ms(limits.return_after_ms));
         let problem = match result {
             Ok(TaskOutput::K3sChecked(status)) => {
                 self.count_exit(&status)?;
@@ -121,9 +123,10 @@ impl StartWatch {
             self.invocation.clone_from(&status.invocation);
             (self.baseline, self.passes, self.has_kubelet_reported) = (None, 0, false);
         }
-        match self.keeps_exiting() {
-            true => Err(with_reason("k3s keeps exiting")),
-            false => Ok(()),
+        if self.keeps_exiting() {
+            Err(with_reason("k3s keeps exiting"))
+        } else {
+            Ok(())
         }
     }
 
@@ -234,7 +237,7 @@ impl Verification {
                 }
                 let is_silent = watch.kubelet().is_some() && !watch.has_kubelet_reported;
                 let finding = is_silent.then(|| "its kubelet does not report".to_owned());
-                Self::Commit(Vec::from_iter(finding))
+                Self::Commit(finding.into_iter().collect::<Vec<_>>())
             }
             Self::Commit(findings) => {
                 if let TaskOutput::Committed(more) = result? {
@@ -280,7 +283,8 @@ mod tests {
 
     /// The number of the check that ends the watch, and the error.
     fn watch(change: Change) -> (i64, Option<String>) {
-        let (mut watch, limits) = (StartWatch::default(), Limits::REAL);
+        let mut watch = StartWatch::default();
+        let limits = Limits::REAL;
         let end = (1..200).find_map(|check| {
             let mut status = healthy(check);
             change(check, &mut status);

@@ -58,8 +58,10 @@ impl Window {
         for day in &spec.days {
             days[monday_first(*day)] = true;
         }
-        let (hour, minute) = (spec.start.hour(), spec.start.minute());
-        let (hour, minute) = (hour.cast_signed(), minute.cast_signed());
+        let hour = spec.start.hour();
+        let minute = spec.start.minute();
+        let hour = hour.cast_signed();
+        let minute = minute.cast_signed();
         Ok(Self {
             days,
             start: civil::time(hour, minute, 0, 0),
@@ -378,7 +380,8 @@ mod tests {
             }
             // The window is open exactly within the duration of an opening. Check the boundaries
             // and random times.
-            let mut times: Vec<i64> = (openings.iter())
+            let mut times: Vec<i64> = openings
+                .iter()
                 .flat_map(|opens| {
                     [
                         opens - 1,
@@ -398,8 +401,9 @@ mod tests {
                 .into_iter()
                 .filter(|it| (first + duration_ms..last).contains(it))
             {
-                let expected =
-                    (openings.iter()).any(|opens| (*opens..opens + duration_ms).contains(&time));
+                let expected = openings
+                    .iter()
+                    .any(|opens| (*opens..opens + duration_ms).contains(&time));
                 let time = Timestamp::from_unix_ms(time);
                 assert_eq!(window.is_open(time), expected, "{case}: {time}");
             }

@@ -109,7 +109,8 @@ fn ops_8_events_reach_slow_portal() {
         delay(&mut world);
         world.respond_ok();
     }
-    let (sync, events) = (Endpoint::Sync, Endpoint::Events);
+    let sync = Endpoint::Sync;
+    let events = Endpoint::Events;
     assert_eq!(endpoints, [sync, events, sync, events, sync]);
 }
 

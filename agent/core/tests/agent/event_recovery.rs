@@ -85,11 +85,15 @@ fn ops_8_operation_ends_after_any_burst_of_rejections() {
     for failing_task in [None, Some("ConfirmSnapshot")] {
         let new_world = || {
             let mut world = World::enrolled();
-            (world.node.failures).extend(failing_task.map(|task| (task, failure("no bucket"))));
+            world
+                .node
+                .failures
+                .extend(failing_task.map(|task| (task, failure("no bucket"))));
             world
         };
         let mut world = new_world();
-        let (expected, tasks) = (run(&mut world, |_, _| None), world.tasks());
+        let expected = run(&mut world, |_, _| None);
+        let tasks = world.tasks();
         for (code, longest) in [(NotFound, 10), (InvalidRequest, 30)] {
             for (start, length) in (0..3).flat_map(|start| (1..=longest).map(move |it| (start, it)))
             {
@@ -98,7 +102,8 @@ fn ops_8_operation_ends_after_any_burst_of_rejections() {
                 let portal = run(&mut world, |n, _| burst.contains(&n).then_some(code));
                 let context = format!("{code} in {burst:?}: {:#?}", portal.stored);
                 assert!(portal.has_ended(), "{context}");
-                let (end, original) = (portal.final_event(), expected.final_event());
+                let end = portal.final_event();
+                let original = expected.final_event();
                 assert_eq!(end.state, original.state, "{context}");
                 if code == NotFound || length <= 6 {
                     assert_eq!(portal.history(), expected.history(), "{context}");
@@ -181,7 +186,10 @@ fn ops_8_recovers_events_that_an_earlier_process_dropped() {
 #[test]
 fn ops_8_operation_ends_without_a_result_that_the_portal_always_rejects() {
     let portal = run(&mut World::enrolled(), |_, events| {
-        (events.iter().any(|it| it.result.is_some())).then_some(InvalidRequest)
+        events
+            .iter()
+            .any(|it| it.result.is_some())
+            .then_some(InvalidRequest)
     });
     let end = portal.final_event();
     assert_eq!((end.sequence, end.state), (7, EventState::Succeeded));
@@ -192,7 +200,10 @@ fn ops_8_operation_ends_without_a_result_that_the_portal_always_rejects() {
 #[test]
 fn ops_8_operation_ends_without_a_step_that_the_portal_always_rejects() {
     let portal = run(&mut World::enrolled(), |_, events| {
-        (events.iter().any(|it| it.step == Some(Step::ConfirmS3))).then_some(InvalidRequest)
+        events
+            .iter()
+            .any(|it| it.step == Some(Step::ConfirmS3))
+            .then_some(InvalidRequest)
     });
     let end = portal.final_event();
     assert_eq!((end.sequence, end.state), (3, EventState::Succeeded));

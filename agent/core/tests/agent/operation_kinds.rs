@@ -137,11 +137,9 @@ fn key_1_rejects_weak_recipient_key() {
 #[test]
 fn op_8_revokes_access_for_one_subject_or_all() {
     let ann = |role| account("ann", role, 0);
-    let (one, two, other) = (
-        ann(Role::Admin),
-        ann(Role::View),
-        account("bob", Role::View, 0),
-    );
+    let one = ann(Role::Admin);
+    let two = ann(Role::View);
+    let other = account("bob", Role::View, 0);
     let rows = [
         (AccessRevokeParams::Subject("ann".into()), vec![&one, &two]),
         (AccessRevokeParams::Subject("eve".into()), vec![]),
@@ -489,10 +487,8 @@ fn step_data_survives_restart() {
     world.settle();
     let json = world.disk.to_json();
     let restored = agent_core::pbx::durable::Durable::read(&json).unwrap();
-    let (restored, stored) = (
-        restored.operation.unwrap(),
-        world.disk.operation.as_ref().unwrap(),
-    );
+    let restored = restored.operation.unwrap();
+    let stored = world.disk.operation.as_ref().unwrap();
     assert_eq!(
         (restored.data, restored.step),
         (stored.data.clone(), Step::Seal)

@@ -309,7 +309,11 @@ fn run_seed(seed: u64) {
     }
     // rule ANS-2: after its third 400, a manifest is requested again only after a restart.
     let manifest_path = Request::Manifest(desired(9).release).path(&Dialect::default());
-    if (checker.rejections.iter()).any(|((path, _), times)| *path == manifest_path && *times >= 3) {
+    if checker
+        .rejections
+        .iter()
+        .any(|((path, _), times)| *path == manifest_path && *times >= 3)
+    {
         world.crash();
     }
     assert_converges(&mut world);

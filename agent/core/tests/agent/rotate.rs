@@ -244,7 +244,10 @@ fn op_9_deletes_old_keys_only_after_document_is_resealed() {
 fn op_9_old_keys_leave_record_before_host_deletes_them() {
     let mut world = World::enrolled();
     let mut portal = Portal::new(vec![]);
-    (world.node.failures).push(("PromoteKeys", failure("it was cut off")));
+    world
+        .node
+        .failures
+        .push(("PromoteKeys", failure("it was cut off")));
     portal.serve(&mut world);
     assert_eq!(portal.events.last().unwrap().state, EventState::Failed);
     let identity = world.disk.identity.clone().unwrap();

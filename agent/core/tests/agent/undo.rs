@@ -78,7 +78,10 @@ fn undo_is_attempted_five_times() {
     for (failures, ending) in [(4, "no space"), (5, "while k3s is down")] {
         let mut world = World::enrolled();
         world.node.failures = vec![("UndoDatastore", failure("read-only")); failures];
-        (world.node.failures).push(("ResetRestore", failure("no space")));
+        world
+            .node
+            .failures
+            .push(("ResetRestore", failure("no space")));
         world.offer(&restore("op_1", SnapshotSource::Local));
         assert!(final_message(&mut world).ends_with(ending));
         assert_eq!(world.tasks()[2..], ["UndoDatastore"; 5]);

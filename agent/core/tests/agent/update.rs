@@ -717,9 +717,10 @@ fn upd_7_binary_that_rejects_its_release_does_not_commit() {
     let foreign = || VerifyingKey::parse(&SigningKey::from_seed([66; 32]).public()).unwrap();
     for (by_document, keys) in [(true, None), (true, Some(foreign())), (false, None)] {
         let mut world = World::enrolled();
-        match by_document {
-            true => world.offer_1_5_0(),
-            false => demand(&mut world, "2026.12.1", "1.5.0"),
+        if by_document {
+            world.offer_1_5_0();
+        } else {
+            demand(&mut world, "2026.12.1", "1.5.0");
         }
         world.facts.release_keys = Arc::new(ReleaseKeys::new(keys).unwrap());
         world.restart_as("1.5.0");

@@ -892,7 +892,10 @@ impl Node {
                 is_running: true,
                 exit_reason: None,
                 cluster: Ok(ClusterStatus {
-                    leases: Vec::from_iter((!self.is_healthy).then_some(("kube-scheduler", None))),
+                    leases: (!self.is_healthy)
+                        .then_some(("kube-scheduler", None))
+                        .into_iter()
+                        .collect(),
                     kubelet: None,
                 }),
                 failure: None,

@@ -69,7 +69,9 @@ fn names(desired: &DesiredFiles) -> Vec<&str> {
 #[test]
 fn svc_10_dnsmasq_lists_nodes_and_containers() {
     let desired = render(Service::Dnsmasq, SITE, &HostState::default()).unwrap();
-    let files: BTreeMap<&str, &str> = (desired.files.iter())
+    let files: BTreeMap<&str, &str> = desired
+        .files
+        .iter()
         .map(|file| (file.path.rsplit('/').next().unwrap(), &*file.content))
         .collect();
     assert!(

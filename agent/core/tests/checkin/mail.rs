@@ -185,7 +185,10 @@ fn mail_7_database_outage_does_not_switch_forwarding() {
     let looks = ManagedService::of(Service::Postfix).looks;
     let request = looks(&RawSnapshot::new(raw).unwrap(), &facts(&[]));
     let request = request.unwrap().unwrap();
-    let lookup = (request.probes.into_iter()).find(|it| matches!(it, Probe::SqlLookup { .. }));
+    let lookup = request
+        .probes
+        .into_iter()
+        .find(|it| matches!(it, Probe::SqlLookup { .. }));
     let lookup = lookup.unwrap();
     let mut state = HostState::default();
     for (error, forwards, problems) in [
@@ -211,7 +214,12 @@ fn mail_7_database_outage_does_not_switch_forwarding() {
             (forwards, problems),
             "{error:?}"
         );
-        assert!((desired.files.iter()).all(|file| request.files.contains(&file.path)));
+        assert!(
+            desired
+                .files
+                .iter()
+                .all(|file| request.files.contains(&file.path))
+        );
         state.files.insert(main.path.clone(), main.expected_state());
     }
 }
@@ -354,7 +362,7 @@ fn vol_3_new_volume_is_reported_before_mail_is_applied() {
     });
     let expected = [(false, "success"), (true, "success"), (false, "failure")];
     assert_eq!(
-        Vec::from_iter(reports),
+        reports.into_iter().collect::<Vec<_>>(),
         expected.map(|(a, b)| (a, b.to_owned()))
     );
 

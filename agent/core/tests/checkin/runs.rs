@@ -213,9 +213,10 @@ fn svc_6_run_recovers_from_interruption_at_any_point() {
         let is_loaded = |world: &World| world.loaded[&Service::Dnsmasq] == expected.files;
         world.interrupt_after = None;
         world.requests.clear();
-        world.responses = match world.disk.seen == expected.disk.seen {
-            true => [NOT_MODIFIED].into(),
-            false => [snapshot("\"e2\"", &other)].into(),
+        world.responses = if world.disk.seen == expected.disk.seen {
+            [NOT_MODIFIED].into()
+        } else {
+            [snapshot("\"e2\"", &other)].into()
         };
         assert_eq!(world.run(), Some(RunOutcome::Finished), "after {after}");
         let first = &world.requests[0].report.services[&Service::Dnsmasq];

@@ -142,11 +142,12 @@ impl World {
                     if self.is_interrupted() {
                         return None;
                     }
-                    let stored = match self.disk_is_full {
-                        true => Err(StoreFailure {
+                    let stored = if self.disk_is_full {
+                        Err(StoreFailure {
                             message: "state.json: no space left on device".to_owned(),
-                        }),
-                        false => Ok(()),
+                        })
+                    } else {
+                        Ok(())
                     };
                     if stored.is_ok() {
                         self.disk = Durable::clone(&durable);
@@ -184,9 +185,10 @@ impl World {
         let never_started = (Activity::NeverStarted, Enablement::Enabled);
         let (activity, enablement) = self.down.get(&service).copied().unwrap_or(never_started);
         UnitStatus {
-            activity: match self.running.contains(&service) {
-                true => Activity::Running,
-                false => activity,
+            activity: if self.running.contains(&service) {
+                Activity::Running
+            } else {
+                activity
             },
             enablement,
             awaits_agent: ManagedService::of(service).is_switched
@@ -323,9 +325,10 @@ impl World {
             }
             _ => {}
         }
-        match fails {
-            true => Err(format!("{description} fails")),
-            false => Ok(TaskOutput::Plain),
+        if fails {
+            Err(format!("{description} fails"))
+        } else {
+            Ok(TaskOutput::Plain)
         }
     }
 

@@ -125,7 +125,9 @@ impl Certificates {
             let chosen = names.iter().filter_map(|it| choose(it, host_state));
             needed.extend(chosen.map(|it| it.domain));
         }
-        let (others, withdrawn): (Vec<_>, Vec<_>) = BTreeSet::from_iter(covered.chain(names))
+        let (others, withdrawn): (Vec<_>, Vec<_>) = covered
+            .chain(names)
+            .collect::<BTreeSet<_>>()
             .into_iter()
             .filter_map(|it| choose(it, host_state))
             .partition(|it| is_current(it) || needed.contains(&it.domain));
@@ -134,16 +136,19 @@ impl Certificates {
             !host_state.absent_certificates.contains(*name)
                 && (own.is_none() || names.contains(*name))
         });
-        let expired =
-            BTreeSet::from_iter(others.iter().filter_map(|it| host_state.expiry(&it.domain)));
+        let expired: BTreeSet<_> = others
+            .iter()
+            .filter_map(|it| host_state.expiry(&it.domain))
+            .collect();
         let withdrawn = withdrawn.iter().filter(|it| names.contains(&it.name));
-        let withdrawn = BTreeSet::from_iter(withdrawn.map(|it| &it.file));
+        let withdrawn: BTreeSet<_> = withdrawn.map(|it| &it.file).collect();
         Self {
             problems: unusable
                 .map(|(name, reason)| format!("no certificate for {name}: {reason}"))
                 .chain(expired)
                 .collect(),
-            warnings: (withdrawn.iter())
+            warnings: withdrawn
+                .iter()
                 .map(|file| {
                     format!(
                         "{file} has expired, so mail serves the host name's certificate instead"

@@ -38,7 +38,9 @@ pub fn uses_postsrsd(main_cf: &str) -> bool {
 }
 
 pub(crate) fn postsrsd_is_down(desired: &[File], host_state: &HostState) -> bool {
-    (desired.iter()).any(|file| file.path == MAIN_CF && uses_postsrsd(&file.content))
+    desired
+        .iter()
+        .any(|file| file.path == MAIN_CF && uses_postsrsd(&file.content))
         && matches!(host_state.probe_result(&Probe::PostsrsdRuns), Some(Err(_)))
 }
 
@@ -99,7 +101,11 @@ impl<'a> Forwarding<'a> {
         }
         let obstacle = match (hostname, host_state.probe_result(&Probe::PostsrsdUsable)) {
             (Some(domain), Some(Ok(()))) => {
-                let own_domains = Vec::from_iter(own_domains.iter().map(String::as_str)).join(",");
+                let own_domains = own_domains
+                    .iter()
+                    .map(String::as_str)
+                    .collect::<Vec<_>>()
+                    .join(",");
                 let context =
                     json!({"domain": domain, "own_domains": own_domains, "ports": SRS_PORTS});
                 let template = include_str!("../templates/postsrsd");

@@ -55,17 +55,19 @@ impl Entries {
             is_new: services.is_empty(),
             ..Self::default()
         };
-        let (skipped, mut names) = (&mut entries.skipped, BTreeSet::new());
+        let skipped = &mut entries.skipped;
+        let mut names = BTreeSet::new();
         for service in &services {
             let Some(host) = host(service, skipped) else {
                 continue;
             };
-            match names.insert(host.name.clone()) {
-                true => entries.hosts.push(host),
-                false => skipped.0.push(format!(
+            if names.insert(host.name.clone()) {
+                entries.hosts.push(host);
+            } else {
+                skipped.0.push(format!(
                     "{}.externalHostname: another service already uses {}",
                     service.path, host.name
-                )),
+                ));
             }
         }
         entries.streams = nginx

@@ -219,7 +219,9 @@ mod tests {
             let lines = TEMPLATE
                 .lines()
                 .filter(|line| !template.lines().any(|it| it == *line));
-            Vec::from_iter(lines.filter_map(|line| line.split_whitespace().next()))
+            lines
+                .filter_map(|line| line.split_whitespace().next())
+                .collect::<Vec<_>>()
         };
         for (text, expected) in [
             (

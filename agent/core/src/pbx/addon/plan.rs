@@ -284,7 +284,8 @@ impl Round {
     /// The charts and Deployments of the waiting add-ons, if no other change can end their wait.
     fn helm_wait(&self, shared: &Shared, desired: &DesiredState) -> Option<HelmWait> {
         self.settled_hash().filter(|_| !self.waiting.is_empty())?;
-        let (mut charts, mut query) = (Vec::new(), AddonQuery::default());
+        let mut charts = Vec::new();
+        let mut query = AddonQuery::default();
         for name in &self.waiting {
             let is_enabled = is_enabled(desired, name);
             let waits_for_flux = !is_enabled && name.as_str() == PLATFORM_ADDON;
@@ -300,7 +301,9 @@ impl Round {
             }
             let records = shared.journal.addons.iter();
             let records = records.filter(|record| is_enabled && record.name == *name);
-            (query.deployments).extend(records.flat_map(|record| record.deployments.clone()));
+            query
+                .deployments
+                .extend(records.flat_map(|record| record.deployments.clone()));
         }
         Some(HelmWait::new(charts, query, &self.observed))
     }
@@ -337,9 +340,10 @@ impl Round {
                 ActionResult::Applied
             }
             (Stage::EmptyPlatform(..), Ok(TaskOutput::Applications(applications))) => {
-                match applications.is_empty() {
-                    true => ActionResult::Emptied,
-                    false => ActionResult::HasApplications(applications),
+                if applications.is_empty() {
+                    ActionResult::Emptied
+                } else {
+                    ActionResult::HasApplications(applications)
                 }
             }
             (Stage::Delete(..), Ok(TaskOutput::Plain)) => ActionResult::Deleted,
@@ -444,12 +448,17 @@ impl Round {
         if self.manifest.is_some() {
             return;
         }
-        let verified = (shared.facts.release_keys).verify(&accepted.manifest, &accepted.release);
+        let verified = shared
+            .facts
+            .release_keys
+            .verify(&accepted.manifest, &accepted.release);
         match verified {
             Ok(manifest) => self.manifest = Some(manifest),
             Err(error) => {
                 // rule SYNC-4: nothing changes, not even disabled add-ons.
-                self.states = (desired.addons.iter())
+                self.states = desired
+                    .addons
+                    .iter()
                     .map(|addon| AddonReport {
                         name: addon.name.clone(),
                         state: AddonState::Failed,
@@ -807,9 +816,10 @@ impl Round {
                     _,
                 ) => {
                     let failure = Some((observed.id.name().to_owned(), cause.clone()));
-                    match observed.is_deleting {
-                        true => cluster_state.failed_uninstall = failure,
-                        false => cluster_state.failed_release = failure,
+                    if observed.is_deleting {
+                        cluster_state.failed_uninstall = failure;
+                    } else {
+                        cluster_state.failed_release = failure;
                     }
                 }
                 (
@@ -1025,7 +1035,8 @@ impl Round {
     fn record_intent(&self, shared: &mut Shared, desired: &DesiredState, name: &AddonName) {
         let deployments = self.template(name).and_then(|it| it.health.as_ref());
         let deployments = deployments.map_or_else(Vec::new, |health| health.deployments.clone());
-        let deployed: Vec<ObjectId> = (self.objects_of(shared, name))
+        let deployed: Vec<ObjectId> = self
+            .objects_of(shared, name)
             .filter(|(observed, _)| {
                 matches!(
                     observed.status,
@@ -1037,7 +1048,8 @@ impl Round {
             })
             .map(|(observed, _)| observed.id.clone())
             .collect();
-        let existing: Vec<ObjectId> = (self.objects_of(shared, name))
+        let existing: Vec<ObjectId> = self
+            .objects_of(shared, name)
             .map(|(observed, _)| observed.id.clone())
             .collect();
         self.evict_old_record(shared, desired, name);

@@ -115,7 +115,10 @@ pub fn render(inputs: Inputs<'_>) -> Result<Vec<Object>, RenderError> {
 
 /// Runs the template and returns its output.
 fn run_template(inputs: Inputs<'_>) -> Result<String, RenderError> {
-    let placeholders = (inputs.secret_options.keys().enumerate())
+    let placeholders = inputs
+        .secret_options
+        .keys()
+        .enumerate()
         .map(|(index, name)| {
             (
                 name.clone(),
@@ -198,8 +201,10 @@ fn parse_object(inputs: Inputs<'_>, document: Value) -> Result<Object, RenderErr
         Some(Value::String(text)) => Ok(text),
         _ => Err(RenderError::Yaml(format!("an object has no {field}"))),
     };
-    let (api_version, kind) = (take_string("apiVersion")?, take_string("kind")?);
-    let known = (ObjectKind::ALL.into_iter())
+    let api_version = take_string("apiVersion")?;
+    let kind = take_string("kind")?;
+    let known = ObjectKind::ALL
+        .into_iter()
         .find(|it| it.name() == kind && it.allows(&api_version))
         .filter(|it| *it != ObjectKind::Platform || inputs.addon.as_str() == PLATFORM_ADDON);
     let Some(kind) = known else {

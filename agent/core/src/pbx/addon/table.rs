@@ -188,9 +188,10 @@ fn decide_disabled(facts: &Facts) -> Decision {
         return failed("still required");
     }
     if !cluster_state.is_present {
-        return match cluster_state.is_removal_confirmed {
-            true => settled(AddonState::Removed),
-            false => with_action(AddonAction::ObserveAgain, pending("confirming the removal")),
+        return if cluster_state.is_removal_confirmed {
+            settled(AddonState::Removed)
+        } else {
+            with_action(AddonAction::ObserveAgain, pending("confirming the removal"))
         };
     }
     if let Some(other) = facts.required_by.iter().find(|other| other.is_present) {
@@ -227,9 +228,10 @@ fn decide_disabled(facts: &Facts) -> Decision {
             return pending(WAITING_FOR_FLUX);
         }
     }
-    match cluster_state.has_deletable {
-        true => with_action(AddonAction::Delete, pending(WAITING_FOR_DELETION)),
-        false => uninstalling(cluster_state, WAITING_FOR_DELETION),
+    if cluster_state.has_deletable {
+        with_action(AddonAction::Delete, pending(WAITING_FOR_DELETION))
+    } else {
+        uninstalling(cluster_state, WAITING_FOR_DELETION)
     }
 }
 
@@ -691,7 +693,8 @@ mod tests {
                 ..healthy()
             };
             let decision = decide(&facts);
-            let (is_enabled, has_message) = (facts.is_enabled, decision.message.is_some());
+            let is_enabled = facts.is_enabled;
+            let has_message = decision.message.is_some();
             match decision.state {
                 AddonState::Applied => assert!(is_enabled && !has_message),
                 AddonState::Removed => assert!(!is_enabled && !has_message),

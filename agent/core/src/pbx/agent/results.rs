@@ -73,7 +73,7 @@ impl Agent {
     }
 
     pub(super) fn handle_open_result(&mut self, ticket: Ticket, result: Result<(), Unopenable>) {
-        let Some((_, source)) = (self.slots.open.take_if(|it| it.0 == ticket)).map(|it| *it) else {
+        let Some((_, source)) = self.slots.open.take_if(|it| it.0 == ticket).map(|it| *it) else {
             return;
         };
         let shared = &mut self.shared;

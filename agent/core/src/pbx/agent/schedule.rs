@@ -255,7 +255,8 @@ impl Agent {
             None => Wake::first_of([
                 self.enroll.as_deref().and_then(Enroller::wake),
                 self.update.wake(&self.shared),
-                (self.converge.wake(&self.shared))
+                self.converge
+                    .wake(&self.shared)
                     .filter(|_| !self.operate.is_testing_k3s(&self.shared)),
                 self.operate.wake(&self.shared),
             ]),

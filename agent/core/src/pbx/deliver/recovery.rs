@@ -79,7 +79,11 @@ impl Recovery {
         });
         // If the portal acknowledged the result but offers the operation again, the result collided
         // with the only event from before the state was lost.
-        let was_acknowledged = (shared.journal.undeliverable.iter()).all(|it| it.operation != *id);
+        let was_acknowledged = shared
+            .journal
+            .undeliverable
+            .iter()
+            .all(|it| it.operation != *id);
         if !(was_acknowledged && events::requeue_lost_outcome(shared, id, finished.end.sequence)) {
             let event = self.final_event(shared, finished.end.clone());
             events::enqueue(shared.journal.change(), id, event);
@@ -120,9 +124,14 @@ impl Recovery {
         next: &OperationEvent,
     ) -> Option<OperationEvent> {
         let durable = &shared.journal;
-        let running = (durable.operation.as_deref()).filter(|it| it.offer.id == self.operation);
+        let running = durable
+            .operation
+            .as_deref()
+            .filter(|it| it.offer.id == self.operation);
         let finished = durable.finished.iter().find(|it| it.id == self.operation);
-        let kind = (running.map(|it| &it.offer.kind)).or(finished.map(|it| &it.kind))?;
+        let kind = running
+            .map(|it| &it.offer.kind)
+            .or(finished.map(|it| &it.kind))?;
         let end = finished.map(|it| &it.end);
         if end.is_some_and(|end| end.reason == Some(Reason::StateLost)) {
             return None;
@@ -198,11 +207,18 @@ impl Recovery {
 /// Handles the acknowledgement of a final event. No events of the operation are missing any more,
 /// and a later offer gets the event in the form that the portal stored.
 pub(super) fn handle_delivery(shared: &mut Shared, operation: &OperationId, end: &OperationEvent) {
-    if (shared.journal.undeliverable.iter()).all(|it| it.operation != *operation) {
+    if shared
+        .journal
+        .undeliverable
+        .iter()
+        .all(|it| it.operation != *operation)
+    {
         return;
     }
     let durable = shared.journal.change();
-    (durable.undeliverable).retain(|it| it.operation != *operation);
+    durable
+        .undeliverable
+        .retain(|it| it.operation != *operation);
     let mut finished = Arc::make_mut(&mut durable.finished).iter_mut();
     if let Some(finished) = finished.find(|it| it.id == *operation) {
         finished.end.clone_from(end);

@@ -78,7 +78,8 @@ mod tests {
             refusals,
             ..unstarted()
         };
-        let (request, credentials) = (Some(Correction::Request), Some(Correction::Credentials));
+        let request = Some(Correction::Request);
+        let credentials = Some(Correction::Credentials);
         for (previous, correction, enrollment) in [
             (Some(settings("a", "x")), None, asking(3)),
             (Some(settings("a", "y")), request, asking(0)),

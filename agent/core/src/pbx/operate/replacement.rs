@@ -80,7 +80,8 @@ impl OperationRunner {
         shared: &mut Shared,
         result: Result<TaskOutput, String>,
     ) -> Result<Progress, StepFailure> {
-        let (now, limits) = (shared.now.monotonic, Arc::clone(&shared.facts.limits));
+        let now = shared.now.monotonic;
+        let limits = Arc::clone(&shared.facts.limits);
         let replacement = &mut self.step_state().replacement;
         if let Some(undo) = &mut replacement.undo {
             return undo.record(result, now, &limits);

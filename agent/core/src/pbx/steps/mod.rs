@@ -75,7 +75,8 @@ pub(super) fn next_action(
     let Ok(params) = Params::of(&running.offer) else {
         return StepAction::Wait;
     };
-    let (step, data) = (running.step, &running.data);
+    let step = running.step;
+    let data = &running.data;
     let action = match params {
         Params::SnapshotSave(params) => snapshot::next_action(durable, step, params, data),
         Params::ClusterRestore(params) => restore::next_action(durable, step, params, data, limits),

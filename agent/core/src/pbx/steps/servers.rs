@@ -85,7 +85,8 @@ pub(super) fn handle_drain_output(
         (Step::Cordon, TaskOutput::Cordoned { pods: running_pods }) => *pods = Some(running_pods),
         (Step::Cordon, TaskOutput::Plain) => (*pods, *left) = (Some(Vec::new()), Some(Vec::new())),
         (Step::Cordon, TaskOutput::Evicted { left }) => {
-            let (count, named) = (left.len(), join_truncated(&left, "; "));
+            let count = left.len();
+            let named = join_truncated(&left, "; ");
             let message =
                 format!("dry run: nothing was changed; {count} pod(s) would remain: {named}");
             return Err(message.into());

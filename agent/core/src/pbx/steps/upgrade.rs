@@ -263,9 +263,10 @@ fn check_new_entry(booted: &Booted, upgrade: &Upgrade) -> Result<(), StepFailure
         message = format!("{message}; last health check: {problem}");
     }
     let is_same_minor = minor_of(&image.k3s_version) == minor_of(&from.k3s_version);
-    let reason = match is_same_minor {
-        true => Reason::Returned,
-        false => Reason::ReturnedMinorChanged,
+    let reason = if is_same_minor {
+        Reason::Returned
+    } else {
+        Reason::ReturnedMinorChanged
     };
     Err(StepFailure {
         message,
@@ -363,7 +364,8 @@ fn record_health_check(health: &Health, sync_problem: Option<String>, upgrade: &
 
 /// The first failing health condition, if any.
 fn health_problem(health: &Health, upgrade: &Upgrade) -> Option<String> {
-    let (image, from) = (upgrade.image.as_ref()?, upgrade.from.as_ref()?);
+    let image = upgrade.image.as_ref()?;
+    let from = upgrade.from.as_ref()?;
     if !health.api_ready {
         return Some("the Kubernetes API is not ready".to_owned());
     }

@@ -75,10 +75,11 @@ impl Updater {
             durable.tried = None;
             durable.bans.retain(|ban| ban.reason == BanReason::TooOld);
         }
-        match shared.facts.release_keys.is_empty() {
+        if shared.facts.release_keys.is_empty() {
             // rule UPD-4
-            true => self.reject(shared, release, "no release key is built in".to_owned()),
-            false => self.set_demand(release, DemandState::NeedsManifest),
+            self.reject(shared, release, "no release key is built in".to_owned());
+        } else {
+            self.set_demand(release, DemandState::NeedsManifest);
         }
     }
 

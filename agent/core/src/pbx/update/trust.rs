@@ -44,8 +44,9 @@ pub(in crate::pbx) fn check_own(
 
 fn list(keys: &[KeyId]) -> String {
     let keys: Vec<String> = keys.iter().map(ToString::to_string).collect();
-    match keys.is_empty() {
-        true => "none".to_owned(),
-        false => keys.join(", "),
+    if keys.is_empty() {
+        "none".to_owned()
+    } else {
+        keys.join(", ")
     }
 }

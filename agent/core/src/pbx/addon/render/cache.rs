@@ -41,7 +41,7 @@ pub(super) fn documents(inputs: Inputs<'_>) -> Result<Vec<Value>, RenderError> {
     let variables = (
         addon,
         options,
-        Vec::from_iter(secret_options.keys()),
+        secret_options.keys().collect::<Vec<_>>(),
         release,
     );
     let variables = serde_json::to_string(&variables).expect("options have string keys only");

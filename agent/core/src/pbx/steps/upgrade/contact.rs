@@ -37,7 +37,10 @@ impl Failures {
     /// Why the running image must not be committed yet.
     pub(in crate::pbx) fn sync_problem(&self, shared: &Shared) -> Option<String> {
         let problem = "the new image has not synced with the portal";
-        (shared.last_portal_time.is_none()).then(|| self.with_cause(problem))
+        shared
+            .last_portal_time
+            .is_none()
+            .then(|| self.with_cause(problem))
     }
 
     /// Why the upgrade fails instead of waiting any longer to reboot.
@@ -57,5 +60,7 @@ impl Failures {
 /// Whether a sync has succeeded recently.
 pub(in crate::pbx) fn may_reboot(shared: &Shared) -> bool {
     let recent_ms = shared.facts.limits.heard_ms_max;
-    (shared.last_portal_time).is_some_and(|(_, at)| shared.now.monotonic <= at.plus_ms(recent_ms))
+    shared
+        .last_portal_time
+        .is_some_and(|(_, at)| shared.now.monotonic <= at.plus_ms(recent_ms))
 }
