@@ -190,8 +190,12 @@ impl Client {
             ..Settings::default()
         };
         let signed = self.dialect.signature_headers().iter();
-        let reserved = Vec::from_iter(signed.filter_map(|it| it.name().parse().ok()));
-        let id_names = Vec::from_iter(self.id_headers()?.into_iter().map(|(name, _)| name));
+        let reserved: Vec<_> = signed.filter_map(|it| it.name().parse().ok()).collect();
+        let id_names: Vec<_> = self
+            .id_headers()?
+            .into_iter()
+            .map(|(name, _)| name)
+            .collect();
         Transport::customized(
             base,
             &self.tls()?,
@@ -307,7 +311,8 @@ pub(crate) fn without_placeholders(headers: &HeaderMap) -> HeaderMap {
 fn misspelt_placeholder(value: &str) -> Option<String> {
     let is_name_char = |it: char| it.is_ascii_alphabetic() || "_-. ".contains(it);
     value.match_indices('{').find_map(|(at, _)| {
-        let (before, inner) = (&value[..at], &value[at + 1..]);
+        let before = &value[..at];
+        let inner = &value[at + 1..];
         let after = inner.trim_start_matches(is_name_char);
         let name = &inner[..inner.len() - after.len()];
         let is_similar = ["request", "trace"]

@@ -76,7 +76,8 @@ impl SystemClock {
 
     /// The time at which a timer for `at` fires.
     pub fn next_tick(&self, at: Monotonic) -> Monotonic {
-        let (tick, phase) = (u64::from(self.tick_ms), u64::from(self.phase_ms));
+        let tick = u64::from(self.tick_ms);
+        let phase = u64::from(self.phase_ms);
         let wait = (tick + phase - at.as_ms() % tick) % tick;
         Monotonic::from_ms(at.as_ms().saturating_add(wait))
     }
@@ -159,7 +160,8 @@ mod tests {
         let before = clock.now();
         assert_eq!(before.monotonic, Monotonic::from_ms(0));
         clock.sleep_until(Monotonic::from_ms(20_000)).await;
-        let (now, skewed) = (clock.now(), skewed.now());
+        let now = clock.now();
+        let skewed = skewed.now();
         assert_eq!(now.monotonic, Monotonic::from_ms(20_000));
         assert_eq!(now.wall.unix_ms() - before.wall.unix_ms(), 20_000);
         assert_eq!(skewed.monotonic, now.monotonic);

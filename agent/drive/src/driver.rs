@@ -230,9 +230,10 @@ where
                 }
                 let input = poll_fn(|context| {
                     // Do not start calls that are still queued.
-                    let reply = match calls.is_busy() {
-                        true => calls.poll(context),
-                        false => Poll::Pending,
+                    let reply = if calls.is_busy() {
+                        calls.poll(context)
+                    } else {
+                        Poll::Pending
                     };
                     reply.or(|| writes.poll(context))
                 })

@@ -40,13 +40,14 @@ fn read_lines(option: &str, path: &Path) -> Result<Vec<String>, String> {
     let text = read_text(option, path)?;
     let lines = text.split(['\n', '\r']).map(str::trim);
     let lines = lines.filter(|line| !line.is_empty() && !line.starts_with('#'));
-    let lines = Vec::from_iter(lines.map(str::to_owned));
-    match lines.is_empty() {
-        true => Err(format!(
+    let lines: Vec<_> = lines.map(str::to_owned).collect();
+    if lines.is_empty() {
+        Err(format!(
             "{option} {}: the file has no header; write one 'Name: value' per line",
             path.display()
-        )),
-        false => Ok(lines),
+        ))
+    } else {
+        Ok(lines)
     }
 }
 
@@ -88,7 +89,7 @@ impl HeaderFiles {
         reserved: Vec<HeaderName>,
         headers: Arc<HeaderMap>,
     ) -> Option<Self> {
-        let paths = Vec::from_iter(sources.iter().filter_map(|it| it.file.clone()));
+        let paths: Vec<_> = sources.iter().filter_map(|it| it.file.clone()).collect();
         (!paths.is_empty()).then(|| Self {
             option,
             reserved,
@@ -109,7 +110,7 @@ impl HeaderFiles {
     /// Looks at the files for every request, because one request with an expired token can stop an agent. While a file is missing,
     /// empty or invalid, as it is in the middle of a rewrite, the previous headers stay.
     pub(crate) fn current(&self) -> Arc<HeaderMap> {
-        let versions = Vec::from_iter(self.paths.iter().map(|it| version(it)));
+        let versions: Vec<_> = self.paths.iter().map(|it| version(it)).collect();
         let mut state = self.lock();
         if state.versions != versions {
             state.versions = versions;
@@ -131,7 +132,7 @@ impl HeaderFiles {
             }
             *lines = read_lines(self.option, path)?;
         }
-        let lines = Vec::from_iter(sources.into_iter().flat_map(|it| it.lines));
+        let lines: Vec<_> = sources.into_iter().flat_map(|it| it.lines).collect();
         let mut headers = without_placeholders(&parse_headers(self.option, &lines)?);
         if let Some(name) = self.reserved.iter().find(|it| headers.contains_key(*it)) {
             return Err(format!("{}: {name} cannot be set", self.option));
@@ -142,15 +143,16 @@ impl HeaderFiles {
         state.headers = Arc::new(headers);
         let initial = state.sources.iter().flat_map(|it| &it.lines);
         let is_template = |line: &&String| has_placeholder(line);
-        match initial
+        if initial
             .filter(is_template)
             .eq(lines.iter().filter(is_template))
         {
-            true => Ok(()),
-            false => Err(format!(
+            Ok(())
+        } else {
+            Err(format!(
                 "{}: a line with a placeholder is read only once; put a changing value on its own line",
                 self.option
-            )),
+            ))
         }
     }
 
@@ -185,7 +187,7 @@ mod tests {
         ] {
             std::fs::write(&file, text).unwrap();
             let headers = transport.headers();
-            let mut names = Vec::from_iter(headers.keys().map(|it| it.as_str()));
+            let mut names: Vec<_> = headers.keys().map(|it| it.as_str()).collect();
             names.sort_unstable();
             assert_eq!(names, ["host", "x-fixed", "x-key"]);
             assert_eq!(headers["x-key"], "Bearer second");

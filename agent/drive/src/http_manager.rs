@@ -65,7 +65,12 @@ impl<M: Meter> HttpManager<M> {
 
     /// Sets the status of postsrsd for the following check-ins.
     pub fn set_postsrsd(&mut self, status: Option<ServiceReport>) {
-        self.set_other_daemons(Vec::from_iter(status.map(|it| (Daemon::Postsrsd, it))));
+        self.set_other_daemons(
+            status
+                .map(|it| (Daemon::Postsrsd, it))
+                .into_iter()
+                .collect::<Vec<_>>(),
+        );
     }
 
     /// Sets the daemons that the following check-ins list in addition to the services.

@@ -126,10 +126,12 @@ impl<S: Signer, M: Meter> HttpPortal<S, M> {
         signer: S,
         meter: M,
     ) -> Self {
-        let (dialect, base) = (dialect_headers.dialect(), transport.base());
-        let dialect_headers = match dialect.needs_url_prefix(base.prefix()) {
-            true => DialectHeaders::new(base.locate(dialect)),
-            false => dialect_headers,
+        let dialect = dialect_headers.dialect();
+        let base = transport.base();
+        let dialect_headers = if dialect.needs_url_prefix(base.prefix()) {
+            DialectHeaders::new(base.locate(dialect))
+        } else {
+            dialect_headers
         };
         Self {
             connection: transport.connection(),

@@ -85,7 +85,8 @@ pub fn add_command(command: &str) {
         add_credential(&value);
     }
     for (name, value) in std::env::vars_os() {
-        let (name, value) = (name.to_string_lossy(), value.to_string_lossy());
+        let name = name.to_string_lossy();
+        let value = value.to_string_lossy();
         if recognize::is_credential(&name, &value) {
             add(&value);
         }
@@ -113,9 +114,10 @@ pub fn mask_command(command: &str) -> String {
     let masked = credentials.replace(command, "…");
     // Quotes in the middle of a value keep it from being found.
     let remaining = recognize::in_command(&masked);
-    match remaining.iter().all(|it| it.contains('…')) {
-        true => protocol::text::mask_urls(&masked),
-        false => "…".to_owned(),
+    if remaining.iter().all(|it| it.contains('…')) {
+        protocol::text::mask_urls(&masked)
+    } else {
+        "…".to_owned()
     }
 }
 

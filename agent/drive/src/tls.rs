@@ -305,7 +305,8 @@ mod tests {
 
     #[test]
     fn cheapest_cipher_suite_is_preferred_and_none_is_dropped() {
-        let (ours, all) = (provider(), rustls::crypto::ring::default_provider());
+        let ours = provider();
+        let all = rustls::crypto::ring::default_provider();
         let first = ours.cipher_suites.first().map(SupportedCipherSuite::suite);
         assert_eq!(first, Some(PREFERRED_SUITE));
         assert_eq!(ours.cipher_suites.len(), all.cipher_suites.len());

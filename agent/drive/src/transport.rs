@@ -148,7 +148,9 @@ pub struct RawResponse {
 impl RawResponse {
     /// Names a redirect's destination, or the compression of a body that is not JSON.
     pub fn describe_obstacle(&self) -> Option<String> {
-        let headers: Vec<(&str, &[u8])> = (self.headers.iter())
+        let headers: Vec<(&str, &[u8])> = self
+            .headers
+            .iter()
             .map(|(name, value)| (name.as_str(), value.as_bytes()))
             .collect();
         describe_redirect(self.status, &headers).or_else(|| {

@@ -72,9 +72,10 @@ async fn query_server(
     candidates: &[Name],
     conf: &ResolvConf,
 ) -> Result<Resolved, NetError> {
-    let mut entry = match conf.use_tcp {
-        true => NameServerConfig::tcp(server.ip()),
-        false => NameServerConfig::udp_and_tcp(server.ip()),
+    let mut entry = if conf.use_tcp {
+        NameServerConfig::tcp(server.ip())
+    } else {
+        NameServerConfig::udp_and_tcp(server.ip())
     };
     for connection in &mut entry.connections {
         connection.port = server.port();
@@ -108,7 +109,8 @@ async fn query_name(
     if no_aaaa {
         return query(RecordType::A).await;
     }
-    let (a, aaaa) = (pin!(query(RecordType::A)), pin!(query(RecordType::AAAA)));
+    let a = pin!(query(RecordType::A));
+    let aaaa = pin!(query(RecordType::AAAA));
     let (a, aaaa) = match select(a, aaaa).await {
         Either::Left((a, aaaa)) => {
             let is_conclusive = a.as_ref().err().is_none_or(NetError::is_nx_domain);
@@ -169,9 +171,10 @@ fn describe(name: &str, errors: &[(IpAddr, NetError)]) -> io::Error {
         .filter(|(_, error)| !error.is_no_records_found())
         .map(|(server, error)| format!("; name server {server}: {error}"))
         .collect();
-    let kind = match errors.iter().any(|it| matches!(it.1, NetError::Timeout)) {
-        true => io::ErrorKind::TimedOut,
-        false => io::ErrorKind::Other,
+    let kind = if errors.iter().any(|it| matches!(it.1, NetError::Timeout)) {
+        io::ErrorKind::TimedOut
+    } else {
+        io::ErrorKind::Other
     };
     io::Error::new(kind, format!("no address found for {name}{failures}"))
 }
@@ -262,7 +265,8 @@ mod tests {
 
     #[tokio::test]
     async fn both_ip_versions_are_queried_unless_no_aaaa_is_set() {
-        let (v4, v6) = (Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into());
+        let v4 = Ipv4Addr::LOCALHOST.into();
+        let v6 = Ipv6Addr::LOCALHOST.into();
         let cases: [(_, _, &[IpAddr]); 3] = [
             ("", Server::DualStack, &[v4, v6]),
             ("", Server::Ipv6Only, &[v6]),

@@ -64,9 +64,13 @@ impl Entry {
 
     /// Rotates DNS records as a name server would, so that a fleet spreads over the addresses of the preferred IP version.
     fn addresses(&self, port: u16) -> io::Result<Vec<SocketAddr>> {
-        let resolved = (self.result.as_ref())
+        let resolved = self
+            .result
+            .as_ref()
             .map_err(|error| io::Error::new(error.kind(), error.to_string()))?;
-        let mut addresses: Vec<SocketAddr> = (resolved.addresses.iter())
+        let mut addresses: Vec<SocketAddr> = resolved
+            .addresses
+            .iter()
             .map(|ip| (*ip, port).into())
             .collect();
         if resolved.ttl.is_some() {

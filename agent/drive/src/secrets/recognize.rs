@@ -132,7 +132,8 @@ pub(super) fn in_command(command: &str) -> Vec<String> {
 fn in_script(script: &str) -> Vec<String> {
     let words = shlex::split(script)
         .unwrap_or_else(|| script.split_whitespace().map(str::to_owned).collect());
-    let (mut found, mut password_option) = (Vec::new(), None);
+    let mut found = Vec::new();
+    let mut password_option = None;
     for (at, word) in words.iter().enumerate() {
         let word = word.trim_end_matches(';');
         let next = words
@@ -150,7 +151,7 @@ fn in_script(script: &str) -> Vec<String> {
         let user = user.filter(|it| {
             it.contains(':') && !it.contains("://") && it.contains(char::is_alphabetic)
         });
-        let mut values = Vec::from_iter(user.map(password_of));
+        let mut values: Vec<_> = user.map(password_of).into_iter().collect();
         values.extend(password_option.and_then(argument_of));
         if word.starts_with('-') && word.chars().all(is_name_char) && is_credential(word, next) {
             values.push(next);

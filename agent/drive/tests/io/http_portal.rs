@@ -94,7 +94,8 @@ impl Meter for RecordingMeter {
                 }
             }
         };
-        let (endpoint, outcome) = (call.endpoint, call.outcome);
+        let endpoint = call.endpoint;
+        let outcome = call.outcome;
         self.record(format!("ended {endpoint} {outcome} {connected}"));
     }
 }

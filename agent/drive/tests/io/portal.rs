@@ -114,7 +114,8 @@ impl Server {
             loop {
                 let (stream, _) = listener.accept().await.unwrap();
                 state.connections.fetch_add(1, SeqCst);
-                let (state, tls) = (Arc::clone(&state), tls.clone());
+                let state = Arc::clone(&state);
+                let tls = tls.clone();
                 tokio::spawn(async move {
                     stream.set_nodelay(true).unwrap();
                     let reset = Reset::of(&stream);

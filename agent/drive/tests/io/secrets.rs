@@ -23,7 +23,7 @@ fn secret_is_found_in_each_encoding() {
         "Zq7%2520%2522p'/%2526%252541ü🚀",
         "Zq7 &quot;p&#39;&#x2f;&amp;%41ü🚀",
         &URL_SAFE_NO_PAD.encode(secret),
-        &String::from_iter(hex),
+        &hex.into_iter().collect::<String>(),
     ] {
         assert_eq!(redact_known(&format!("é <{form}> %")), "é <[redacted]> %");
     }

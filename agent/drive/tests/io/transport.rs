@@ -95,10 +95,8 @@ async fn connection_is_reused_and_timings_are_reported() {
             .unwrap();
         assert_eq!((raw.status, &raw.body[..]), (200, body.as_bytes()));
         assert_eq!(observer.events, events);
-        let (out, last) = (
-            observer.first_byte_out.unwrap(),
-            observer.last_byte_in.unwrap(),
-        );
+        let out = observer.first_byte_out.unwrap();
+        let last = observer.last_byte_in.unwrap();
         assert!(before <= out && out <= last && last <= Instant::now());
     }
     assert!(connection.is_open());
@@ -134,7 +132,8 @@ async fn distinguishes_full_and_resumed_handshakes() {
     let close = || ServerAction::SendAndClose(http_response("200 OK", "1"));
     let server = Server::tls([close(), close(), close()]).await;
     let transport = server.transport(LONG);
-    let (mut one, mut other) = (transport.connection(), transport.connection());
+    let mut one = transport.connection();
+    let mut other = transport.connection();
     let mut rows = Vec::new();
     for (index, connection) in [&mut one, &mut other].into_iter().chain([]).enumerate() {
         let mut observer = RecordingObserver::default();
@@ -190,9 +189,10 @@ async fn request_is_never_sent_twice() {
     for (first, second, expected, connections) in rows {
         for secure in [true, false] {
             let actions = [first.clone(), second.clone()];
-            let server = match secure {
-                true => Server::tls(actions).await,
-                false => Server::plain(actions).await,
+            let server = if secure {
+                Server::tls(actions).await
+            } else {
+                Server::plain(actions).await
             };
             let mut connection = server.transport(LONG).connection();
             assert_eq!(outcome(&mut connection).await, Outcome::Ok);
@@ -219,9 +219,10 @@ async fn unsolicited_data_is_not_a_response() {
     .concat();
     for secure in [true, false] {
         let actions = [ServerAction::Send(two_at_once.clone()), ok("2")];
-        let server = match secure {
-            true => Server::tls(actions).await,
-            false => Server::plain(actions).await,
+        let server = if secure {
+            Server::tls(actions).await
+        } else {
+            Server::plain(actions).await
         };
         let mut connection = server.transport(LONG).connection();
         for (body, connections) in [("1", 1), ("2", 2)] {

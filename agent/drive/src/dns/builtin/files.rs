@@ -78,7 +78,8 @@ impl ResolvConf {
                     // The DNS client cannot use the zone of an IPv6 address.
                     let address = words.next().and_then(|it| it.split('%').next());
                     let address = address.and_then(|it| it.parse().ok());
-                    (conf.servers).extend(address.map(|ip| SocketAddr::new(ip, PORT)));
+                    conf.servers
+                        .extend(address.map(|ip| SocketAddr::new(ip, PORT)));
                 }
                 "domain" => conf.search = domains(words.take(1)),
                 "search" => conf.search = domains(words),
@@ -112,7 +113,9 @@ impl ResolvConf {
         if is_complete || name.is_localhost() {
             return vec![name];
         }
-        let mut names: Vec<Name> = (self.search.iter())
+        let mut names: Vec<Name> = self
+            .search
+            .iter()
             .filter_map(|domain| name.clone().append_domain(domain).ok())
             .collect();
         let dots = usize::from(name.num_labels()).saturating_sub(1);
