@@ -43,7 +43,8 @@ pub(crate) fn read_log(path: &Path) -> io::Result<String> {
 
 async fn capture(stream: Option<impl AsyncRead + Unpin>, lines_max: usize) -> io::Result<Vec<u8>> {
     let mut stream = stream.expect("the stream is piped");
-    let (mut captured, mut buffer) = (BoundedOutput::new(lines_max), vec![0; 64 * 1024]);
+    let mut captured = BoundedOutput::new(lines_max);
+    let mut buffer = vec![0; 64 * 1024];
     loop {
         match stream.read(&mut buffer).await? {
             0 => return Ok(captured.finish()),

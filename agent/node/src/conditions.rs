@@ -159,14 +159,17 @@ pub(crate) fn add_gauges(
     total: &'static str,
     conditions: &[Condition],
 ) {
-    let samples = BTreeSet::from_iter(conditions.iter().map(|condition| {
-        let subject = condition.subject.as_deref().unwrap_or_default();
-        [
-            ("code", condition.code.as_str()),
-            ("severity", condition.severity.as_str()),
-            ("subject", subject),
-        ]
-    }));
+    let samples: BTreeSet<_> = conditions
+        .iter()
+        .map(|condition| {
+            let subject = condition.subject.as_deref().unwrap_or_default();
+            [
+                ("code", condition.code.as_str()),
+                ("severity", condition.severity.as_str()),
+                ("subject", subject),
+            ]
+        })
+        .collect();
     file.gauge(
         total,
         "The number of current conditions.",
@@ -195,7 +198,7 @@ mod tests {
             let serious = kinds.iter().filter(|it| it.severity > Severity::Info);
             let (stopping, others): (Vec<&Kind>, Vec<&Kind>) =
                 serious.partition(|it| it.stops_observing);
-            let all = Vec::from_iter(others.iter().map(|it| it.with(it.code)));
+            let all: Vec<_> = others.iter().map(|it| it.with(it.code)).collect();
             assert_eq!(alerting(all.clone(), kinds).len(), others.len());
             for kind in stopping {
                 let conditions = [all.clone(), vec![kind.with(kind.code)]].concat();

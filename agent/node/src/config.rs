@@ -104,24 +104,26 @@ fn proxy(text: String) -> Result<String, ConfigError> {
             && url.username().is_empty()
             && url.password().is_none()
     };
-    match url.is_some_and(|url| is_plain(&url)) {
-        true => Ok(text),
-        false => Err(ConfigError::Value {
+    if url.is_some_and(|url| is_plain(&url)) {
+        Ok(text)
+    } else {
+        Err(ConfigError::Value {
             key: "proxy",
             why: "it must be http://HOST:PORT, without a name and a password",
-        }),
+        })
     }
 }
 
 fn metadata_url(text: String) -> Result<String, ConfigError> {
     let url = reqwest::Url::parse(&text).ok();
     let is_valid = |url: &reqwest::Url| matches!(url.scheme(), "http" | "https") && url.has_host();
-    match url.is_some_and(|url| is_valid(&url)) {
-        true => Ok(text),
-        false => Err(ConfigError::Value {
+    if url.is_some_and(|url| is_valid(&url)) {
+        Ok(text)
+    } else {
+        Err(ConfigError::Value {
             key: "metadata_url",
             why: "it must be the full URL that returns the server ID, such as http://169.254.169.254/…",
-        }),
+        })
     }
 }
 

@@ -42,7 +42,8 @@ impl Binding {
 
     /// Why the agent must not run on this server, if it is a clone.
     pub fn mismatch(self) -> Option<String> {
-        let (ServerId(enrolled), ServerId(current)) = (self.enrolled, self.last_seen);
+        let ServerId(enrolled) = self.enrolled;
+        let ServerId(current) = self.last_seen;
         (enrolled != current).then(|| format!(
             "this disk was cloned: it enrolled on server {enrolled} and now runs on server {current}; \
              run `pbx-agent uninstall --yes` and enroll with a new token"

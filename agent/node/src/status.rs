@@ -337,9 +337,10 @@ fn document(durable: &Durable, reported: Option<&DocumentReport>) -> Option<Docu
         Some(DocumentReport {
             applied_generation: durable.applied_generation,
             seen_generation: accepted?,
-            result: match durable.in_force {
-                true => DocumentResult::Applied,
-                false => DocumentResult::Pending,
+            result: if durable.in_force {
+                DocumentResult::Applied
+            } else {
+                DocumentResult::Pending
             },
             message: None,
         })

@@ -39,9 +39,10 @@ impl Textfile {
             format!("{label}=\"{}\"", text.replace('"', "\\\""))
         };
         let labels: Vec<String> = labels.iter().map(label).collect();
-        let sample = match labels.is_empty() {
-            true => format!("{name} {}\n", value.into()),
-            false => format!("{name}{{{}}} {}\n", labels.join(","), value.into()),
+        let sample = if labels.is_empty() {
+            format!("{name} {}\n", value.into())
+        } else {
+            format!("{name}{{{}}} {}\n", labels.join(","), value.into())
         };
         match self.families.iter_mut().find(|(known, _)| *known == name) {
             Some((_, text)) => text.push_str(&sample),

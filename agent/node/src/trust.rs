@@ -119,7 +119,9 @@ impl ServerCertVerifier for RenewingVerifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let verify = |loaded: &Loaded| {
-            (loaded.verifier).verify_server_cert(certificate, intermediates, name, ocsp, now)
+            loaded
+                .verifier
+                .verify_server_cert(certificate, intermediates, name, ocsp, now)
         };
         let mut loaded = self.loaded.lock().unwrap_or_else(PoisonError::into_inner);
         let content = self.ca_file.as_ref().map(CaFile::read);

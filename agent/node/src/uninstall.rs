@@ -110,7 +110,8 @@ pub fn leftovers(root: &Root) -> Vec<Leftover> {
     // The hooks go first, because they would restore the other items.
     let hooks = ETC_BACKUP_FILES.into_iter().map(|path| root.path(path));
     let hooks = hooks.filter(|path| path.symlink_metadata().is_ok());
-    (hooks.map(Leftover::File))
+    hooks
+        .map(Leftover::File)
         .chain(esp_timer::files(root).into_iter().map(Leftover::File))
         .chain(units)
         .chain(report.map(Leftover::File))
@@ -130,9 +131,10 @@ fn classify(path: PathBuf) -> Leftover {
 /// Whether the agent wrote a unit. Other software may also use the restore prefix.
 fn is_ours(unit: &Path) -> bool {
     let name = unit.file_name().unwrap_or_default().to_string_lossy();
-    match name.starts_with(RESTORE_PREFIX) {
-        true => fs::read_to_string(unit).is_ok_and(|text| text.contains("pbx-agent")),
-        false => UNIT_PREFIXES.iter().any(|prefix| name.starts_with(prefix)),
+    if name.starts_with(RESTORE_PREFIX) {
+        fs::read_to_string(unit).is_ok_and(|text| text.contains("pbx-agent"))
+    } else {
+        UNIT_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
     }
 }
 
@@ -213,9 +215,10 @@ fn remove_directory(path: &Path, keep_binaries: bool) -> io::Result<()> {
             false => fs::remove_file(path)?,
         }
     }
-    match keep_binaries {
-        true => Ok(()),
-        false => fs::remove_dir_all(path),
+    if keep_binaries {
+        Ok(())
+    } else {
+        fs::remove_dir_all(path)
     }
 }
 
@@ -260,10 +263,8 @@ mod tests {
         create_files(&root, &ours);
         let foreign_unit = "/etc/systemd/system/pbx-restore-db.service";
         fs::write(root.path(foreign_unit), "[Service]").unwrap();
-        let (hook, foreign_hook) = (
-            root.path(ETC_BACKUP_FILES[0]),
-            "/var/lib/gardenlinux/etc-setup-hooks/ssh",
-        );
+        let hook = root.path(ETC_BACKUP_FILES[0]);
+        let foreign_hook = "/var/lib/gardenlinux/etc-setup-hooks/ssh";
         create_files(&root, &[foreign_hook]);
         std::os::unix::fs::symlink("missing", &hook).unwrap();
         let listed = leftovers(&root);
@@ -285,10 +286,8 @@ mod tests {
         let root = Root::new(temp_dir.path());
         let drop_in = "/etc/systemd/system/pbx-agent.service.d/override.conf";
         let backup = "/etc/systemd/system/pbx-agent.service.bak";
-        let (keys, binary) = (
-            "/var/lib/pbx-agent/identity.json",
-            "/var/lib/pbx-agent/bin/pbx-agent",
-        );
+        let keys = "/var/lib/pbx-agent/identity.json";
+        let binary = "/var/lib/pbx-agent/bin/pbx-agent";
         create_files(&root, &[drop_in, backup, keys, binary]);
         let listed = leftovers(&root);
         assert!(!listed.iter().any(|it| matches!(it, Leftover::Unit(_))));

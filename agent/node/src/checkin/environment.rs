@@ -84,7 +84,7 @@ pub(super) fn exposed_secrets(root: &Root) -> Vec<String> {
 
 fn secret_names(variables: &Variables) -> Option<String> {
     let is_set = |name: &&str| variables.get(*name).is_some_and(|it| !it.is_empty());
-    let names = Vec::from_iter(SECRETS.into_iter().filter(is_set));
+    let names: Vec<_> = SECRETS.into_iter().filter(is_set).collect();
     (!names.is_empty()).then(|| names.join(", "))
 }
 

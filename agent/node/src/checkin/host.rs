@@ -227,9 +227,10 @@ impl<'a> Host<'a> {
             ..HostState::default()
         };
         for path in &query.files {
-            let stored_file = match LocalSettings::ALL.iter().any(|it| it.path() == path) {
-                true => self.read_local_settings(path)?,
-                false => file_state(&self.path(path), &owners)?,
+            let stored_file = if LocalSettings::ALL.iter().any(|it| it.path() == path) {
+                self.read_local_settings(path)?
+            } else {
+                file_state(&self.path(path), &owners)?
             };
             if let Some(stored_file) = stored_file {
                 host_state.files.insert(path.clone(), stored_file);
@@ -371,12 +372,13 @@ impl<'a> Host<'a> {
         let (name, arguments) = command
             .split_first()
             .ok_or_else(|| TaskError("there is nothing to run".to_owned()))?;
-        let arguments = arguments
-            .iter()
-            .map(|argument| match argument.starts_with('/') {
-                true => self.path(argument).into_os_string(),
-                false => argument.into(),
-            });
+        let arguments = arguments.iter().map(|argument| {
+            if argument.starts_with('/') {
+                self.path(argument).into_os_string()
+            } else {
+                argument.into()
+            }
+        });
         let output = child::output(self.command(name)?.args(arguments), child::LINES_MAX).await?;
         // Only stderr is used, because stdout may contain the program's configuration, including
         // passwords.
@@ -390,9 +392,10 @@ impl<'a> Host<'a> {
         let lines = lines.into_iter().filter(|line| !line.is_empty());
         let stderr: String = lines.collect::<Vec<_>>().join("; ");
         let stderr: String = stderr.chars().take(STDERR_CHARS_MAX).collect();
-        Err(TaskError(match stderr.is_empty() {
-            true => format!("`{}` ended with {}", command.join(" "), output.status),
-            false => stderr,
+        Err(TaskError(if stderr.is_empty() {
+            format!("`{}` ended with {}", command.join(" "), output.status)
+        } else {
+            stderr
         }))
     }
 
@@ -507,17 +510,16 @@ impl<'a> Host<'a> {
             TaskError(format!("{}: {error}", target.path))
         };
         for target in targets.iter().filter(|target| target.was_there) {
-            let (live, backup) = (
-                self.path(&target.path),
-                self.path(&backup_path(&target.path)),
-            );
+            let live = self.path(&target.path);
+            let backup = self.path(&backup_path(&target.path));
             files::link(&live, &backup, Durability::PowerLoss)
                 .and_then(|()| self.preserve_original(&target.path))
                 .map_err(|error| file_error(target, error))?;
         }
         crash_point!("site.kept");
         for target in targets {
-            let (live, staged) = (self.path(&target.path), self.path(&staged(&target.path)));
+            let live = self.path(&target.path);
+            let staged = self.path(&staged(&target.path));
             files::rename(&staged, &live, Durability::PowerLoss)
                 .map_err(|error| file_error(target, error))?;
             crash_point!("site.replaced");
@@ -556,10 +558,8 @@ impl<'a> Host<'a> {
 
     fn restore_backups(&self, targets: &[FileReplacement]) -> Result<(), TaskError> {
         for target in targets {
-            let (live, backup) = (
-                self.path(&target.path),
-                self.path(&backup_path(&target.path)),
-            );
+            let live = self.path(&target.path);
+            let backup = self.path(&backup_path(&target.path));
             let result = match target.was_there {
                 // Without a backup, the file was never replaced.
                 true if entry_exists(&backup) => {
@@ -603,9 +603,10 @@ async fn wait(time: Duration) {
 
 /// Reads a regular file. Other file types, such as a FIFO, could block forever.
 fn read_regular_file(path: &Path) -> io::Result<Vec<u8>> {
-    match fs::metadata(path)?.is_file() {
-        true => fs::read(path),
-        false => Err(io::Error::other("not a regular file")),
+    if fs::metadata(path)?.is_file() {
+        fs::read(path)
+    } else {
+        Err(io::Error::other("not a regular file"))
     }
 }
 
@@ -631,9 +632,10 @@ fn file_state(path: &Path, owners: &Owners) -> io::Result<Option<FileState>> {
     Ok(Some(FileState {
         content: metadata.is_file().then(|| fs::read(path)).transpose()?,
         mode: metadata.mode() & 0o7777,
-        owner: match metadata.is_file() || metadata.is_dir() {
-            true => owners.name(&metadata),
-            false => String::new(),
+        owner: if metadata.is_file() || metadata.is_dir() {
+            owners.name(&metadata)
+        } else {
+            String::new()
         },
     }))
 }

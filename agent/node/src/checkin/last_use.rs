@@ -43,7 +43,9 @@ impl UsageReports {
         let stored = fs::read(&path).unwrap_or_default();
         let stored: ReportSchedule = serde_json::from_slice(&stored).unwrap_or_default();
         let tracked = TrackedServices::of(snapshot);
-        let mut used = BTreeSet::from_iter(streams_in_use(root, tracked.streams()));
+        let mut used: BTreeSet<_> = streams_in_use(root, tracked.streams())
+            .into_iter()
+            .collect();
         drain(root, LOG, |line| {
             used.extend(line.parse().ok().filter(|id| tracked.contains(*id)));
         })?;

@@ -32,9 +32,10 @@ pub fn client(settings: &Settings, user_agent: &str) -> Result<HttpManager, Clie
         ClientError(error.to_string())
     }
     // A host without CA certificates must still be able to reach a Manager over plain HTTP.
-    let trust = match settings.manager.is_secure() {
-        true => Trust::Platform,
-        false => Trust::Only(Vec::new()),
+    let trust = if settings.manager.is_secure() {
+        Trust::Platform
+    } else {
+        Trust::Only(Vec::new())
     };
     let transport_settings = TransportSettings {
         answer_bytes_max: RESPONSE_BYTES_MAX,
@@ -86,8 +87,12 @@ impl Portal<Agent> for Manager<'_> {
             }
             _ => None,
         };
-        self.client
-            .set_other_daemons(Vec::from_iter(postsrsd.map(|it| (Daemon::Postsrsd, it))));
+        self.client.set_other_daemons(
+            postsrsd
+                .map(|it| (Daemon::Postsrsd, it))
+                .into_iter()
+                .collect::<Vec<_>>(),
+        );
         if let Some(report) = self.duty_failures.added_to(&call.request.report) {
             call.request.report = Arc::new(report);
         }

@@ -60,7 +60,8 @@ impl Owners {
             let entry = entries.iter().find(|(_, it)| *it == id);
             entry.map_or_else(|| id.to_string(), |(name, _)| name.clone())
         };
-        let (user, group) = (metadata.uid(), metadata.gid());
+        let user = metadata.uid();
+        let group = metadata.gid();
         format!("{}:{}", name(&self.users, user), name(&self.groups, group))
     }
 

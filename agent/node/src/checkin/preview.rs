@@ -58,9 +58,10 @@ impl fmt::Display for Preview {
             writeln!(f, "{service}: {reason}")?;
         }
         for Change { path, diff } in &self.files {
-            match diff.is_empty() {
-                true => writeln!(f, "{service}: {path}: owner and mode would be corrected")?,
-                false => write!(f, "{diff}")?,
+            if diff.is_empty() {
+                writeln!(f, "{service}: {path}: owner and mode would be corrected")?;
+            } else {
+                write!(f, "{diff}")?;
             }
         }
         Ok(())
@@ -166,11 +167,12 @@ async fn preview_service(
         files: Vec::new(),
         lacking: missing.map(|it| format!("{it} is not installed")).collect(),
     };
-    let query = match facts.groups.contains(&managed.service.group()) {
-        true => managed
+    let query = if facts.groups.contains(&managed.service.group()) {
+        managed
             .inspect_request(snapshot, facts)
-            .map_err(to_message)?,
-        false => None,
+            .map_err(to_message)?
+    } else {
+        None
     };
     let Some(query) = query else {
         preview.ends = durable.enabled.contains(&managed.service);

@@ -147,8 +147,10 @@ impl<'a> Records<'a> {
 
 /// A line that identifies one version of a file. It includes the ctime, which every write changes.
 pub(super) fn file_identity(program: &Metadata) -> String {
-    let (inode, bytes) = (program.ino(), program.size());
-    let (seconds, ns) = (program.ctime(), program.ctime_nsec());
+    let inode = program.ino();
+    let bytes = program.size();
+    let seconds = program.ctime();
+    let ns = program.ctime_nsec();
     format!("{inode} {bytes} {seconds}.{ns:09}\n")
 }
 

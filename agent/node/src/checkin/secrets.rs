@@ -64,7 +64,9 @@ impl Secrets {
     /// nginx's names and ports are shown.
     pub(super) fn redact_old_file(&self, old: &str, is_world_readable: bool, new: &str) -> String {
         let public: BTreeSet<&str> = new.lines().map(str::trim).collect();
-        let (mut redacted, mut is_hiding, mut hidden_indent) = (String::new(), false, None);
+        let mut redacted = String::new();
+        let mut is_hiding = false;
+        let mut hidden_indent = None;
         for line in old.split_inclusive('\n') {
             // A value continues on blank, comment and further indented lines.
             let text = line.trim();

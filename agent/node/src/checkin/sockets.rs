@@ -16,7 +16,8 @@ pub(super) fn streams_in_use(root: &Root, streams: &[TrackedStream]) -> Vec<u64>
     if streams.is_empty() {
         return Vec::new();
     }
-    let (mut local_ports, mut peers) = (BTreeSet::new(), BTreeSet::new());
+    let mut local_ports = BTreeSet::new();
+    let mut peers = BTreeSet::new();
     for table in ["tcp", "tcp6", "udp", "udp6"] {
         let is_udp = table.starts_with("udp");
         let Ok(file) = File::open(root.path(format!("/proc/net/{table}"))) else {
@@ -39,7 +40,8 @@ pub(super) fn streams_in_use(root: &Root, streams: &[TrackedStream]) -> Vec<u64>
 /// The local and remote address of a connected socket.
 fn parse_connection(line: &str) -> Option<(SocketAddr, SocketAddr)> {
     let mut fields = line.split_whitespace().skip(1);
-    let (local, peer) = (fields.next()?, fields.next()?);
+    let local = fields.next()?;
+    let peer = fields.next()?;
     fields.next().filter(|state| *state == ESTABLISHED)?;
     Some((parse_address(local)?, parse_address(peer)?))
 }

@@ -241,7 +241,7 @@ impl Status {
             .services
             .values()
             .flat_map(|it| &it.expired_certificates);
-        for (file, message) in BTreeMap::from_iter(expired) {
+        for (file, message) in expired.into_iter().collect::<BTreeMap<_, _>>() {
             self.add(kinds::CERTIFICATE_EXPIRED.about(file, message));
         }
         for message in run.services.values().flat_map(|it| &it.udp_limit) {
@@ -520,7 +520,8 @@ impl fmt::Display for Status {
         let OldWorkers { pids, memory_bytes } = &self.nginx_old_workers;
         if !pids.is_empty() {
             let pids: Vec<_> = pids.iter().map(u32::to_string).collect();
-            let (count, mebibytes) = (pids.len(), memory_bytes.div_ceil(1 << 20));
+            let count = pids.len();
+            let mebibytes = memory_bytes.div_ceil(1 << 20);
             row(
                 "old nginx workers",
                 &format!(
@@ -531,7 +532,11 @@ impl fmt::Display for Status {
         }
         self.problems.iter().try_for_each(|it| row("problem", it))?;
         self.warnings.iter().try_for_each(|it| row("warning", it))?;
-        let remedies = BTreeSet::from_iter(self.conditions.iter().filter_map(Condition::remedy));
+        let remedies: BTreeSet<_> = self
+            .conditions
+            .iter()
+            .filter_map(Condition::remedy)
+            .collect();
         remedies.into_iter().try_for_each(|it| row("remedy", it))
     }
 }

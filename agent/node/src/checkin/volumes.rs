@@ -54,7 +54,8 @@ pub(super) fn create(root: &Root, directory: &Directory) -> Result<(), VolumeErr
     fchmod(&current, Mode::from_raw_mode(directory.mode))
         .map_err(|errno| failed("change the mode of", &path, errno))?;
     if let Some((user, group)) = directory.owner {
-        let (user, group) = (Uid::from_raw(user), Gid::from_raw(group));
+        let user = Uid::from_raw(user);
+        let group = Gid::from_raw(group);
         match chownat(&current, "", Some(user), Some(group), AtFlags::EMPTY_PATH) {
             Err(errno) if !TOLERATED.contains(&errno) => {
                 return Err(failed("change the owner of", &path, errno));
@@ -123,12 +124,14 @@ mod tests {
             fs::create_dir_all(&path).unwrap();
             path
         };
-        let (site, elsewhere) = (create_dir("volumes/site"), create_dir("elsewhere"));
+        let site = create_dir("volumes/site");
+        let elsewhere = create_dir("elsewhere");
         let link = host.path().join("volumes/link");
         symlink(&elsewhere, &link).unwrap();
 
         let stop = AtomicBool::new(false);
-        let (mut created, mut rejected) = (0, 0);
+        let mut created = 0;
+        let mut rejected = 0;
         thread::scope(|scope| {
             scope.spawn(|| {
                 while !stop.load(Relaxed) {

@@ -27,7 +27,7 @@ impl OldWorkers {
         let read = |pid: u32, file: &str| {
             fs::read(root.path(format!("/proc/{pid}/{file}"))).unwrap_or_default()
         };
-        let mut pids = Vec::from_iter(processes.unwrap_or_default());
+        let mut pids: Vec<_> = processes.unwrap_or_default().into_iter().collect();
         pids.retain(|pid| read(*pid, "cmdline").starts_with(TITLE));
         let kibibytes = pids.iter().filter_map(|pid| {
             let text = String::from_utf8(read(*pid, "status")).ok()?;

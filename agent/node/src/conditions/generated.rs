@@ -118,24 +118,23 @@ fn exported(gauge: &'static str, present: &[&Kind], kinds: &[&Kind]) -> BTreeSet
 /// A line for each kind, and for each pair in which one changes the series of the other.
 fn samples(gauge: &'static str, kinds: &[&Kind]) -> String {
     let of = |present: &[&Kind]| exported(gauge, present, kinds);
-    let written = Vec::from_iter(
-        kinds
-            .iter()
-            .filter(|it| !matches!(it.alert, Alert::Silence(_))),
-    );
+    let written: Vec<_> = kinds
+        .iter()
+        .filter(|it| !matches!(it.alert, Alert::Silence(_)))
+        .collect();
     let mut text = String::new();
     for (index, one) in written.iter().enumerate() {
         writeln!(
             text,
             "{} {}",
             one.code,
-            Vec::from_iter(of(&[one])).join(" ")
+            of(&[one]).into_iter().collect::<Vec<_>>().join(" ")
         )
         .unwrap();
         for other in &written[..index] {
             let together = of(&[one, other]);
             if together != &of(&[one]) | &of(&[other]) {
-                let series = Vec::from_iter(together).join(" ");
+                let series = together.into_iter().collect::<Vec<_>>().join(" ");
                 writeln!(text, "{}+{} {series}", one.code, other.code).unwrap();
             }
         }

@@ -65,7 +65,8 @@ impl<'a> Bucket<'a> {
         downloads: &'a Downloads,
     ) -> Result<Self, BucketError> {
         let decrypt = |sealed| open(sealed).ok_or(BucketError::Undecryptable);
-        let (id, key) = (decrypt(&access.access_key)?, decrypt(&access.secret_key)?);
+        let id = decrypt(&access.access_key)?;
+        let key = decrypt(&access.secret_key)?;
         let text = |secret: &Secret| secret.expose_text().map(str::to_owned);
         let (Some(id), Some(key)) = (text(&id), text(&key)) else {
             return Err(BucketError::Undecryptable);
@@ -81,7 +82,8 @@ impl<'a> Bucket<'a> {
         let endpoint = format!("{scheme}://{host}")
             .parse()
             .map_err(|reason| invalid_endpoint(format!("{reason}")))?;
-        let (name, region) = (access.bucket.clone(), access.region.clone());
+        let name = access.bucket.clone();
+        let region = access.region.clone();
         let inner = rusty_s3::Bucket::new(endpoint, UrlStyle::Path, name, region);
         Ok(Self {
             inner: inner.map_err(|reason| invalid_endpoint(reason.to_string()))?,
@@ -135,7 +137,8 @@ impl<'a> Bucket<'a> {
 
     /// A snapshot's size in bytes, or `None` if the bucket does not have it.
     pub(super) async fn size_of(&self, name: &SnapshotName) -> Result<Option<u64>, BucketError> {
-        let (key, label) = (self.key(name), self.location(name));
+        let key = self.key(name);
+        let label = self.location(name);
         let head = self.inner.head_object(Some(&self.credentials), &key);
         let size = with_retries(|| async {
             let response = self.send(Method::HEAD, &head, &label).await?;
@@ -153,7 +156,8 @@ impl<'a> Bucket<'a> {
 
     /// Downloads a snapshot to a file.
     pub(super) async fn fetch(&self, name: &SnapshotName, file: &Path) -> Result<(), BucketError> {
-        let (key, label) = (self.key(name), self.location(name));
+        let key = self.key(name);
+        let label = self.location(name);
         let get = self.inner.get_object(Some(&self.credentials), &key);
         with_retries(|| async {
             let response = self.send(Method::GET, &get, &label).await?;

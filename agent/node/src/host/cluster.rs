@@ -270,10 +270,8 @@ impl Cluster {
 
         // kube would resolve a host name through libc, which a static binary must avoid.
         let url = &config.cluster_url;
-        let (scheme, host) = (
-            url.scheme_str().unwrap_or("https"),
-            url.host().unwrap_or_default(),
-        );
+        let scheme = url.scheme_str().unwrap_or("https");
+        let host = url.host().unwrap_or_default();
         let port = url
             .port_u16()
             .unwrap_or(if scheme == "http" { 80 } else { 443 });
@@ -321,9 +319,10 @@ impl ApiError {
             .skip(1)
             .filter_map(|it| it.split(' ').next())
             .collect();
-        match failed.is_empty() {
-            true => format!("{:.300}", text.lines().next().unwrap_or_default()),
-            false => format!("readiness checks fail: {:.300}", failed.join(", ")),
+        if failed.is_empty() {
+            format!("{:.300}", text.lines().next().unwrap_or_default())
+        } else {
+            format!("readiness checks fail: {:.300}", failed.join(", "))
         }
     }
 

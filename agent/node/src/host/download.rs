@@ -56,14 +56,16 @@ impl FileDigest {
     /// Checks the size and hash against the manifest's.
     pub(super) fn verify(&self, expected: &Self, label: &str) -> Result<(), DownloadError> {
         if self.size != expected.size {
-            let (actual, size) = (self.size, expected.size);
+            let actual = self.size;
+            let size = expected.size;
             return Err(failed(
                 label,
                 format!("received {actual} bytes, but the manifest lists {size}"),
             ));
         }
         if self.sha256 != expected.sha256 {
-            let (hash, sha256) = (self.sha256, expected.sha256);
+            let hash = self.sha256;
+            let sha256 = expected.sha256;
             return Err(failed(
                 label,
                 format!("its hash is {hash}, but the manifest lists {sha256}"),
@@ -195,7 +197,8 @@ impl Downloads {
             let mut options = OpenOptions::new();
             options.write(true).create_new(true).mode(0o600);
             let mut writer = options.open(&partial).map_err(io_error)?;
-            let (mut hash, mut size) = (Sha256::new(), 0);
+            let mut hash = Sha256::new();
+            let mut size = 0;
             while let Some(chunk) = next_chunk(&mut response, label).await? {
                 size += chunk.len() as u64;
                 if size > size_max {

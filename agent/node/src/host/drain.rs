@@ -28,10 +28,8 @@ impl Drain<'_> {
     ) -> Result<TaskOutput, TaskError> {
         self.cluster.cordon(node).await?;
         let pods = self.cluster.pods_to_evict(node).await?;
-        let (path, plan) = (
-            self.state_dir.path().join(PLAN),
-            serde_json::to_vec(&(operation(task)?, &pods))?,
-        );
+        let path = self.state_dir.path().join(PLAN);
+        let plan = serde_json::to_vec(&(operation(task)?, &pods))?;
         replace(&path, 0o600, &plan, Durability::PowerLoss)
             .map_err(|error| file_error(&path, &error))?;
         Ok(TaskOutput::Cordoned {
@@ -48,7 +46,8 @@ impl Drain<'_> {
         grace_period: Option<u32>,
         log: LogSink<'_>,
     ) -> Result<Obstacles, TaskError> {
-        let (cluster, id) = (self.cluster, operation(task)?);
+        let cluster = self.cluster;
+        let id = operation(task)?;
         let plan = fs::read(self.state_dir.path().join(PLAN)).unwrap_or_default();
         let pods = match serde_json::from_slice::<(OperationId, Pods)>(&plan) {
             Ok((planned, pods)) if planned == *id => pods,
@@ -75,11 +74,12 @@ impl Drain<'_> {
     ) -> Result<TaskOutput, TaskError> {
         let pods = self.cluster.pods_to_evict(node).await?;
         let remaining = with_reasons(&self.cluster.preview_drain(node, &pods, options).await?);
-        Ok(match remaining.is_empty() {
-            true => TaskOutput::Cordoned {
+        Ok(if remaining.is_empty() {
+            TaskOutput::Cordoned {
                 pods: pods.into_keys().collect(),
-            },
-            false => TaskOutput::Evicted { left: remaining },
+            }
+        } else {
+            TaskOutput::Evicted { left: remaining }
         })
     }
 }

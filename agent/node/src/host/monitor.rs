@@ -92,7 +92,8 @@ impl Monitor<'_> {
         {
             return;
         }
-        let (root, settings) = (self.root, self.k3s.settings());
+        let root = self.root;
+        let settings = self.k3s.settings();
         self.problems.set(
             &kinds::DISK_FULL,
             "the disk is nearly full",
@@ -106,7 +107,9 @@ impl Monitor<'_> {
         self.problems.set(
             &kinds::TOKEN_OUTDATED,
             "the k3s token is outdated",
-            (self.k3s.has_outdated_token()).then(|| OUTDATED_TOKEN.to_owned()),
+            self.k3s
+                .has_outdated_token()
+                .then(|| OUTDATED_TOKEN.to_owned()),
         );
         // While k3s does not respond, the last finding stands.
         match self.has_unstored_key(&settings).await {
@@ -150,10 +153,8 @@ impl Monitor<'_> {
         }
         let checked = &self.state.keys_stored_by;
         let checked = || checked.lock().unwrap_or_else(PoisonError::into_inner);
-        let (own, invocation) = (
-            Keys::of_node(self.root)?,
-            self.service.k3s_invocation().await?,
-        );
+        let own = Keys::of_node(self.root)?;
+        let invocation = self.service.k3s_invocation().await?;
         if own.is_empty() || (invocation.is_some() && *checked() == invocation) {
             return Ok(false);
         }
@@ -233,7 +234,9 @@ fn scheduled_snapshots(root: &Root, settings: &Map<String, Value>) -> Vec<Snapsh
 fn last_finished(snapshots: &[Snapshot], now: i64) -> Option<&Snapshot> {
     let newest = snapshots.last()?.taken_at;
     let is_in_progress = now.saturating_sub(newest) < UPLOAD_SECONDS;
-    (snapshots.iter()).rfind(|it| !is_in_progress || it.taken_at < newest)
+    snapshots
+        .iter()
+        .rfind(|it| !is_in_progress || it.taken_at < newest)
 }
 
 /// Counts from the newest snapshot, or from the last change of the schedule if that is later.
@@ -289,9 +292,10 @@ fn expiring_certificate(root: &Root) -> Option<String> {
     let (expiry, path) = paths
         .filter_map(|path| Some((near_expiry(&path)?, path)))
         .min()?;
-    let remedy = match path.to_string_lossy().ends_with("-ca.crt") {
-        true => "see `k3s certificate rotate-ca`",
-        false => "restart k3s to renew it",
+    let remedy = if path.to_string_lossy().ends_with("-ca.crt") {
+        "see `k3s certificate rotate-ca`"
+    } else {
+        "restart k3s to renew it"
     };
     Some(format!(
         "{} is valid until {expiry}; {remedy}",

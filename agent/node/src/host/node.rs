@@ -135,8 +135,10 @@ impl<'a> Node<'a> {
         agent_version: AgentVersion,
         downloads: Downloads,
     ) -> Result<Self, NodeOpenError> {
-        let (server_id, config) = (config.server_id, &config.base);
-        let (units, binaries) = (Units::of(root).await?, AgentBinaries::of(root));
+        let server_id = config.server_id;
+        let config = &config.base;
+        let units = Units::of(root).await?;
+        let binaries = AgentBinaries::of(root);
         let abandoned = binaries.disarm_if_abandoned(state_dir, &units).await.err();
         let abandoned = abandoned.map(|error| format!("cannot end an abandoned update: {error}"));
         Ok(Self(Arc::new(NodeInner {
@@ -145,7 +147,10 @@ impl<'a> Node<'a> {
             credentials: Credentials::new(state_dir, records),
             cluster_id: config.agent.cluster_id.clone(),
             name: config.agent.node_name.clone(),
-            metadata_url: (config.metadata_url.clone()).unwrap_or_else(|| METADATA.to_owned()),
+            metadata_url: config
+                .metadata_url
+                .clone()
+                .unwrap_or_else(|| METADATA.to_owned()),
             server_id,
             slots: Slots::of(root),
             agent_version,
@@ -186,7 +191,8 @@ impl<'a> Node<'a> {
             "cannot verify the server ID",
             id.clone().err(),
         );
-        let (last_seen, stored) = (id?, Binding::read(&self.0.root));
+        let last_seen = id?;
+        let stored = Binding::read(&self.0.root);
         let binding = Binding {
             enrolled: stored.map_or(last_seen, |it| it.enrolled),
             last_seen,

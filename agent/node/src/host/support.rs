@@ -39,7 +39,8 @@ pub(super) fn now() -> jiff::Timestamp {
 
 /// Whether a file of any size contains `text`.
 pub(super) fn file_contains(file: &Path, text: &str) -> io::Result<bool> {
-    let (mut file, mut window) = (File::open(file)?, Vec::new());
+    let mut file = File::open(file)?;
+    let mut window = Vec::new();
     while file.by_ref().take(64 * 1024).read_to_end(&mut window)? > 0 {
         if memchr::memmem::find(&window, text.as_bytes()).is_some() {
             return Ok(true);
@@ -52,7 +53,8 @@ pub(super) fn file_contains(file: &Path, text: &str) -> io::Result<bool> {
 /// Hashes a file in bounded memory.
 pub(super) fn hash_file(file: &Path) -> io::Result<Sha256Hex> {
     let mut reader = File::open(file)?;
-    let (mut hash, mut buffer) = (Sha256::new(), vec![0; 64 * 1024]);
+    let mut hash = Sha256::new();
+    let mut buffer = vec![0; 64 * 1024];
     loop {
         match reader.read(&mut buffer)? {
             0 => return Ok(Sha256Hex::from_bytes(hash.finalize().into())),

@@ -375,9 +375,10 @@ impl Units {
                 let state = listing.and_then(|(_, _, _, active, ..)| active.parse().ok());
                 Ok(state.unwrap_or(UnitState::Inactive))
             }
-            Self::Noted(directory) => Ok(match directory.join(unit).exists() {
-                true => UnitState::Active,
-                false => UnitState::Inactive,
+            Self::Noted(directory) => Ok(if directory.join(unit).exists() {
+                UnitState::Active
+            } else {
+                UnitState::Inactive
             }),
         }
     }
@@ -520,7 +521,8 @@ pub(super) async fn reboot(root: &Root) -> Result<(), UnitError> {
 
 pub(super) async fn is_shutting_down(root: &Root) -> bool {
     root.is_system_root()
-        && (systemctl(&["is-system-running"]).await)
+        && systemctl(&["is-system-running"])
+            .await
             .is_ok_and(|output| output.stdout.trim_ascii() == b"stopping")
 }
 

@@ -36,11 +36,11 @@ pub(super) struct Evidence<'a> {
 
 impl Evidence<'_> {
     pub(super) fn conditions(&self) -> Vec<Condition> {
-        let mut conditions = Vec::from_iter(
-            self.state_problems
-                .iter()
-                .map(|it| kinds::STATE_DAMAGED.with(it)),
-        );
+        let mut conditions: Vec<_> = self
+            .state_problems
+            .iter()
+            .map(|it| kinds::STATE_DAMAGED.with(it))
+            .collect();
         conditions.extend(
             self.config_problem
                 .iter()
@@ -83,7 +83,11 @@ impl Evidence<'_> {
     }
 
     fn of_process(&self) -> Vec<Condition> {
-        let mut conditions = Vec::from_iter(self.idle_reason.map(|it| kinds::IDLE.with(it)));
+        let mut conditions: Vec<_> = self
+            .idle_reason
+            .map(|it| kinds::IDLE.with(it))
+            .into_iter()
+            .collect();
         if let Some(enrollment) = self.durable.enrollment.as_deref() {
             let has_given_up = self.idle_reason.is_some() && self.durable.identity.is_none();
             let message = if has_given_up {

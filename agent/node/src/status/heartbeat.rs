@@ -52,12 +52,13 @@ impl Heartbeat {
     /// A zero `timeout` leaves the watchdog off. The agent also runs if it cannot be turned on.
     pub async fn open(root: &Root, timeout: Duration) -> Self {
         let timeout = watchdog::timeout_of_unit().unwrap_or(timeout);
-        let watchdog = match timeout.is_zero() {
-            true => None,
-            false => Watchdog::open(root).await.unwrap_or_else(|error| {
+        let watchdog = if timeout.is_zero() {
+            None
+        } else {
+            Watchdog::open(root).await.unwrap_or_else(|error| {
                 tracing::warn!("running without systemd's watchdog: {error}");
                 None
-            }),
+            })
         };
         Self {
             root: root.clone(),
@@ -69,9 +70,10 @@ impl Heartbeat {
 
     /// Beats until it is dropped. It must be polled by the task that polls the driver.
     pub async fn run(&self, mut after_beat: impl FnMut()) -> Infallible {
-        let stale_after = match self.timeout.is_zero() {
-            true => STALE_AFTER,
-            false => STALE_AFTER.min(self.timeout / 2),
+        let stale_after = if self.timeout.is_zero() {
+            STALE_AFTER
+        } else {
+            STALE_AFTER.min(self.timeout / 2)
         };
         loop {
             let at = uptime();
@@ -106,9 +108,10 @@ impl Heartbeat {
 
     fn feed(&self) {
         if let Some(watchdog) = &self.watchdog {
-            watchdog.feed(match self.activity().has_operation {
-                true => self.timeout.max(OPERATION_TIMEOUT),
-                false => self.timeout,
+            watchdog.feed(if self.activity().has_operation {
+                self.timeout.max(OPERATION_TIMEOUT)
+            } else {
+                self.timeout
             });
         }
     }

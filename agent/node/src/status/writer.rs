@@ -259,9 +259,10 @@ impl Watch<Agent> for StatusWriter {
         let Some((_, report)) = self.in_flight.take_if(|(sent, _)| sent == ticket) else {
             return;
         };
-        self.phase = match mem::take(&mut self.rechecks_revocation) {
-            true => Phase::Idle,
-            false => Phase::Working,
+        self.phase = if mem::take(&mut self.rechecks_revocation) {
+            Phase::Idle
+        } else {
+            Phase::Working
         };
         let Ok(Reply::Done(ResponseBody::Sync(response))) = reply else {
             return;

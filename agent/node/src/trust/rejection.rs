@@ -92,7 +92,8 @@ fn issuer(certificate: &CertificateDer<'_>) -> Option<String> {
     let mut attributes = Vec::new();
     let mut read_attribute = |reader: yasna::BERReader<'_, '_>| {
         reader.read_sequence(|reader| {
-            let (kind, value) = (reader.next().read_oid()?, reader.next().read_tagged_der()?);
+            let kind = reader.next().read_oid()?;
+            let value = reader.next().read_tagged_der()?;
             let label = match kind.components().as_slice() {
                 [2, 5, 4, 3] => "CN",
                 [2, 5, 4, 6] => "C",

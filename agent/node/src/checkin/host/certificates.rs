@@ -89,7 +89,9 @@ impl Host<'_> {
             (self.path(&certificate), self.path(&key))
         };
         let current = host_state.text(PATH);
-        let untested: Vec<_> = (host_state.certificates.iter())
+        let untested: Vec<_> = host_state
+            .certificates
+            .iter()
             .filter(|(_, fingerprint)| !host_state.nginx_runs || !current.contains(*fingerprint))
             .map(|(domain, _)| {
                 let (certificate, key) = paths(domain);

@@ -123,9 +123,10 @@ impl Host<'_> {
 
     fn is_marked(&self, unit: &str, marker: Marker) -> io::Result<bool> {
         let directory = self.marker_directory();
-        match directory.try_exists()? {
-            true => directory.join(marker.file_name(unit)).try_exists(),
-            false => Ok(marker == Marker::Enabled && self.inherited_units().contains(&unit)),
+        if directory.try_exists()? {
+            directory.join(marker.file_name(unit)).try_exists()
+        } else {
+            Ok(marker == Marker::Enabled && self.inherited_units().contains(&unit))
         }
     }
 
@@ -143,10 +144,11 @@ impl Host<'_> {
 
     pub(super) async fn unit_status(&self, unit: &str) -> Result<UnitStatus, TaskError> {
         let (activity, enablement) = self.units(unit)?.activity(unit).await?;
-        let awaits_agent = match is_switched(unit) {
-            true => !self.is_marked(unit, Marker::Enabled)?,
+        let awaits_agent = if is_switched(unit) {
+            !self.is_marked(unit, Marker::Enabled)?
+        } else {
             // The agent does not disable a unit that it pauses.
-            false => enablement == Enablement::Enabled && self.is_marked(unit, Marker::Paused)?,
+            enablement == Enablement::Enabled && self.is_marked(unit, Marker::Paused)?
         };
         let status = UnitStatus {
             activity,
@@ -194,9 +196,10 @@ impl Host<'_> {
 
     async fn run_job(&self, job: JobKind, unit: &str) -> Result<(), TaskError> {
         let units = self.units(unit)?;
-        match self.needs_suspended_unit(unit).await? {
-            true => units.job_alone(job, unit).await?,
-            false => units.job(job, unit).await?,
+        if self.needs_suspended_unit(unit).await? {
+            units.job_alone(job, unit).await?;
+        } else {
+            units.job(job, unit).await?;
         }
         self.unmark(unit, Marker::Paused)?;
         // A start also succeeds if a condition of the unit is not met.

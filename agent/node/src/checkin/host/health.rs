@@ -60,9 +60,10 @@ impl Host<'_> {
             child::LINES_MAX,
         )
         .await;
-        match output.ok()?.stdout.starts_with(b"RSA key ok") {
-            true => Some(Ok(())),
-            false => damaged,
+        if output.ok()?.stdout.starts_with(b"RSA key ok") {
+            Some(Ok(()))
+        } else {
+            damaged
         }
     }
 

@@ -43,9 +43,12 @@ impl Host<'_> {
     /// Follows a link. A file that cannot be read is an error, because the daemon would lose its settings.
     pub(super) fn read_local_settings(&self, name: &str) -> io::Result<Option<FileState>> {
         let path = self.path(name);
-        let content = fs::metadata(&path).and_then(|it| match it.len() > FILE_BYTES_MAX {
-            true => Err(io::Error::other("larger than 1 MiB")),
-            false => read_regular_file(&path),
+        let content = fs::metadata(&path).and_then(|it| {
+            if it.len() > FILE_BYTES_MAX {
+                Err(io::Error::other("larger than 1 MiB"))
+            } else {
+                read_regular_file(&path)
+            }
         });
         match content {
             Ok(content) => Ok(Some(FileState {

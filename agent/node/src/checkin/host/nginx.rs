@@ -179,7 +179,9 @@ impl Host<'_> {
         if reason.contains("end_of_probe") {
             return Some(Verdict::Accepted);
         }
-        (reason.contains(topic)).then(|| Verdict::Rejected(reason.to_owned()))
+        reason
+            .contains(topic)
+            .then(|| Verdict::Rejected(reason.to_owned()))
     }
 
     /// Collects the directives in the files that `pattern` includes. The file name may have one `*`.

@@ -93,10 +93,10 @@ impl Host<'_> {
 
     fn has_sasl_modules(&self) -> bool {
         let per_architecture = fs::read_dir(self.path("/usr/lib")).into_iter().flatten();
-        (["/usr/lib", "/usr/lib64"]
+        ["/usr/lib", "/usr/lib64"]
             .map(|it| self.path(it))
-            .into_iter())
-        .chain(per_architecture.flatten().map(|entry| entry.path()))
-        .any(|directory| directory.join("sasl2/libplain.so").exists())
+            .into_iter()
+            .chain(per_architecture.flatten().map(|entry| entry.path()))
+            .any(|directory| directory.join("sasl2/libplain.so").exists())
     }
 }

@@ -27,9 +27,13 @@ pub(in crate::host) fn esp(root: &Root) -> PathBuf {
     let selected = Variables::of(root).text(Variable::Selected).ok().flatten();
     let candidates = ESP_MOUNT_POINTS.map(|path| root.path(path));
     let has_booted_image = |esp: &&PathBuf| {
-        (selected.as_deref()).is_some_and(|entry| find_image(&esp.join(IMAGES), entry).is_some())
+        selected
+            .as_deref()
+            .is_some_and(|entry| find_image(&esp.join(IMAGES), entry).is_some())
     };
-    let mount_point = (candidates.iter().find(has_booted_image))
+    let mount_point = candidates
+        .iter()
+        .find(has_booted_image)
         .or_else(|| candidates.iter().find(|esp| esp.join(IMAGES).is_dir()));
     mount_point.unwrap_or(&candidates[0]).clone()
 }

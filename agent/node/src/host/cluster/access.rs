@@ -120,9 +120,10 @@ impl Cluster {
         let address = &preferred
             .ok_or_else(|| ApiError::Unexpected(format!("the Node {own_name} has no address")))?
             .address;
-        let host = match address.contains(':') {
-            true => format!("[{address}]"),
-            false => address.clone(),
+        let host = if address.contains(':') {
+            format!("[{address}]")
+        } else {
+            address.clone()
         };
         let file = self.read_kubeconfig()?;
         let cluster = file.clusters.into_iter().find_map(|it| it.cluster);

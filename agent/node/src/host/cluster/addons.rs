@@ -71,11 +71,13 @@ impl Cluster {
         query: &AddonQuery,
     ) -> Result<(ObservedAddons, Result<()>)> {
         let api = self.api_of(ObjectKind::HelmChart).await?;
-        let revisions = match charts.is_empty() {
-            true => Vec::new(),
-            false => self.revisions().await?,
+        let revisions = if charts.is_empty() {
+            Vec::new()
+        } else {
+            self.revisions().await?
         };
-        let (mut observed, mut supervision) = (ObservedAddons::default(), Ok(()));
+        let mut observed = ObservedAddons::default();
+        let mut supervision = Ok(());
         for id in charts {
             let Some(chart) = self.find(&api, id.name()).await? else {
                 continue;
@@ -167,7 +169,8 @@ impl Cluster {
     ) -> Result<Vec<AppliedObject>> {
         let mut desired = Vec::new();
         for object in objects {
-            let (kind, mut dynamic) = (object.id.kind(), to_dynamic(object, &open)?);
+            let kind = object.id.kind();
+            let mut dynamic = to_dynamic(object, &open)?;
             // A new leader cannot know that a failing release once ran, and `reinstall` would uninstall it.
             if dynamic.data["spec"]["failurePolicy"] == "reinstall"
                 && self
@@ -194,7 +197,8 @@ impl Cluster {
             if *kind == ObjectKind::HelmChart {
                 self.chart_applied_at.store(now().as_second(), Relaxed);
             }
-            let (uid, fingerprint) = (uid(&object), fingerprint(&object));
+            let uid = uid(&object);
+            let fingerprint = fingerprint(&object);
             applied.insert(index, AppliedObject { uid, fingerprint });
         }
         Ok(applied.into_values().collect())

@@ -148,9 +148,10 @@ impl Cluster {
                                 } else if is_new {
                                     log(&format!("evicted {name}"));
                                 }
-                                match shortened.contains(&name) {
-                                    true => SHORTENED.to_owned(),
-                                    false => TERMINATING.to_owned(),
+                                if shortened.contains(&name) {
+                                    SHORTENED.to_owned()
+                                } else {
+                                    TERMINATING.to_owned()
                                 }
                             }
                             Err(error) => rejection(&error),
@@ -173,7 +174,8 @@ impl Cluster {
     /// Requests the eviction of exactly this pod. Returns false if it was already gone or terminating. A terminating pod is
     /// evicted again only to shorten its grace period.
     async fn evict(&self, pod: &Pod, params: DeleteParams) -> Result<bool> {
-        let is_shorter = (params.grace_period_seconds)
+        let is_shorter = params
+            .grace_period_seconds
             .zip(pod.metadata.deletion_grace_period_seconds)
             .is_some_and(|(wanted, current)| i64::from(wanted) < current);
         if pod.metadata.deletion_timestamp.is_some() && !is_shorter {

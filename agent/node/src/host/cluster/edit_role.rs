@@ -82,7 +82,8 @@ impl Cluster {
     ) -> Result<BTreeSet<(String, String)>> {
         let mut remaining = BTreeSet::new();
         for binding in self.list::<RoleBinding>(&self.all().await?, LABEL).await? {
-            let (namespace, name) = (binding.namespace().unwrap_or_default(), binding.name_any());
+            let namespace = binding.namespace().unwrap_or_default();
+            let name = binding.name_any();
             if AccountName::read(&name).is_some() && namespaces.contains(&namespace) {
                 self.delete::<RoleBinding>(
                     &self.namespaced(&namespace).await?,

@@ -23,17 +23,15 @@ impl Cluster {
         for kind in ["mutating", "validating"] {
             let path = format!("/apis/admissionregistration.k8s.io/v1/{kind}webhookconfigurations");
             let list = self.read_json(&path).await?;
-            let mut webhooks = Vec::from_iter(
-                items(&list["items"])
-                    .iter()
-                    .flat_map(|it| items(&it["webhooks"])),
-            );
+            let mut webhooks: Vec<_> = items(&list["items"])
+                .iter()
+                .flat_map(|it| items(&it["webhooks"]))
+                .collect();
             webhooks.retain(|it| it["failurePolicy"] != "Ignore");
-            let checks = Vec::from_iter(
-                webhooks
-                    .iter()
-                    .map(|it| self.has_backend(&it["clientConfig"])),
-            );
+            let checks: Vec<_> = webhooks
+                .iter()
+                .map(|it| self.has_backend(&it["clientConfig"]))
+                .collect();
             for (has_backend, webhook) in join_all(checks).await.into_iter().zip(webhooks) {
                 if !has_backend? {
                     findings.push(format!("webhook {} has no backend", text(&webhook["name"])));

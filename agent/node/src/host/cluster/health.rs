@@ -37,7 +37,7 @@ impl Cluster {
 
     pub(in crate::host) async fn kubelet_status(&self, node: &NodeName) -> Result<KubeletStatus> {
         Ok(KubeletStatus {
-            heartbeat: (self.heartbeat(node).await?).map(|it| it.0.as_microsecond()),
+            heartbeat: self.heartbeat(node).await?.map(|it| it.0.as_microsecond()),
             is_ready: self.status_of(node).await?.is_ready,
         })
     }
@@ -166,7 +166,8 @@ mod tests {
             })
         };
         let booted_at: Timestamp = "2026-12-01T12:00:00Z".parse().unwrap();
-        let (before, since) = ("2026-12-01T11:59:59Z", "2026-12-01T12:00:20Z");
+        let before = "2026-12-01T11:59:59Z";
+        let since = "2026-12-01T12:00:20Z";
         let on = |node: &str| {
             let mut pod = pod("dns", before);
             pod["spec"] = json!({"nodeName": node});

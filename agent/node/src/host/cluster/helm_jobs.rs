@@ -222,7 +222,8 @@ impl Cluster {
         if failed.is_none() && is_complete {
             return (Attempts::default(), Action::Wait);
         }
-        let (mut attempts, config) = (Attempts::of(chart), config_of(job));
+        let mut attempts = Attempts::of(chart);
+        let config = config_of(job);
         let was_exhausted =
             !is_complete && (attempts.was_exhausted || job_condition(job, "Failed").is_some());
         if attempts.config != config {

@@ -45,9 +45,10 @@ impl Cluster {
                 }
             }
         };
-        let servers = match self.peers(node).await?.is_empty() {
-            true => Servers::OnlyThis,
-            false => Servers::Several,
+        let servers = if self.peers(node).await?.is_empty() {
+            Servers::OnlyThis
+        } else {
+            Servers::Several
         };
         Ok(match (call, lease.map(Arc::new)) {
             (LeaseCall::Write { .. }, Some(lease)) => LeaseReply::Written { lease, servers },
@@ -68,7 +69,8 @@ impl Cluster {
             if let Some(down) = peers.iter().find(|peer| !is_ready(peer)) {
                 return Ok(Some(format!("server {} is not Ready", down.name_any())));
             }
-            let (current, now_ms) = (self.read_lease(RESTART).await?, now().as_millisecond());
+            let current = self.read_lease(RESTART).await?;
+            let now_ms = now().as_millisecond();
             if let Some(lease) = &current
                 && *lease.holder != *node.as_str()
                 && now_ms

@@ -187,7 +187,11 @@ impl Cluster {
     ) -> Result<()> {
         for _ in 0..REMOVAL_SECONDS_MAX {
             // Requests can fail while etcd elects a leader.
-            if (self.node(node).await).is_ok_and(|it| it.is_none_or(|it| super::uid(&it) != *uid)) {
+            if self
+                .node(node)
+                .await
+                .is_ok_and(|it| it.is_none_or(|it| super::uid(&it) != *uid))
+            {
                 return Ok(());
             }
             wait(Duration::from_secs(1)).await;

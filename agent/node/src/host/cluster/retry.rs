@@ -91,10 +91,8 @@ mod tests {
     #[test]
     fn only_safe_requests_are_repeated() {
         let pod = "/api/v1/namespaces/default/pods/web";
-        let (apply, merge) = (
-            "application/apply-patch+yaml",
-            "application/merge-patch+json",
-        );
+        let apply = "application/apply-patch+yaml";
+        let merge = "application/merge-patch+json";
         let rows: [(_, &str, _, &[u16]); 8] = [
             (
                 Method::GET,

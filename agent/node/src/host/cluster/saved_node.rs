@@ -86,10 +86,15 @@ impl SavedNode {
         let annotations = missing(&self.annotations, node.annotations());
         let spec = node.spec.clone().unwrap_or_default();
         let current = spec.taints.unwrap_or_default();
-        let added = Vec::from_iter(self.taints().iter().filter(|taint| {
-            let is_same = |other: &Taint| other.key == taint.key && other.effect == taint.effect;
-            taint.key != UNINITIALIZED && !current.iter().any(is_same)
-        }));
+        let added: Vec<_> = self
+            .taints()
+            .iter()
+            .filter(|taint| {
+                let is_same =
+                    |other: &Taint| other.key == taint.key && other.effect == taint.effect;
+                taint.key != UNINITIALIZED && !current.iter().any(is_same)
+            })
+            .collect();
         let unschedulable = spec.unschedulable.or(self.spec.unschedulable);
         let is_complete = labels.is_empty()
             && annotations.is_empty()
@@ -99,7 +104,7 @@ impl SavedNode {
             json!({
                 // The list of taints is replaced as a whole.
                 "metadata": {"resourceVersion": node.resource_version(), "labels": labels, "annotations": annotations},
-                "spec": {"taints": Vec::from_iter(current.iter().chain(added)), "unschedulable": unschedulable},
+                "spec": {"taints": current.iter().chain(added).collect::<Vec<_>>(), "unschedulable": unschedulable},
             })
         })
     }
@@ -116,7 +121,7 @@ impl SavedNode {
             let value = taint.value.as_deref().unwrap_or_default();
             format!("{}={value}:{}", taint.key, taint.effect)
         });
-        Vec::from_iter(taints.chain(labels)).join(" ")
+        taints.chain(labels).collect::<Vec<_>>().join(" ")
     }
 }
 

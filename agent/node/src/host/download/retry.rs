@@ -114,7 +114,8 @@ fn tls_error<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a rustls::Error> 
 pub(in crate::host) async fn with_retries<T, F: Future<Output = Result<T, Failure>>>(
     attempt: impl Fn() -> F,
 ) -> Result<T, DownloadError> {
-    let (mut waits, mut timeouts) = (WAITS.into_iter(), 0);
+    let mut waits = WAITS.into_iter();
+    let mut timeouts = 0;
     loop {
         let Failure { error, kind } = match attempt().await {
             Ok(value) => return Ok(value),

@@ -40,7 +40,8 @@ async fn serve(faults: Vec<Fault>) -> (String, Arc<AtomicUsize>) {
                 None => (200, BODY, 0),
             };
             assert_ne!(stream.read(&mut [0; 8192]).await.unwrap(), 0);
-            let (length, sent) = (body.len(), &body[missing..]);
+            let length = body.len();
+            let sent = &body[missing..];
             let response = format!(
                 "HTTP/1.1 {status} X\r\nconnection: close\r\ncontent-length: {length}\r\n\r\n{sent}"
             );
@@ -88,7 +89,8 @@ async fn run(call: Call, faults: Vec<Fault>) -> (Result<(), String>, usize) {
     .unwrap();
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("file");
-    let (name, size) = ("s".parse().unwrap(), BODY.len() as u64);
+    let name = "s".parse().unwrap();
+    let size = BODY.len() as u64;
     let sha256 = Sha256Hex::of(BODY.as_bytes());
     let result: Result<(), Box<dyn std::error::Error>> = async {
         match call {

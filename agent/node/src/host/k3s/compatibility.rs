@@ -153,7 +153,8 @@ impl Passwords {
 
     /// Whether the file has another password for this user. Its CSV rows are `password,user,user,role`.
     fn rejects(&self, user: &str, token: &str) -> bool {
-        let (text, columns) = (String::from_utf8_lossy(&self.0), format!(",{user},{user},"));
+        let text = String::from_utf8_lossy(&self.0);
+        let columns = format!(",{user},{user},");
         let mut stored = text.lines().filter_map(|it| it.rsplit_once(&columns));
         stored.any(|(field, _)| {
             let quoted = field.strip_prefix('"').and_then(|it| it.strip_suffix('"'));
@@ -206,7 +207,9 @@ mod tests {
         let cluster = default_cluster();
         let same = json!({"cluster-cidr": "10.42.0.1/16", "cluster-dns": ["10.43.0.10"], "embedded-registry": "false"});
         assert_eq!(differences(&settings(same), &cluster), [""; 0]);
-        let changes = (SWITCHES.iter().map(|it| (it.0, "true")))
+        let changes = SWITCHES
+            .iter()
+            .map(|it| (it.0, "true"))
             .chain(TEXTS.iter().map(|it| (it.0, "other")))
             .chain([
                 ("disable", "traefik,servicelb"),
@@ -284,7 +287,7 @@ mod tests {
             ("--debug", "token", "new".into(), false),
         ] {
             let mut flags = Settings::default();
-            flags.add_arguments(&Vec::from_iter(line.split(' ').map(str::to_owned)));
+            flags.add_arguments(&line.split(' ').map(str::to_owned).collect::<Vec<_>>());
             assert_eq!(
                 overriding_flag(&flags, &[(key, value)]),
                 is_defeated.then_some(key),

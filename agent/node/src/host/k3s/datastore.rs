@@ -154,7 +154,8 @@ impl Datastore {
         let file = self.0.path(DATA).join("etcd/member/snap/db");
         let hash = tokio::task::spawn_blocking(move || current_token_hash(&file));
         let hash = hash.await.ok()?;
-        (hash.inspect_err(|error| tracing::debug!("cannot read the datastore: {error}"))).ok()?
+        hash.inspect_err(|error| tracing::debug!("cannot read the datastore: {error}"))
+            .ok()?
     }
 
     /// Deletes the snapshot that was downloaded or unpacked for a restore.
@@ -164,7 +165,9 @@ impl Datastore {
 
     pub(in crate::host) fn binary(&self) -> Result<PathBuf, DatastoreError> {
         let mut programs = K3S_BINARIES.iter().map(|path| self.0.path(path));
-        (programs.find(|path| path.exists())).ok_or(DatastoreError::NoBinary)
+        programs
+            .find(|path| path.exists())
+            .ok_or(DatastoreError::NoBinary)
     }
 
     /// Makes k3s take a snapshot, and returns the name that k3s gave it. k3s's configuration
@@ -247,9 +250,10 @@ impl Datastore {
             .map_err(|error| io_error(existing, "checking free space")(error.into()))?;
         let free = disk.f_bavail * disk.f_frsize;
         let needed = space_needed(size);
-        match free < needed {
-            true => Err(DatastoreError::NoSpace { path, free, needed }),
-            false => Ok(()),
+        if free < needed {
+            Err(DatastoreError::NoSpace { path, free, needed })
+        } else {
+            Ok(())
         }
     }
 
@@ -301,30 +305,32 @@ StandardOutput=append:{}
             reset.done_marker.display(),
             reset.log.display(),
         );
-        (units.install(&self.0.path(UNITS), &reset.unit, &text)).await?;
+        units
+            .install(&self.0.path(UNITS), &reset.unit, &text)
+            .await?;
         crash_point!("restore.begun");
-        let result = match self.0.is_system_root() {
-            true => units.start(&reset.unit).await.map_err(DatastoreError::from),
+        let result = if self.0.is_system_root() {
+            units.start(&reset.unit).await.map_err(DatastoreError::from)
+        } else {
             // An alternative root has no systemd, so its k3s binary is run directly.
-            false => {
-                let log = File::create(&reset.log).map_err(io_error(&reset.log, "creating it"))?;
-                let mut k3s = Command::new(&binary);
-                k3s.arg("server")
-                    .args(arguments)
-                    .env_clear()
-                    .env("PATH", SEARCH_PATH)
-                    .kill_on_drop(true);
-                k3s.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
-                let status = k3s
-                    .status()
-                    .await
-                    .map_err(io_error(&binary, "starting it"))?;
-                match status.success() {
-                    true => File::create(&reset.done_marker)
-                        .map(drop)
-                        .map_err(io_error(&reset.done_marker, "creating it")),
-                    false => Err(DatastoreError::ResetFailed(reset.last_line())),
-                }
+            let log = File::create(&reset.log).map_err(io_error(&reset.log, "creating it"))?;
+            let mut k3s = Command::new(&binary);
+            k3s.arg("server")
+                .args(arguments)
+                .env_clear()
+                .env("PATH", SEARCH_PATH)
+                .kill_on_drop(true);
+            k3s.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
+            let status = k3s
+                .status()
+                .await
+                .map_err(io_error(&binary, "starting it"))?;
+            if status.success() {
+                File::create(&reset.done_marker)
+                    .map(drop)
+                    .map_err(io_error(&reset.done_marker, "creating it"))
+            } else {
+                Err(DatastoreError::ResetFailed(reset.last_line()))
             }
         };
         let log = child::read_log(&reset.log).unwrap_or_default();
@@ -373,12 +379,13 @@ StandardOutput=append:{}
         if !reset.log.exists() {
             return Evidence::NotStarted;
         }
-        match reset.is_complete() {
-            true => Evidence::Completed(TaskOutput::Plain),
-            false => Evidence::Unclear(format!(
+        if reset.is_complete() {
+            Evidence::Completed(TaskOutput::Plain)
+        } else {
+            Evidence::Unclear(format!(
                 "the cluster reset started but did not finish; last output of k3s: {}",
                 reset.last_line()
-            )),
+            ))
         }
     }
 

@@ -93,14 +93,17 @@ impl Keys {
 pub(super) fn bootstrap_file(data: &[u8], name: &str) -> io::Result<Option<Zeroizing<Vec<u8>>>> {
     let files: serde_json::Map<String, Value> = serde_json::from_slice(data)?;
     // Old releases stored the content without a timestamp around it.
-    let content = (files.get(name)).and_then(|it| it.get("Content").unwrap_or(it).as_str());
+    let content = files
+        .get(name)
+        .and_then(|it| it.get("Content").unwrap_or(it).as_str());
     content.map(|it| decode(it).map(Zeroizing::new)).transpose()
 }
 
 /// The state file, if it describes another key file than the present one. k3s then refuses to rotate its keys. It creates a
 /// missing state file at its start, but never corrects one.
 pub(in crate::host) fn stale_key_state(root: &Root) -> Option<PathBuf> {
-    let (file, hash) = (root.path(KEY_STATE), hash_file(&root.path(KEY_FILE)).ok()?);
+    let file = root.path(KEY_STATE);
+    let hash = hash_file(&root.path(KEY_FILE)).ok()?;
     let state = fs::read_to_string(&file).ok()?;
     (!state.contains(&hash.to_string())).then_some(file)
 }

@@ -133,7 +133,8 @@ impl K3sFiles {
         &self,
         settings: &[(&'static str, Value)],
     ) -> Result<(), K3sFileError> {
-        let (own, current) = (self.0.path(MEMBERSHIP), self.settings());
+        let own = self.0.path(MEMBERSHIP);
+        let current = self.settings();
         for (key, value) in settings {
             if let Some(path) = self.source_of(key)
                 && path.parent() == own.parent()
@@ -344,7 +345,8 @@ fn io_error(path: &Path) -> impl FnOnce(io::Error) -> K3sFileError {
 /// Removes a file durably.
 fn remove(file: &Path) -> Result<(), K3sFileError> {
     let directory = file.parent().unwrap_or(file);
-    (fs::remove_file(file).and_then(|()| fs::File::open(directory)?.sync_all()))
+    fs::remove_file(file)
+        .and_then(|()| fs::File::open(directory)?.sync_all())
         .map_err(io_error(file))
 }
 
@@ -376,9 +378,10 @@ fn has_content(file: &Path, content: &[u8]) -> bool {
 }
 
 fn write_if_changed(file: &Path, content: &[u8]) -> Result<(), K3sFileError> {
-    match has_content(file, content) {
-        true => Ok(()),
-        false => write(file, content, Durability::PowerLoss),
+    if has_content(file, content) {
+        Ok(())
+    } else {
+        write(file, content, Durability::PowerLoss)
     }
 }
 

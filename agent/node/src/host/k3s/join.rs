@@ -67,7 +67,7 @@ pub(in crate::host) async fn plan_join(
     let mut supervisor = Supervisor::remote(url, token, agent_token).await?;
     let mut settings = supervisor.settings(agent_token).await?;
     let is_own = |settings: &Option<ServerSettings>| {
-        (settings.as_ref()).is_some_and(|it| it.node == name.as_str())
+        settings.as_ref().is_some_and(|it| it.node == name.as_str())
     };
     for _ in 1..CONNECTIONS_MAX {
         if !is_own(&settings) {
@@ -76,7 +76,8 @@ pub(in crate::host) async fn plan_join(
         supervisor = supervisor.reconnect()?;
         settings = supervisor.settings(agent_token).await?;
     }
-    let ((keys, passwords), url) = (supervisor.bootstrap().await?, mask_url(url));
+    let (keys, passwords) = supervisor.bootstrap().await?;
+    let url = mask_url(url);
     let encrypts = settings.as_ref().map(|it| it.is_on("EncryptSecrets"));
     let plan = JoinPlan {
         encrypts_secrets: encrypts.unwrap_or(keys.is_some()),

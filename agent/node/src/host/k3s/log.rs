@@ -49,14 +49,23 @@ impl K3sLog<'_> {
         let document = records::peek(self.root)?.durable.document;
         let desired = document.map(|it| serde_json::from_str::<DesiredState>(it.raw.get()));
         let desired = desired.transpose()?;
-        let opened: Vec<_> = (bootstrap.iter().flat_map(EnrollResponse::sealed_values))
+        let opened: Vec<_> = bootstrap
+            .iter()
+            .flat_map(EnrollResponse::sealed_values)
             .map(|(_, sealed)| sealed)
-            .chain((desired.iter().flat_map(DesiredState::sealed_values)).map(|(_, sealed)| sealed))
+            .chain(
+                desired
+                    .iter()
+                    .flat_map(DesiredState::sealed_values)
+                    .map(|(_, sealed)| sealed),
+            )
             .filter_map(|sealed| self.secrets.open_sealed(sealed))
             .collect();
         let configured = self.k3s.secrets();
         // The rest of a full token is public, and would match ordinary words.
-        let values = (opened.iter().map(|it| it.expose()))
+        let values = opened
+            .iter()
+            .map(|it| it.expose())
             .chain(configured.iter().map(String::as_bytes))
             .map(|it| str::from_utf8(it).map_or(it, |it| Token::parse(it).password.as_bytes()));
         Ok(Redactor::new(values))
@@ -85,10 +94,8 @@ impl K3sLog<'_> {
     ) -> Option<String> {
         let id = error.split_once("error ID ")?.1.get(..5)?;
         wait(JOURNAL_DELAY).await;
-        let (log, prefix) = (
-            log_since(self.root, since).await?,
-            format!("error ID {id}: "),
-        );
+        let log = log_since(self.root, since).await?;
+        let prefix = format!("error ID {id}: ");
         let (_, cause) = log.lines().rev().find_map(|it| it.split_once(&prefix))?;
         Some(format!(
             "{:.500}",
@@ -105,9 +112,10 @@ impl K3sLog<'_> {
 /// it is the reason for an exit: most of those have such a word.
 pub(in crate::host) fn printable(line: &str, redactor: &Redactor) -> String {
     let line = LogLine::new(redactor.redact(line));
-    match exit_reason(line.as_str()).is_some() {
-        true => line.into_string(),
-        false => without_secret(line),
+    if exit_reason(line.as_str()).is_some() {
+        line.into_string()
+    } else {
+        without_secret(line)
     }
 }
 
@@ -140,7 +148,11 @@ fn latest_exit(log: &str, redactor: impl FnOnce() -> Redactor) -> Option<String>
         // Each layer of k3s escapes the quotes once more.
         let reason = redactor().redact(reason);
         return Some(
-            Vec::from_iter(reason.split('"').map(|it| it.trim_end_matches('\\'))).join("\""),
+            reason
+                .split('"')
+                .map(|it| it.trim_end_matches('\\'))
+                .collect::<Vec<_>>()
+                .join("\""),
         );
     }
     // A control process is a command such as `ExecStartPre`.

@@ -214,9 +214,10 @@ impl Service<'_> {
     }
 
     async fn take_restart_turn(&self) -> Result<(), String> {
-        match self.k3s.has_outdated_token() {
-            true => Err(files::OUTDATED_TOKEN.to_owned()),
-            false => self.cluster.take_restart_turn(self.name).await,
+        if self.k3s.has_outdated_token() {
+            Err(files::OUTDATED_TOKEN.to_owned())
+        } else {
+            self.cluster.take_restart_turn(self.name).await
         }
     }
 

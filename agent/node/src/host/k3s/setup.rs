@@ -32,7 +32,8 @@ impl Setup<'_> {
                 response.k3s.config.entry(key).or_insert(value.clone());
             }
         }
-        let (mut cluster, mut is_joining) = (None, false);
+        let mut cluster = None;
+        let mut is_joining = false;
         // Neither setting can change on a server that already has data.
         if !self.datastore.exists() {
             response

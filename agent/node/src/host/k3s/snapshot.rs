@@ -104,7 +104,11 @@ pub(in crate::host) fn required_encryption(
     let bootstrap = current_values(&database, &key, <[u8]>::to_vec)?.remove(&b""[..]);
     let bootstrap = bootstrap.ok_or(SnapshotError::ForeignToken)?;
     let (stored_keys, passwords) = decrypt(Token::parse(token).password, &bootstrap)
-        .and_then(|it| (Keys::of_bootstrap(&it).ok()).zip(Passwords::of_bootstrap(&it).ok()))
+        .and_then(|it| {
+            Keys::of_bootstrap(&it)
+                .ok()
+                .zip(Passwords::of_bootstrap(&it).ok())
+        })
         .ok_or(SnapshotError::Undecryptable)?;
     if passwords.rejects_agent_token(token, &own.agent_token) {
         return Err(SnapshotError::ForeignAgentToken);
@@ -147,15 +151,17 @@ fn pod_ranges(stored: &[u8]) -> Option<Vec<String>> {
 pub(super) fn current_token_hash(file: &Path) -> io::Result<Option<String>> {
     let mut newest = None;
     // etcd soon reuses the pages of its newest revisions, so those are read first.
-    (Database::open(file)?.last_pages_first()).for_each(b"key", &mut |number, encoded| {
-        if memchr::memmem::find(encoded, b"/bootstrap/").is_some()
-            && let Some(hash) = Revision::decode(encoded)?.key.strip_prefix(b"/bootstrap/")
-            && number.get(17) != Some(&b't')
-        {
-            newest = newest.take().max(Some((number.to_vec(), hash.to_vec())));
-        }
-        Ok(())
-    })?;
+    Database::open(file)?
+        .last_pages_first()
+        .for_each(b"key", &mut |number, encoded| {
+            if memchr::memmem::find(encoded, b"/bootstrap/").is_some()
+                && let Some(hash) = Revision::decode(encoded)?.key.strip_prefix(b"/bootstrap/")
+                && number.get(17) != Some(&b't')
+            {
+                newest = newest.take().max(Some((number.to_vec(), hash.to_vec())));
+            }
+            Ok(())
+        })?;
     Ok(newest.map(|(_, hash)| String::from_utf8_lossy(&hash).into_owned()))
 }
 

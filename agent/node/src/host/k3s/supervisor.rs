@@ -76,7 +76,8 @@ impl Supervisor {
         // The unverified client uses the process's provider. An error means that one is installed already.
         let _ = CryptoProvider::clone(&provider()).install_default();
         let unverified = builder().tls_danger_accept_invalid_certs(true).build();
-        let (unverified, cacerts) = (unverified.map_err(unavailable)?, format!("{url}/cacerts"));
+        let unverified = unverified.map_err(unavailable)?;
+        let cacerts = format!("{url}/cacerts");
         let bundle = get(&unverified, &cacerts, RESPONSE_BYTES_MAX).await;
         let bundle = bundle.map_err(unavailable)?;
         let mut trust = Trust::only_pem(&bundle).map_err(unavailable)?;
@@ -97,7 +98,8 @@ impl Supervisor {
             .and_then(|it| it.server.zip(it.certificate_authority_data))
             .ok_or_else(|| missing("the server and its CA in the kubeconfig"))?;
         let trust = Trust::only_pem(&BASE64.decode(ca).map_err(unavailable)?);
-        let (mut url, k3s) = (Url::parse(&url).map_err(unavailable)?, K3sFiles::of(root));
+        let mut url = Url::parse(&url).map_err(unavailable)?;
+        let k3s = K3sFiles::of(root);
         if let Some(port) = k3s.supervisor_port() {
             url.set_port(Some(port))
                 .map_err(|()| missing("the server's host in the kubeconfig"))?;

@@ -112,8 +112,9 @@ impl Node<'_> {
     /// Cleans up after earlier operations, and returns the conditions that do not depend on the state of k3s.
     async fn clean_up(&self) -> Vec<Condition> {
         let startup_problems = self.0.startup_problems.iter();
-        let mut conditions =
-            Vec::from_iter(startup_problems.map(|it| kinds::START_PROBLEM.with(it)));
+        let mut conditions: Vec<_> = startup_problems
+            .map(|it| kinds::START_PROBLEM.with(it))
+            .collect();
         let ca_problem = self.0.private_ca.as_ref().and_then(|ca| ca.problem());
         conditions.extend(ca_problem.map(|message| kinds::INVALID_CONFIG.with(message)));
         if let Err(error) = slots::remove_failed_image(&self.0.root) {

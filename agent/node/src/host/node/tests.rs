@@ -61,9 +61,11 @@ impl Server {
         let directory = tempfile::tempdir().unwrap();
         let root = Root::new(directory.path());
         let state_dir = &*Box::leak(Box::new(StateDir::open(&root).unwrap()));
-        let (api, is_ready) = (Kubernetes::of("n-1"), Arc::new(AtomicBool::new(true)));
+        let api = Kubernetes::of("n-1");
+        let is_ready = Arc::new(AtomicBool::new(true));
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let (address, flag) = (listener.local_addr().unwrap(), Arc::clone(&is_ready));
+        let address = listener.local_addr().unwrap();
+        let flag = Arc::clone(&is_ready);
         let readyz = async move || {
             flag.load(Ordering::Relaxed)
                 .then_some(())
@@ -80,7 +82,8 @@ impl Server {
         let config = format!(
             "portal: https://{address}\ncluster_id: c-1\nnode_name: n-1\nmetadata_url: http://{address}/id\n"
         );
-        let (config, version) = (Config::parse(&config).unwrap(), "1.4.0".parse().unwrap());
+        let config = Config::parse(&config).unwrap();
+        let version = "1.4.0".parse().unwrap();
         let downloads = Downloads::new(&Trust::Only(Vec::new()), None).unwrap();
         let records = Records::open(state_dir).unwrap().0;
         let node = Node::open(
@@ -136,13 +139,17 @@ impl Server {
     }
 
     fn trust(&self, other: &K3sServer) {
-        (other.authority.iter()).for_each(|(path, text)| self.write(path, text));
+        other
+            .authority
+            .iter()
+            .for_each(|(path, text)| self.write(path, text));
     }
 
     /// Makes this server a voter. It votes while it has the member's data, and k3s is ready or runs no API server.
     fn join(&self, other: &K3sServer, name: &'static str) {
         let [file, unit] = ["db/etcd/name", RUNNING].map(|it| self.path(it));
-        let (is_ready, files) = (Arc::clone(&self.is_ready), self.node.0.k3s.clone());
+        let is_ready = Arc::clone(&self.is_ready);
+        let files = self.node.0.k3s.clone();
         other.add_member(1, name, move || {
             let stays_up =
                 is_ready.load(Ordering::Relaxed) || files.merged().is_on("disable-apiserver");
@@ -178,11 +185,9 @@ impl Server {
     }
 
     async fn restore(&self) -> Result<(), TaskError> {
-        let (name, source, log) = (
-            "nightly".parse().unwrap(),
-            RestoreSource::Local,
-            &mut |_: &str| {},
-        );
+        let name = "nightly".parse().unwrap();
+        let source = RestoreSource::Local;
+        let log = &mut |_: &str| {};
         Box::pin(
             self.node
                 .restore()
@@ -269,7 +274,8 @@ fn names(other: &K3sServer) -> Vec<String> {
 
 /// A server that has joined another single server, and then keeps exiting.
 async fn failed_joiner() -> (Server, K3sServer) {
-    let (server, other) = (Server::new().await, K3sServer::start("other").await);
+    let server = Server::new().await;
+    let other = K3sServer::start("other").await;
     server.rejoin(&other, "other").await.unwrap();
     server.join(&other, "n-1-new");
     server.keep_exiting();
@@ -279,7 +285,8 @@ async fn failed_joiner() -> (Server, K3sServer) {
 
 /// The two servers of one cluster.
 async fn pair() -> (Server, K3sServer) {
-    let (server, other) = (Server::new().await, K3sServer::start(TOKEN).await);
+    let server = Server::new().await;
+    let other = K3sServer::start(TOKEN).await;
     server.join(&other, "n-1-old");
     (server, other)
 }

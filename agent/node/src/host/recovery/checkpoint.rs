@@ -136,7 +136,8 @@ impl Checkpoints<'_> {
         &self,
         operation: &OperationId,
     ) -> Result<Checkpoint, TaskError> {
-        let (data, k3s) = (self.datastore.id(), self.k3s);
+        let data = self.datastore.id();
+        let k3s = self.k3s;
         let checkpoint = match self.stored()? {
             Some(own) if own.operation == *operation => return Ok(own),
             // An earlier operation has not been undone yet, so its state is the one to return to.
@@ -184,7 +185,8 @@ impl Checkpoints<'_> {
 
     /// The configuration that belongs to the current datastore.
     async fn working_config(&self, is_ready: bool) -> Result<ConfigFiles, TaskError> {
-        let (k3s, current) = (self.k3s, self.k3s.config_files()?);
+        let k3s = self.k3s;
+        let current = self.k3s.config_files()?;
         let Some(invocation) = self.service.k3s_invocation().await?.filter(|_| is_ready) else {
             return Ok(current);
         };
@@ -202,10 +204,11 @@ impl Checkpoints<'_> {
 
     /// Notes the configuration of a k3s whose API is ready, unless an operation is testing it.
     pub(in crate::host) async fn note_running_config(&self) -> Result<(), TaskError> {
-        let (k3s, units) = (self.k3s, self.units);
+        let k3s = self.k3s;
+        let units = self.units;
         if let Some(invocation) = self.service.k3s_invocation().await?
             && k3s.running_config(&invocation).is_none()
-            && (self.stored()?).is_none_or(|it| it.is_undone())
+            && self.stored()?.is_none_or(|it| it.is_undone())
         {
             k3s.note_running_config(&invocation, units.started_at(k3s::UNIT).await?)?;
         }
@@ -290,10 +293,8 @@ impl Checkpoints<'_> {
     }
 
     pub(in crate::host) fn store(&self, checkpoint: &Checkpoint) -> Result<(), TaskError> {
-        let (path, text) = (
-            self.state_dir.path().join(RECORD),
-            serde_json::to_vec(checkpoint)?,
-        );
+        let path = self.state_dir.path().join(RECORD);
+        let text = serde_json::to_vec(checkpoint)?;
         let store = || replace(&path, 0o600, &text, Durability::PowerLoss);
         // A full disk is a likely cause of the failure that is being undone.
         match store() {

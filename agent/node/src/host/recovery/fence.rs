@@ -132,7 +132,7 @@ impl Fence<'_> {
             return None;
         }
         let pods = match k3s::pods::running(self.root) {
-            Ok(pods) => Vec::from_iter(pods?),
+            Ok(pods) => pods?.into_iter().collect::<Vec<_>>(),
             Err(error) => {
                 let message =
                     format!("cannot check for pods on this fenced server: /proc: {error}");
@@ -202,7 +202,7 @@ impl Fence<'_> {
         let own = self.datastore.own_member();
         let members = self.peers.members_of_datastore().await?;
         let others = members.iter().filter(|member| member.name != own.name);
-        let urls = Vec::from_iter(others.flat_map(|member| &member.client_urls));
+        let urls: Vec<_> = others.flat_map(|member| &member.client_urls).collect();
         if urls.is_empty() {
             return Ok(None);
         }

@@ -40,7 +40,8 @@ impl MemberRemoval<'_> {
         known: &[Member],
         log: LogSink<'_>,
     ) -> Result<Option<String>, TaskError> {
-        let (units, datastore) = (self.units, self.datastore);
+        let units = self.units;
+        let datastore = self.datastore;
         let known = &[known, &self.peers.local_members().await].concat();
         units.disable(k3s::UNIT).await?;
         // While k3s runs, this spares the others an outage. It can join again until it has stopped, so only the next result counts.
@@ -98,7 +99,7 @@ pub(super) async fn remove_old_member(
     own: &Member,
     known: &[Member],
 ) -> Result<(), TaskError> {
-    (repeat(|| remove(etcd, own, known)).await).map_err(|TaskError(cause)| {
+    repeat(|| remove(etcd, own, known)).await.map_err(|TaskError(cause)| {
         TaskError(format!(
             "cannot remove the etcd member {}: {cause}; start k3s on the cluster's other servers, or send node.forget for those \
              that are gone",

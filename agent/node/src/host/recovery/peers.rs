@@ -40,10 +40,8 @@ impl Peers<'_> {
             && checkpoints.stored()?.is_none()
             && !self.remembered_members().is_ok_and(|it| it == members)
         {
-            let (path, text) = (
-                self.root.path(state::PATH).join(RECORD),
-                serde_json::to_vec(&members)?,
-            );
+            let path = self.root.path(state::PATH).join(RECORD);
+            let text = serde_json::to_vec(&members)?;
             replace(&path, 0o600, &text, Durability::PowerLoss)
                 .map_err(|error| file_error(&path, &error))?;
         }
@@ -124,7 +122,8 @@ impl Peers<'_> {
         &self,
         log: LogSink<'_>,
     ) -> Result<Option<Quorum>, TaskError> {
-        let (k3s, own) = (self.k3s, self.datastore.own_member());
+        let k3s = self.k3s;
+        let own = self.datastore.own_member();
         let is_other = |it: &Member| !it.is_of(self.name) && it.name != own.name;
         let mut known = [self.remembered_members()?, self.local_members().await].concat();
         known.retain(is_other);
@@ -132,7 +131,7 @@ impl Peers<'_> {
         // The server that this one has joined knows the current members. With the token, any server replaces a lost CA.
         let mut etcd = Etcd::of_node(self.root);
         let settings = self.service.with_command_line(k3s.merged()).await?;
-        let mut servers = Vec::from_iter(settings.text("server"));
+        let mut servers: Vec<_> = settings.text("server").into_iter().collect();
         if etcd.is_err() {
             servers.extend(self.server_urls(&known));
         }
@@ -168,9 +167,12 @@ impl Peers<'_> {
                 quorum => quorum,
             }
         };
-        let quorum = (quorum.await)
+        let quorum = quorum
+            .await
             .inspect_err(|error| log(&format!("no other server serves the cluster: {error}")));
-        Ok((quorum.ok()).filter(|it| it.members.iter().any(|it| is_other(it) && !it.is_learner)))
+        Ok(quorum
+            .ok()
+            .filter(|it| it.members.iter().any(|it| is_other(it) && !it.is_learner)))
     }
 
     /// The name of another server that would go on serving the cluster after a reset here.

@@ -114,9 +114,10 @@ impl Rejoin<'_> {
         target: &Supervisor,
         params: &ServerRejoinParams,
     ) -> Result<(Etcd, Quorum), TaskError> {
-        let (etcd, mut others) = (target.etcd().await?, target.etcd_members().await?);
+        let etcd = target.etcd().await?;
+        let mut others = target.etcd_members().await?;
         others.retain(|it| !it.is_of(self.name));
-        let Quorum { url, members } = (etcd.quorum(&others).await).map_err(|error| {
+        let Quorum { url, members } = etcd.quorum(&others).await.map_err(|error| {
             TaskError(format!(
                 "{error}; a joining server needs etcd's client and peer ports"
             ))
@@ -142,7 +143,8 @@ impl Rejoin<'_> {
             // An earlier agent version began this rejoin.
             None => self.plan_rejoin(params).await?.plan,
         };
-        let (k3s, datastore) = (self.k3s, self.datastore);
+        let k3s = self.k3s;
+        let datastore = self.datastore;
         // A reboot may have started k3s again.
         self.service.stop_k3s().await?;
         // A k3s whose member was removed joins again by itself.
@@ -167,7 +169,9 @@ impl Rejoin<'_> {
     }
 
     async fn plan_rejoin(&self, params: &ServerRejoinParams) -> Result<JoinTarget, TaskError> {
-        let (k3s, token, url) = (self.k3s, self.join_token(params)?, &params.server_url);
+        let k3s = self.k3s;
+        let token = self.join_token(params)?;
+        let url = &params.server_url;
         let agent_token = k3s.token_in(
             &self.service.with_command_line(k3s.merged()).await?,
             "agent-token",

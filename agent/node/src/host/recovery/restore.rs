@@ -57,7 +57,8 @@ impl Restore<'_> {
         source: &RestoreSource,
         log: LogSink<'_>,
     ) -> Result<(), TaskError> {
-        let (datastore, units) = (self.datastore, self.units);
+        let datastore = self.datastore;
+        let units = self.units;
         self.checkpoints.record(operation).await?;
         let plan = self.plan_restore(snapshot, source).await?;
         // A reboot may have started k3s again.

@@ -79,9 +79,11 @@ impl Undo<'_> {
     pub(in crate::host) async fn clean_up_after_operations(
         &self,
     ) -> Result<Option<String>, TaskError> {
-        let (datastore, k3s) = (self.datastore, self.k3s);
+        let datastore = self.datastore;
+        let k3s = self.k3s;
         // These are read first, so that they cannot belong to an operation that starts meanwhile.
-        let (resets, checkpoint) = (datastore.reset_units(), self.checkpoints.stored()?);
+        let resets = datastore.reset_units();
+        let checkpoint = self.checkpoints.stored()?;
         let has_leftovers =
             k3s.is_joining() || k3s.is_etcd_only() || k3s.membership_token().is_some();
         if resets.is_empty() && checkpoint.is_none() && !has_leftovers {
@@ -93,7 +95,7 @@ impl Undo<'_> {
         if durable.operation.is_some() || is_enrolling {
             return Ok(None);
         }
-        let mut problem = (k3s.is_etcd_only()).then(|| {
+        let mut problem = k3s.is_etcd_only().then(|| {
             "k3s runs only etcd since a rejoin failed; send server.rejoin again".to_owned()
         });
         if let Some(checkpoint) = checkpoint {
@@ -134,14 +136,13 @@ impl Undo<'_> {
             }
         }
         let mut problem = None;
-        let commits = match checkpoint.is_undone() {
-            true => works,
-            false => {
-                resolve(Situation {
-                    works,
-                    ..self.situation(&checkpoint).await?
-                }) == Resolution::Commit
-            }
+        let commits = if checkpoint.is_undone() {
+            works
+        } else {
+            resolve(Situation {
+                works,
+                ..self.situation(&checkpoint).await?
+            }) == Resolution::Commit
         };
         if commits {
             self.units.enable(k3s::UNIT).await?;
@@ -154,7 +155,7 @@ impl Undo<'_> {
             if !was_undone {
                 tracing::warn!("{cause}; {}", datastore.describe());
             }
-            problem = (datastore.remedy()).map(|it| {
+            problem = datastore.remedy().map(|it| {
                 format!(
                     "a restore or rejoin has failed: {}; {it}",
                     datastore.describe()
@@ -243,7 +244,9 @@ impl Undo<'_> {
     }
 
     async fn revert(&self, checkpoint: &Checkpoint, plan: &UndoPlan) -> Result<(), TaskError> {
-        let (k3s, datastore, operation) = (self.k3s, self.datastore, &checkpoint.operation);
+        let k3s = self.k3s;
+        let datastore = self.datastore;
+        let operation = &checkpoint.operation;
         let mut config = k3s.config_before(operation)?;
         self.service.stop_k3s().await?;
         if plan.reversal != Reversal::JoinsAgain {
@@ -273,7 +276,8 @@ impl Undo<'_> {
         if self.k3s.membership_token().is_some()
             && let Some(hash) = self.datastore.token_hash().await
         {
-            (self.k3s).move_membership_token(|token| token_hash(token) == hash)?;
+            self.k3s
+                .move_membership_token(|token| token_hash(token) == hash)?;
         }
         Ok(())
     }

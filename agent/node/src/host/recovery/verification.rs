@@ -94,9 +94,10 @@ impl Verification<'_> {
                 ));
             }
         }
-        let kubelet = match settings.is_on("disable-agent") {
-            true => None,
-            false => Some(cluster.kubelet_status(self.name).await?),
+        let kubelet = if settings.is_on("disable-agent") {
+            None
+        } else {
+            Some(cluster.kubelet_status(self.name).await?)
         };
         Ok(ClusterStatus { leases, kubelet })
     }
@@ -114,9 +115,9 @@ impl Verification<'_> {
         self.checkpoints.commit_datastore()?;
         let mut findings = if self.datastore.was_reset_by(operation) {
             let failure = self.fence.announce_restore().await.err();
-            Vec::from_iter(failure.map(|TaskError(cause)| {
+            failure.map(|TaskError(cause)| {
                 format!("the other servers are not fenced, so disable k3s on them and end their pods: {cause:.200}")
-            }))
+            }).into_iter().collect::<Vec<_>>()
         } else {
             self.saved_nodes.complete().await
         };
@@ -149,7 +150,7 @@ impl Verification<'_> {
     async fn report_findings(&self) -> Vec<String> {
         let findings =
             async { tokio::time::timeout(FINDINGS_TIMEOUT, Box::pin(self.findings())).await? };
-        let findings = (findings.await).unwrap_or_else(|TaskError(cause)| {
+        let findings = findings.await.unwrap_or_else(|TaskError(cause)| {
             vec![format!("cannot check the workloads: {cause:.200}")]
         });
         let problem = (!findings.is_empty()).then(|| findings.join("; "));

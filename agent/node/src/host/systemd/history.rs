@@ -179,7 +179,8 @@ impl Units {
 
     /// The units whose start also starts `unit`, directly or through others.
     pub(crate) async fn dependents(&self, unit: &str) -> Result<BTreeSet<String>, UnitError> {
-        let (mut found, mut pending) = (BTreeSet::new(), vec![unit.to_owned()]);
+        let mut found = BTreeSet::new();
+        let mut pending = vec![unit.to_owned()];
         let Self::Systemd(bus) = self else {
             return Ok(found);
         };

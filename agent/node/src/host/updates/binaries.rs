@@ -133,7 +133,9 @@ impl AgentBinaries {
         if hash_file(&new).ok() == Some(binary.sha256) {
             return Ok(());
         }
-        let bytes = (downloads.fetch_verified(&binary.url, binary.size, binary.sha256)).await?;
+        let bytes = downloads
+            .fetch_verified(&binary.url, binary.size, binary.sha256)
+            .await?;
         crash_point!("update.fetch.heard");
         fs::create_dir_all(&self.directory).map_err(io_error(&self.directory, "creating it"))?;
         replace(&new, 0o700, &bytes, Durability::PowerLoss)
@@ -154,12 +156,13 @@ impl AgentBinaries {
             expected: version.clone(),
         };
         let printed = printed_version(&path).await.map_err(version_error)?;
-        match printed.version == version.as_str() {
-            true => Ok(printed.keys),
-            false => Err(version_error(format!(
+        if printed.version == version.as_str() {
+            Ok(printed.keys)
+        } else {
+            Err(version_error(format!(
                 "printed {}",
                 printed.version.chars().take(80).collect::<String>()
-            ))),
+            )))
         }
     }
 
@@ -192,7 +195,9 @@ impl AgentBinaries {
         units.stop(BOOT_TIMER).await?;
         let service = rollback_unit(&previous);
         units.install(&self.units, ROLLBACK_UNIT, &service).await?;
-        (units.install(&self.units, BOOT_TIMER, &boot_timer(seconds))).await?;
+        units
+            .install(&self.units, BOOT_TIMER, &boot_timer(seconds))
+            .await?;
         let timer = rollback_timer(units.since_startup().await?.as_secs() + seconds);
         units.install(&self.units, ROLLBACK_TIMER, &timer).await?;
         units.enable(ROLLBACK_TIMER).await?;
@@ -203,7 +208,8 @@ impl AgentBinaries {
 
     /// Replaces the running binary with the downloaded one.
     pub(in crate::host) fn swap(&self, sha256: Sha256Hex) -> Result<(), BinaryError> {
-        let (running, new) = (self.path(RUNNING), self.path(NEW));
+        let running = self.path(RUNNING);
+        let new = self.path(NEW);
         if hash_file(&running).ok() == Some(sha256) {
             return Ok(());
         }
@@ -279,9 +285,10 @@ impl AgentBinaries {
         state: &StateDir,
         units: &Units,
     ) -> Result<(), BinaryError> {
-        match self.end_if_abandoned(state).await? {
-            true => self.disarm(units).await,
-            false => Ok(()),
+        if self.end_if_abandoned(state).await? {
+            self.disarm(units).await
+        } else {
+            Ok(())
         }
     }
 
@@ -315,7 +322,8 @@ impl AgentBinaries {
         {
             return Ok(false);
         }
-        let (running, previous) = (self.path(RUNNING), self.path(PREVIOUS));
+        let running = self.path(RUNNING);
+        let previous = self.path(PREVIOUS);
         files::link(&previous, &running, Durability::PowerLoss)
             .map_err(io_error(&running, "restoring it"))?;
         crash_point!("rollback.put_back");
@@ -499,7 +507,8 @@ mod tests {
             node.install(NEW, "echo pbx-agent 1.5.0");
             node.binaries.save_previous().unwrap();
             let version = "1.5.0".parse().unwrap();
-            (node.binaries.arm(&version, 1, &state, &node.units))
+            node.binaries
+                .arm(&version, 1, &state, &node.units)
                 .await
                 .unwrap();
             node
@@ -583,7 +592,8 @@ mod tests {
                 let stays_on_trial = expected == "1.4.0";
                 if agent_starts {
                     let state = StateDir::open(&node.root).unwrap();
-                    (node.binaries.disarm_if_abandoned(&state, &node.units))
+                    node.binaries
+                        .disarm_if_abandoned(&state, &node.units)
                         .await
                         .unwrap();
                     assert_eq!(node.is_active(ROLLBACK_TIMER).await, stays_on_trial);

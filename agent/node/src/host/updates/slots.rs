@@ -155,7 +155,9 @@ impl Slots {
         let running = self.report().entry;
         match text.map_err(io_error(&path, "reading it"))? {
             Some(text) if !is_entry(&text, &running) && !self.is_stale(&text)? => {
-                (without_counter(&text).parse()).map_err(|_| SlotError::NoDefault(text))
+                without_counter(&text)
+                    .parse()
+                    .map_err(|_| SlotError::NoDefault(text))
             }
             _ => Ok(running),
         }
@@ -204,7 +206,8 @@ impl Slots {
     fn inactive_images(&self) -> Result<Vec<InactiveImage>, SlotError> {
         let directory = self.images();
         let files = fs::read_dir(&directory).map_err(io_error(&directory, "reading it"))?;
-        let (running, mut inactive_images) = (self.report().entry, Vec::new());
+        let running = self.report().entry;
+        let mut inactive_images = Vec::new();
         for file in files.flatten() {
             let name = file.file_name().to_string_lossy().to_ascii_lowercase();
             let is_image = name.starts_with("pbx-") && name.ends_with(".efi");
@@ -284,7 +287,8 @@ impl Slots {
     /// Installs a downloaded image next to `keep`, which becomes the default. Removes all other
     /// images.
     pub(in crate::host) fn stage(&self, image: &Image, keep: &EntryName) -> Result<(), SlotError> {
-        let (path, download) = (self.image_path(&image.entry), self.download_path(image));
+        let path = self.image_path(&image.entry);
+        let download = self.download_path(image);
         let is_staged = hash_file(&path).ok() == Some(image.sha256);
         if !is_staged && !download.exists() {
             return Err(SlotError::NotFetched(image.entry.clone()));
@@ -293,7 +297,8 @@ impl Slots {
         let variable = self.variables.path(Variable::Default);
         // Set the default first. Without one, the boot loader picks the newest image as soon as it
         // exists.
-        (self.variables.set(Variable::Default, keep.as_str()))
+        self.variables
+            .set(Variable::Default, keep.as_str())
             .map_err(io_error(&variable, "setting it"))?;
         Uncommitted::new(&image.entry, Some(keep)).write(&self.root)?;
         crash_point!("upgrade.default");
@@ -371,7 +376,8 @@ impl Slots {
         write_trial(state, &trial)?;
         crash_point!("upgrade.noted");
         let variable = self.variables.path(Variable::OneShot);
-        (self.variables.set(Variable::OneShot, entry.as_str()))
+        self.variables
+            .set(Variable::OneShot, entry.as_str())
             .map_err(io_error(&variable, "setting it"))?;
         crash_point!("upgrade.set");
         reboot::reboot(&self.root).await?;
@@ -416,7 +422,8 @@ impl Slots {
             return Ok(booted);
         }
         let variable = self.variables.path(Variable::Default);
-        (self.variables.set(Variable::Default, entry.as_str()))
+        self.variables
+            .set(Variable::Default, entry.as_str())
             .map_err(io_error(&variable, "setting it"))?;
         crash_point!("upgrade.kept");
         // A record that is left is cleared after the operation.

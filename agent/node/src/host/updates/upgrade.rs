@@ -29,7 +29,8 @@ pub(in crate::host) struct Upgrade<'a> {
 
 impl Upgrade<'_> {
     pub(in crate::host) async fn inspect(&self) -> Result<TaskOutput, TaskError> {
-        let (slots, cluster) = (self.slots, self.cluster);
+        let slots = self.slots;
+        let cluster = self.cluster;
         let k3s_version = cluster.version().await?;
         let status = cluster.status_of(self.name).await?;
         Ok(TaskOutput::Inspected {
@@ -85,7 +86,9 @@ impl Upgrade<'_> {
         image: &Image,
         keep: &EntryName,
     ) -> Result<(), TaskError> {
-        let (slots, image, keep) = (self.slots.clone(), image.clone(), keep.clone());
+        let slots = self.slots.clone();
+        let image = image.clone();
+        let keep = keep.clone();
         let staged = tokio::task::spawn_blocking(move || slots.stage(&image, &keep)).await;
         Ok(staged??)
     }
@@ -96,7 +99,8 @@ impl Upgrade<'_> {
         entry: &EntryName,
         return_after_ms: u64,
     ) -> Result<TaskOutput, TaskError> {
-        let (slots, operation) = (self.slots, operation(task)?);
+        let slots = self.slots;
+        let operation = operation(task)?;
         let reboot = slots.boot_once(
             operation,
             entry,

@@ -91,7 +91,8 @@ impl Datastore {
     /// Copies the small files that belong to the datastore. k3s must be stopped.
     pub(in crate::host) fn save_credentials(&self, operation: &OperationId) -> Result<()> {
         for name in CREDENTIALS.into_iter().chain(["token"]) {
-            let (current, saved) = (self.at(name), before(&self.at(name), operation));
+            let current = self.at(name);
+            let saved = before(&self.at(name), operation);
             if current.exists() && !saved.exists() {
                 copy(&current, &saved)?;
             }
@@ -106,9 +107,10 @@ impl Datastore {
         }
         // The datastore goes last, because its new name is the evidence.
         let data = self.0.path(DATA);
-        match data.exists() {
-            true => rename(&data, &before(&data, operation)),
-            false => Ok(()),
+        if data.exists() {
+            rename(&data, &before(&data, operation))
+        } else {
+            Ok(())
         }
     }
 
@@ -128,7 +130,9 @@ impl Datastore {
 
     /// Makes k3s fetch the certificates and credentials of its cluster at its next start.
     pub(in crate::host) fn reject_credentials(&self, operation: &OperationId) -> Result<()> {
-        (CREDENTIALS.iter()).try_for_each(|name| reject(&self.at(name), operation))
+        CREDENTIALS
+            .iter()
+            .try_for_each(|name| reject(&self.at(name), operation))
     }
 
     /// Returns to the `previous` datastore and to the saved files. k3s must be stopped.
@@ -143,17 +147,22 @@ impl Datastore {
             rename_within(&directory, HIDDEN_TOMBSTONE, TOMBSTONE)?;
         }
         let put_back_copy = |name| {
-            let (current, saved) = (self.at(name), before(&self.at(name), operation));
+            let current = self.at(name);
+            let saved = before(&self.at(name), operation);
             // Without a copy, the file is either untouched or belongs to the rejected datastore.
             if saved.exists() || is_replaced {
                 reject(&current, operation)?;
             }
-            match saved.exists() {
-                true => copy(&saved, &current),
-                false => Ok(()),
+            if saved.exists() {
+                copy(&saved, &current)
+            } else {
+                Ok(())
             }
         };
-        (CREDENTIALS.into_iter().chain(["token"])).try_for_each(put_back_copy)?;
+        CREDENTIALS
+            .into_iter()
+            .chain(["token"])
+            .try_for_each(put_back_copy)?;
         crash_point!("undo.credentials");
         exchange_back(&self.at("db"), previous.db, operation)?;
         // k3s refuses another reset while this file exists.
@@ -182,9 +191,10 @@ fn reject(path: &Path, operation: &OperationId) -> Result<()> {
     while target.exists() {
         target.add_extension("again");
     }
-    match path.exists() {
-        true => rename(path, &target),
-        false => Ok(()),
+    if path.exists() {
+        rename(path, &target)
+    } else {
+        Ok(())
     }
 }
 
@@ -197,7 +207,9 @@ fn locate(current: &Path, wanted: Option<u64>) -> Result<Option<PathBuf>> {
     let siblings = fs::read_dir(parent).map_err(io_error(parent, "listing it"))?;
     let mut siblings = siblings.flatten().map(|entry| entry.path());
     let found = siblings.find(|path| inode(path) == wanted);
-    (found.map(Some)).ok_or_else(|| DatastoreError::PreviousGone(current.to_owned()))
+    found
+        .map(Some)
+        .ok_or_else(|| DatastoreError::PreviousGone(current.to_owned()))
 }
 
 /// Gives the name `current` back to the directory beside it that has this inode.
@@ -215,7 +227,8 @@ fn exchange_back(current: &Path, previous: Option<u64>, operation: &OperationId)
     let target = rejected(current, operation);
     rename(&aside, &target)?;
     let exchanged = renameat_with(CWD, &target, CWD, current, RenameFlags::EXCHANGE);
-    (exchanged.map_err(io::Error::from))
+    exchanged
+        .map_err(io::Error::from)
         .and_then(|()| File::open(current.parent().unwrap_or(current))?.sync_all())
         .map_err(io_error(current, "putting it back"))
 }
@@ -258,9 +271,10 @@ fn copy_tree(source: &Path, target: &Path) -> io::Result<()> {
         for entry in fs::read_dir(source)? {
             let entry = entry?;
             let target = target.join(entry.file_name());
-            match entry.file_type()?.is_symlink() {
-                true => symlink(fs::read_link(entry.path())?, target)?,
-                false => copy_tree(&entry.path(), &target)?,
+            if entry.file_type()?.is_symlink() {
+                symlink(fs::read_link(entry.path())?, target)?;
+            } else {
+                copy_tree(&entry.path(), &target)?;
             }
         }
     } else {
@@ -336,18 +350,15 @@ mod tests {
     fn restore_and_rejoin_are_undone_even_if_k3s_runs_in_between() {
         for is_rejoin in [false, true] {
             let (_directory, datastore, operation) = node();
-            let (passwd, long_ago) = (
-                datastore.at("cred/passwd"),
-                SystemTime::UNIX_EPOCH + Duration::from_secs(9),
-            );
+            let passwd = datastore.at("cred/passwd");
+            let long_ago = SystemTime::UNIX_EPOCH + Duration::from_secs(9);
             File::open(&passwd).unwrap().set_modified(long_ago).unwrap();
             let previous = datastore.id();
             datastore.save_credentials(&operation).unwrap();
-            match is_rejoin {
-                true => datastore.set_aside(&operation).unwrap(),
-                false => {
-                    fs::rename(datastore.at("db/etcd"), datastore.at("db/etcd-old-1")).unwrap();
-                }
+            if is_rejoin {
+                datastore.set_aside(&operation).unwrap();
+            } else {
+                fs::rename(datastore.at("db/etcd"), datastore.at("db/etcd-old-1")).unwrap();
             }
             write_all(&datastore, "rejected");
 
@@ -357,9 +368,10 @@ mod tests {
 
             assert_eq!(FILES.map(|it| read(&datastore, it)), ["previous"; 5]);
             assert_eq!(fs::metadata(&passwd).unwrap().modified().unwrap(), long_ago);
-            let data = match is_rejoin {
-                true => "db-rejected-op_1/etcd/data",
-                false => "db/etcd-rejected-op_1/data",
+            let data = if is_rejoin {
+                "db-rejected-op_1/etcd/data"
+            } else {
+                "db/etcd-rejected-op_1/data"
             };
             for name in [data, "cred-rejected-op_1/passwd"] {
                 assert_eq!(read(&datastore, name), "rejected");

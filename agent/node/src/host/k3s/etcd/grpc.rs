@@ -44,7 +44,8 @@ pub(super) async fn call(
         let length = u32::try_from(message.len())?.to_be_bytes();
         body.send_data([&[0][..], &length, &message].concat().into(), true)?;
 
-        let ((head, mut body), mut data) = (response.await?.into_parts(), Vec::new());
+        let (head, mut body) = response.await?.into_parts();
+        let mut data = Vec::new();
         while let Some(chunk) = body.data().await.transpose()? {
             body.flow_control().release_capacity(chunk.len())?;
             data.extend_from_slice(&chunk);

@@ -98,7 +98,10 @@ impl Settings {
     pub(in crate::host) fn list(&self, key: &str) -> Vec<String> {
         let values = self.values(key);
         let items = values.iter().flat_map(|it| it.split(',')).map(str::trim);
-        (items.filter(|it| !it.is_empty()).map(str::to_owned)).collect()
+        items
+            .filter(|it| !it.is_empty())
+            .map(str::to_owned)
+            .collect()
     }
 }
 
@@ -135,9 +138,10 @@ pub(super) fn with_setting(text: &str, key: &str, value: Value) -> String {
         edited.extend((!edited.is_empty() && !edited.ends_with('\n')).then_some('\n'));
         edited.push_str(&line);
     }
-    match parse(&edited) == expected {
-        true => edited,
-        false => render(&expected),
+    if parse(&edited) == expected {
+        edited
+    } else {
+        render(&expected)
     }
 }
 

@@ -87,7 +87,8 @@ impl K3sFiles {
 
     /// Empty if none is set. The cluster then uses the server token's password.
     pub(in crate::host) fn agent_token(&self) -> Zeroizing<String> {
-        (self.token_in(&self.merged(), "agent-token")).unwrap_or_default()
+        self.token_in(&self.merged(), "agent-token")
+            .unwrap_or_default()
     }
 
     pub(in crate::host) fn stored_token(&self) -> Option<Zeroizing<String>> {
@@ -105,7 +106,8 @@ impl K3sFiles {
 
     /// Whether the configuration must change for k3s to use `token`.
     pub(in crate::host) fn needs_token(&self, token: &str) -> Result<bool, K3sFileError> {
-        let (new, current) = (Token::parse(token), self.token_in(&self.merged(), "token"));
+        let new = Token::parse(token);
+        let current = self.token_in(&self.merged(), "token");
         let current = current.as_deref().map(|it| Token::parse(it));
         if current.is_some_and(|it| it == new || (it.password, it.ca_hash) == (new.password, None))
         {
@@ -176,7 +178,8 @@ impl K3sFiles {
     /// token of a rotation on another server.
     pub(in crate::host) fn has_outdated_token(&self) -> bool {
         let is_outdated = || {
-            let (configured, stored) = (self.token()?, self.stored_token()?);
+            let configured = self.token()?;
+            let stored = self.stored_token()?;
             let source = match self.merged().text("token-file") {
                 Some(file) => self.resolve(&file),
                 None => self.source_of("token")?,

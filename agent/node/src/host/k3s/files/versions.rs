@@ -69,9 +69,10 @@ impl K3sFiles {
         let mut files = ConfigFiles::default();
         for file in self.files() {
             let name = file.file_name().unwrap_or_default();
-            let path = match file == self.0.path(CONFIG) {
-                true => CONFIG.into(),
-                false => Path::new(DROP_INS).join(name),
+            let path = if file == self.0.path(CONFIG) {
+                CONFIG.into()
+            } else {
+                Path::new(DROP_INS).join(name)
             };
             if !name.to_string_lossy().starts_with("50-pbx-") && file.is_file() {
                 let text = fs::read_to_string(&file).map_err(io_error(&file))?;
@@ -150,7 +151,8 @@ impl K3sFiles {
         let current = self.config_files()?;
         let paths: BTreeSet<_> = current.0.keys().chain(wanted.0.keys()).collect();
         for path in paths {
-            let (file, text) = (self.0.path(path), wanted.0.get(path));
+            let file = self.0.path(path);
+            let text = wanted.0.get(path);
             if text.is_some_and(|it| has_content(&file, it.as_bytes())) {
                 continue;
             }
@@ -173,7 +175,10 @@ impl K3sFiles {
     pub(in crate::host) fn rejected_config(&self, operation: &OperationId) -> Vec<String> {
         let drop_ins = self.0.path(DROP_INS);
         let directories = drop_ins.ancestors().take(2).flat_map(fs::read_dir);
-        let names = (directories.flatten().flatten()).flat_map(|it| it.file_name().into_string());
+        let names = directories
+            .flatten()
+            .flatten()
+            .flat_map(|it| it.file_name().into_string());
         let suffix = format!(".rejected-{operation}");
         let names: BTreeSet<_> = names.filter(|it| it.ends_with(&suffix)).collect();
         names.into_iter().collect()

@@ -34,9 +34,10 @@ impl Database {
         let meta = |offset| {
             let mut page = [0; 80];
             file.read_exact_at(&mut page, offset)?;
-            match (u32_at(&page, 16)?, u32_at(&page, 20)?) == MAGIC_AND_VERSION {
-                true => Ok((u64_at(&page, 64)?, u64_at(&page, 32)?, u32_at(&page, 24)?)),
-                false => Err(invalid("it is not an etcd database")),
+            if (u32_at(&page, 16)?, u32_at(&page, 20)?) == MAGIC_AND_VERSION {
+                Ok((u64_at(&page, 64)?, u64_at(&page, 32)?, u32_at(&page, 24)?))
+            } else {
+                Err(invalid("it is not an etcd database"))
             }
         };
         let first = meta(0)?;
@@ -111,7 +112,8 @@ fn visit_page(page: &[u8], visit: Visitor<'_>) -> io::Result<Vec<u64>> {
         LEAF => {
             for at in elements {
                 let field = |offset| u32_at(page, at + offset).map(|it| it as usize);
-                let (start, key_bytes) = (at + field(4)?, field(8)?);
+                let start = at + field(4)?;
+                let key_bytes = field(8)?;
                 let entry = slice_at(page, start, key_bytes + field(12)?)?;
                 let (key, value) = entry.split_at(key_bytes);
                 visit(key, value)?;

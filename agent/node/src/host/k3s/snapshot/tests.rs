@@ -28,7 +28,8 @@ fn aescbc(name: &str, key: u8) -> Write {
 }
 
 fn secretbox(key: u8) -> Write {
-    let (mut data, cipher) = (*b"k8s\0", XSalsa20Poly1305::new(&[key; 32].into()));
+    let mut data = *b"k8s\0";
+    let cipher = XSalsa20Poly1305::new(&[key; 32].into());
     let tag = cipher.encrypt_in_place_detached(&[0; 24].into(), b"", &mut data);
     let prefix = &b"k8s:enc:secretbox:v1:secretboxkey:"[..];
     secret(Some([prefix, &[0; 24], &tag.unwrap(), &data].concat()))

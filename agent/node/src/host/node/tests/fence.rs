@@ -155,7 +155,8 @@ async fn k3s_that_has_kept_serving_is_fenced_only_once_the_operator_stops_it() {
 // rule OP-13
 #[tokio::test]
 async fn verification_restarts_k3s_only_if_the_others_keep_their_quorum() {
-    let (single, (joined, _other)) = (Server::new().await, pair().await);
+    let single = Server::new().await;
+    let (joined, _other) = pair().await;
     for (server, expected) in [
         (single, TaskOutput::Plain),
         (joined, TaskOutput::RestartDeferred),

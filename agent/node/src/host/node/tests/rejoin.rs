@@ -75,9 +75,10 @@ async fn voter_that_cannot_leave_keeps_voting_until_it_can() {
         assert!(!server.path("cred/passwd").exists());
         assert!((other.state().members[1].is_running)());
 
-        match other_returns {
-            true => other.state().members[0].is_running = Box::new(|| true),
-            false => server.write("db/etcd/tombstone", ""),
+        if other_returns {
+            other.state().members[0].is_running = Box::new(|| true);
+        } else {
+            server.write("db/etcd/tombstone", "");
         }
         assert_eq!(server.problem().await, None);
         assert_eq!(other.state().has_quorum(), other_returns);
@@ -87,7 +88,8 @@ async fn voter_that_cannot_leave_keeps_voting_until_it_can() {
 
 #[tokio::test]
 async fn undo_removes_only_its_own_unnamed_learner() {
-    let (server, other) = (Server::new().await, K3sServer::start(TOKEN).await);
+    let server = Server::new().await;
+    let other = K3sServer::start(TOKEN).await;
     server.rejoin(&other, TOKEN).await.unwrap();
     server.trust(&other);
     server.write(
@@ -137,7 +139,8 @@ async fn server_joins_again_and_stays_out_if_that_fails_too() {
 
 #[tokio::test]
 async fn server_that_changes_clusters_leaves_both_their_quorum() {
-    let ((server, home), other) = (pair().await, K3sServer::start("other").await);
+    let (server, home) = pair().await;
+    let other = K3sServer::start("other").await;
     server.write(CONFIG, format!("token: {TOKEN}\nserver: {}", home.url));
     server.rejoin(&other, "other").await.unwrap();
     server.join(&other, "n-1-new");

@@ -192,7 +192,7 @@ async fn only_components_with_an_election_need_a_lease() {
         let leases = status.cluster.unwrap().leases;
         assert!(leases.iter().all(|it| it.1.is_some()));
         assert_eq!(
-            Vec::from_iter(leases.iter().map(|it| it.0)).join(" "),
+            leases.iter().map(|it| it.0).collect::<Vec<_>>().join(" "),
             expected
         );
     }
@@ -226,7 +226,10 @@ async fn commit_reports_the_parts_that_do_not_work_until_they_do() {
     let problems = server.node.0.problems.current();
     let expected = format!("the cluster does not fully work yet: {}", findings[1]);
     assert_eq!(
-        Vec::from_iter(problems.into_iter().map(|it| it.message)),
+        problems
+            .into_iter()
+            .map(|it| it.message)
+            .collect::<Vec<_>>(),
         [expected]
     );
     let slice =

@@ -113,7 +113,8 @@ async fn its_restore_does_not_reset_beside_running_servers() {
         .await
         .unwrap();
     store_as_release(&server, json!(null));
-    let (name, log) = ("nightly".parse().unwrap(), &mut |_: &str| {});
+    let name = "nightly".parse().unwrap();
+    let log = &mut |_: &str| {};
     assert_fails(
         server
             .node

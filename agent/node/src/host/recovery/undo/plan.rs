@@ -31,7 +31,8 @@ impl Undo<'_> {
             lines.lines().skip(first).for_each(&mut *log);
         }
         let mut situation = self.situation(checkpoint).await?;
-        let (mut remarks, mut has_left) = (Vec::new(), false);
+        let mut remarks = Vec::new();
+        let mut has_left = false;
         if resolve(situation) == Resolution::Leave {
             let obstacle = self.removal.leave_cluster(&checkpoint.members, log).await?;
             has_left = obstacle.is_none();
@@ -42,9 +43,10 @@ impl Undo<'_> {
             };
             remarks.extend(obstacle);
         }
-        let (server, is_member) = match checkpoint.left_etcd {
-            true => self.find_previous_cluster(checkpoint).await?,
-            false => (None, None),
+        let (server, is_member) = if checkpoint.left_etcd {
+            self.find_previous_cluster(checkpoint).await?
+        } else {
+            (None, None)
         };
         situation.lost_membership &= is_replaced || is_member != Some(true);
 
@@ -61,8 +63,9 @@ impl Undo<'_> {
         match resolution {
             Resolution::Revert if is_replaced => {
                 plan.reversal = Reversal::Restored;
-                let (operation, directory) = (&checkpoint.operation, k3s::SERVER);
-                (plan.remarks).push(format!(
+                let operation = &checkpoint.operation;
+                let directory = k3s::SERVER;
+                plan.remarks.push(format!(
                     "the rejected data is kept as *-rejected-{operation} in {directory}"
                 ));
             }
@@ -134,8 +137,9 @@ impl Undo<'_> {
             }
             _ => Condition::Alone,
         };
-        let was_failing =
-            (checkpoint.was_failing).unwrap_or(checkpoint.was_running && !checkpoint.was_ready);
+        let was_failing = checkpoint
+            .was_failing
+            .unwrap_or(checkpoint.was_running && !checkpoint.was_ready);
         Ok(Situation {
             works: false,
             before: match (previous, was_failing) {

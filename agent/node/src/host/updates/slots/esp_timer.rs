@@ -60,7 +60,9 @@ impl Encoding {
             Self::Base64 => "~pbx-upgrade-deadline",
         };
         let units = ["timer", "service"].map(|kind| format!("{UNIT}{}", self.unit(kind)));
-        (units.into_iter()).chain(TIMER_TARGETS.map(|target| format!("{DROP_IN}{target}{suffix}")))
+        units
+            .into_iter()
+            .chain(TIMER_TARGETS.map(|target| format!("{DROP_IN}{target}{suffix}")))
     }
 
     /// systemd ignores plain text from the ESP. It accepts the empty key, unless the machine has both Secure Boot and a TPM.
@@ -92,11 +94,10 @@ pub(super) async fn check(root: &Root, units: &Units) -> Result<(), String> {
     let scratch = root.path(SCRATCH);
     let generated = generates_timer(root, &scratch).await;
     let _ = fs::remove_dir_all(scratch);
-    match generated.map_err(|error| error.to_string())? {
-        true => Ok(()),
-        false => {
-            Err("its systemd is older than version 256, or rejects the credential's key".to_owned())
-        }
+    if generated.map_err(|error| error.to_string())? {
+        Ok(())
+    } else {
+        Err("its systemd is older than version 256, or rejects the credential's key".to_owned())
     }
 }
 
@@ -220,12 +221,12 @@ async fn run(command: &mut Command, input: &str) -> io::Result<Vec<u8>> {
             .stderr(Stdio::piped());
         let mut child = command.kill_on_drop(true).spawn()?;
         // The input fits into the pipe. If the command has exited already, its message is the better error.
-        let written = (child
+        let written = child
             .stdin
             .take()
             .expect("stdin is piped")
-            .write_all(input.as_bytes()))
-        .await;
+            .write_all(input.as_bytes())
+            .await;
         let output = tokio::time::timeout(COMMAND_TIMEOUT, child.wait_with_output()).await??;
         if !output.status.success() {
             let message = String::from_utf8_lossy(&output.stderr);
@@ -237,7 +238,9 @@ async fn run(command: &mut Command, input: &str) -> io::Result<Vec<u8>> {
         }
         written.map(|()| output.stdout)
     };
-    (finished.await).map_err(|error| io::Error::other(format!("{program}: {error}")))
+    finished
+        .await
+        .map_err(|error| io::Error::other(format!("{program}: {error}")))
 }
 
 #[cfg(test)]

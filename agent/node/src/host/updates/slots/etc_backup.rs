@@ -121,7 +121,9 @@ impl Backup {
         }
         units.retain(|path| {
             let name = path.file_name().unwrap_or_default().as_bytes();
-            (UNIT_PREFIXES.iter()).any(|prefix| name.starts_with(prefix.as_bytes()))
+            UNIT_PREFIXES
+                .iter()
+                .any(|prefix| name.starts_with(prefix.as_bytes()))
         });
         for path in TREES.map(PathBuf::from).into_iter().chain(units) {
             backup.add_tree(&path)?;
@@ -238,7 +240,9 @@ fn mentioned_paths(text: &[u8]) -> Vec<PathBuf> {
     let words = text.split(|byte| *byte <= b' ' || b"\"'=,[]{}".contains(byte));
     // In a unit, a dash marks a file as optional.
     let words = words.map(|word| word.strip_prefix(b"-").unwrap_or(word));
-    (words.filter_map(|word| in_etc(OsStr::from_bytes(word).as_ref()))).collect()
+    words
+        .filter_map(|word| in_etc(OsStr::from_bytes(word).as_ref()))
+        .collect()
 }
 
 /// The part of an absolute path below `/etc`.
@@ -255,7 +259,11 @@ fn in_etc(path: &Path) -> Option<PathBuf> {
 }
 
 fn quoted(path: &Path) -> Vec<u8> {
-    let parts: Vec<&[u8]> = (path.as_os_str().as_bytes().split(|byte| *byte == b'\'')).collect();
+    let parts: Vec<&[u8]> = path
+        .as_os_str()
+        .as_bytes()
+        .split(|byte| *byte == b'\'')
+        .collect();
     [&b"'"[..], &parts.join(&br"'\''"[..]), b"'"].concat()
 }
 

@@ -82,10 +82,12 @@ impl Uncommitted {
         let variables = Variables::of(root);
         let path = variables.path(Variable::Default);
         let selected = variables.text(Variable::Selected).ok().flatten();
-        let mut default =
-            (variables.text(Variable::Default)).map_err(io_error(&path, "reading it"))?;
+        let mut default = variables
+            .text(Variable::Default)
+            .map_err(io_error(&path, "reading it"))?;
         if let (Some(_), None, Some(previous)) = (&selected, &default, &self.previous) {
-            (variables.set(Variable::Default, previous.as_str()))
+            variables
+                .set(Variable::Default, previous.as_str())
                 .map_err(io_error(&path, "setting it"))?;
             default = Some(previous.to_string());
         }
@@ -101,7 +103,9 @@ impl Uncommitted {
         let one_shot = variables.text(Variable::OneShot).ok().flatten();
         if one_shot.is_some_and(|it| is_entry(&it, &self.entry)) {
             let path = variables.path(Variable::OneShot);
-            (variables.remove(Variable::OneShot)).map_err(io_error(&path, "removing it"))?;
+            variables
+                .remove(Variable::OneShot)
+                .map_err(io_error(&path, "removing it"))?;
         }
         let esp = entry::esp(root);
         remove(&esp.join(STAGING).join(self.entry.as_str()))?;

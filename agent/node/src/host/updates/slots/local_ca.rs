@@ -27,7 +27,8 @@ pub(super) fn files(
     root: &Root,
     changed: &[PathBuf],
 ) -> Result<BTreeMap<String, String>, SlotError> {
-    let (mut trusted, mut shipped) = (BTreeSet::new(), BTreeSet::new());
+    let mut trusted = BTreeSet::new();
+    let mut shipped = BTreeSet::new();
     for path in changed {
         read_file(&root.path("/etc").join(path), &mut trusted)?;
     }

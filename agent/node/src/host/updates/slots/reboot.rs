@@ -71,9 +71,10 @@ async fn request_reboot() -> zbus::Result<Duration> {
         result = login.reboot(false).await;
     }
     // The agent may have restarted while logind was waiting.
-    match is_error(&result, IN_PROGRESS) {
-        true => Ok(delay),
-        false => result.map(|()| delay),
+    if is_error(&result, IN_PROGRESS) {
+        Ok(delay)
+    } else {
+        result.map(|()| delay)
     }
 }
 

@@ -9,7 +9,8 @@ use protocol::id::Arch;
 
 /// Fails with [`io::ErrorKind::InvalidData`] if the image cannot boot.
 pub(super) fn check(path: &Path) -> io::Result<()> {
-    let (file, mut headers) = (File::open(path)?, Vec::new());
+    let file = File::open(path)?;
+    let mut headers = Vec::new();
     let size = file.metadata()?.len();
     file.take(UKI_HEADER_BYTES_MAX).read_to_end(&mut headers)?;
     check_headers(&headers, size).map_err(|defect| {
@@ -19,9 +20,10 @@ pub(super) fn check(path: &Path) -> io::Result<()> {
 }
 
 fn check_headers(data: &[u8], size: u64) -> Result<(), UkiDefect> {
-    let arch = match cfg!(target_arch = "aarch64") {
-        true => Arch::Arm64,
-        false => Arch::Amd64,
+    let arch = if cfg!(target_arch = "aarch64") {
+        Arch::Arm64
+    } else {
+        Arch::Amd64
     };
     check_uki(data, size, arch)
 }
