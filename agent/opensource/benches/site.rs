@@ -185,7 +185,8 @@ impl BackgroundLoad {
         let own = nginx_and_children_cpu_ms(host)
             + ticks_ms(&fs::read_to_string("/proc/self/stat").unwrap(), 13..15);
         let system = fs::read_to_string("/proc/stat").unwrap();
-        let (total, idle) = (ticks_ms(&system, 1..9), ticks_ms(&system, 4..6));
+        let total = ticks_ms(&system, 1..9);
+        let idle = ticks_ms(&system, 4..6);
         Self {
             others: total - idle - own,
             total,

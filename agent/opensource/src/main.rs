@@ -125,9 +125,10 @@ fn exit_code(result: anyhow::Result<()>) -> ExitCode {
 /// Prints the status, and returns whether it is healthy.
 fn status(root: &Root, json: bool) -> anyhow::Result<bool> {
     let status = runtime()?.block_on(Status::read(root))?;
-    let text = match json {
-        true => format!("{}\n", serde_json::to_string_pretty(&status)?),
-        false => status.to_string(),
+    let text = if json {
+        format!("{}\n", serde_json::to_string_pretty(&status)?)
+    } else {
+        status.to_string()
     };
     print(text.as_bytes())?;
     Ok(status.is_healthy())
@@ -259,9 +260,10 @@ fn check(root: &Root, settings: Settings, json: bool) -> anyhow::Result<()> {
         fs::remove_dir_all(&created).with_context(|| format!("remove {}", created.display()))?;
     }
     let previews = previews?;
-    let text = match json {
-        true => format!("{}\n", serde_json::to_string_pretty(&previews)?),
-        false => previews.iter().map(Preview::to_string).collect(),
+    let text = if json {
+        format!("{}\n", serde_json::to_string_pretty(&previews)?)
+    } else {
+        previews.iter().map(Preview::to_string).collect()
     };
     print(escape_controls_in_lines(&text).as_bytes())
 }
@@ -411,8 +413,9 @@ fn init_logging(level: &str) {
         .with_env_filter(level)
         .with_writer(io::stderr)
         .with_target(false);
-    match io::stderr().is_terminal() {
-        true => builder.init(),
-        false => builder.without_time().with_ansi(false).init(),
+    if io::stderr().is_terminal() {
+        builder.init();
+    } else {
+        builder.without_time().with_ansi(false).init();
     }
 }

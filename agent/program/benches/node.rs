@@ -59,10 +59,8 @@ fn main() {
         let ticks = fields[11..13].iter().map(|it| it.parse::<f64>().unwrap());
         ticks.sum::<f64>() / TICKS_PER_SECOND
     };
-    let (syncs, before) = (
-        lab.portal.counters().received[Endpoint::Sync],
-        cpu_seconds(),
-    );
+    let syncs = lab.portal.counters().received[Endpoint::Sync];
+    let before = cpu_seconds();
     wait(IDLE_TIME);
     let cpu_used = cpu_seconds() - before;
     let syncs = lab.portal.counters().received[Endpoint::Sync] - syncs;

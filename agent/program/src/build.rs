@@ -41,9 +41,10 @@ pub(crate) fn choose_mutant() {
 }
 
 /// The target architecture.
-pub(crate) const ARCH: Arch = match cfg!(target_arch = "aarch64") {
-    true => Arch::Arm64,
-    false => Arch::Amd64,
+pub(crate) const ARCH: Arch = if cfg!(target_arch = "aarch64") {
+    Arch::Arm64
+} else {
+    Arch::Amd64
 };
 
 /// The version of this binary.
@@ -61,7 +62,7 @@ fn public_keys() -> anyhow::Result<Vec<SigningPublicKey>> {
     let texts = keys.split(',').map(str::trim);
     let texts = texts.filter(|text| !text.is_empty());
     let key = |text: &str| {
-        (text.parse::<SigningPublicKey>())
+        text.parse::<SigningPublicKey>()
             .with_context(|| format!("built with an invalid PBX_RELEASE_KEYS={text}"))
     };
     texts.map(key).collect()
@@ -102,13 +103,14 @@ pub(crate) fn version_json() -> anyhow::Result<serde_json::Value> {
 /// The output of `version`.
 pub(crate) fn version_text() -> anyhow::Result<String> {
     let keys = key_ids()?;
-    let keys = match keys.is_empty() {
-        true => "none; this build rejects every release, and never updates itself or the node"
-            .to_owned(),
-        false => keys.join(", "),
+    let keys = if keys.is_empty() {
+        "none; this build rejects every release, and never updates itself or the node".to_owned()
+    } else {
+        keys.join(", ")
     };
     // A self-update reads the version from the second word, and the keys from their line.
-    let (version, details) = (version(), env!("BUILD_DETAILS"));
+    let version = version();
+    let details = env!("BUILD_DETAILS");
     Ok(format!(
         "pbx-agent {version}\nrelease keys: {keys}\n{details}"
     ))

@@ -238,9 +238,10 @@ pub(crate) struct Monitoring {
 /// A shorter timeout would restart a healthy agent on a busy node.
 fn watchdog_timeout(text: &str) -> Result<Duration, Box<dyn std::error::Error + Send + Sync>> {
     let timeout = scenario::read_duration(text)?;
-    match timeout.is_zero() || timeout >= Duration::from_secs(10) {
-        true => Ok(timeout),
-        false => Err("use at least 10s, or 0s for no watchdog".into()),
+    if timeout.is_zero() || timeout >= Duration::from_secs(10) {
+        Ok(timeout)
+    } else {
+        Err("use at least 10s, or 0s for no watchdog".into())
     }
 }
 

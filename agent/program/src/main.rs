@@ -128,9 +128,10 @@ fn run_command(command: AgentCommand, root: &Root) -> Result<(), Failure> {
             text,
         } => {
             require_root("status", root)?;
-            match wait {
-                true => status::wait(root, applied, timeout, text),
-                false => status::show(root, text),
+            if wait {
+                status::wait(root, applied, timeout, text)
+            } else {
+                status::show(root, text)
             }
         }
         AgentCommand::Snapshot(command) => {
@@ -150,13 +151,12 @@ fn run_command(command: AgentCommand, root: &Root) -> Result<(), Failure> {
                 let rolled_back = AgentBinaries::of(root).roll_back(root, &units).await;
                 rolled_back.map_err(anyhow::Error::from)
             })?;
-            match was_rolled_back {
-                true => {
-                    tracing::warn!(
-                        "the new pbx-agent did not sync in time; restored the previous version"
-                    );
-                }
-                false => tracing::info!("no update is on trial; keeping the installed binary"),
+            if was_rolled_back {
+                tracing::warn!(
+                    "the new pbx-agent did not sync in time; restored the previous version"
+                );
+            } else {
+                tracing::info!("no update is on trial; keeping the installed binary");
             }
             Ok(())
         }
@@ -202,9 +202,8 @@ fn read_config(root: &Root, dialect: &Dialect) -> anyhow::Result<NodeConfig> {
 }
 
 fn uninstall(root: &Root, yes: bool) -> Result<(), Failure> {
-    let leftovers = match yes {
-        false => uninstall::leftovers(root),
-        true => runtime()?.block_on(async {
+    let leftovers = if yes {
+        runtime()?.block_on(async {
             let units = Units::of(root).await.map_err(anyhow::Error::from)?;
             let removed = uninstall::uninstall(root, &units).await;
             removed.map_err(|uninstall_error| match uninstall_error {
@@ -214,15 +213,18 @@ fn uninstall(root: &Root, yes: bool) -> Result<(), Failure> {
                     Failure::Failed(uninstall_error.into())
                 }
             })
-        })?,
+        })?
+    } else {
+        uninstall::leftovers(root)
     };
     let paths: Vec<String> = leftovers.iter().map(ToString::to_string).collect();
     if paths.is_empty() {
         return print_line("pbx-agent is not installed on this node");
     }
-    let heading = match yes {
-        true => "removed:",
-        false => "to be removed with `pbx-agent uninstall --yes`; k3s and its cluster stay:",
+    let heading = if yes {
+        "removed:"
+    } else {
+        "to be removed with `pbx-agent uninstall --yes`; k3s and its cluster stay:"
     };
     print_line(&format!("{heading}\n{}", paths.join("\n")))
 }
@@ -230,11 +232,12 @@ fn uninstall(root: &Root, yes: bool) -> Result<(), Failure> {
 /// Commands that change a node or read its secrets require root (CMD-8). With `--root DIR`, file
 /// permissions apply instead.
 fn require_root(command: &str, root: &Root) -> Result<(), Failure> {
-    match root.is_system_root() && !rustix::process::geteuid().is_root() {
-        true => Err(Failure::Failed(anyhow!(
+    if root.is_system_root() && !rustix::process::geteuid().is_root() {
+        Err(Failure::Failed(anyhow!(
             "`{command}` needs root; run it with sudo"
-        ))),
-        false => Ok(()),
+        )))
+    } else {
+        Ok(())
     }
 }
 

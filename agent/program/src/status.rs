@@ -44,7 +44,8 @@ pub(crate) fn wait(
 ) -> Result<(), Failure> {
     let earlier_sync = read(root)?.status.last_sync;
     runtime()?.block_on(async {
-        let (started, mut polls) = (Instant::now(), interval(POLL_INTERVAL));
+        let started = Instant::now();
+        let mut polls = interval(POLL_INTERVAL);
         polls.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             polls.tick().await;
@@ -65,14 +66,16 @@ pub(crate) fn wait(
 
 /// The result of a wait that ends now.
 fn outcome(health: &Health, needs_document: bool, timeout: Duration) -> Result<(), Failure> {
-    let (status, seconds) = (&health.status, timeout.as_secs_f64());
+    let status = &health.status;
+    let seconds = timeout.as_secs_f64();
     if let (Some(Phase::Idle), Some(reason)) = (health.phase, &status.idle_reason) {
         return Err(Failure::Idle(anyhow!("the agent is idle: {reason}")));
     }
     if !health.is_ready() {
-        let cause = match status.problems.is_empty() {
-            true => "it has not synced since it started".to_owned(),
-            false => status.problems.join("; "),
+        let cause = if status.problems.is_empty() {
+            "it has not synced since it started".to_owned()
+        } else {
+            status.problems.join("; ")
         };
         return Err(Failure::TimedOut(anyhow!(
             "the agent is not ready after {seconds} s: {cause}"

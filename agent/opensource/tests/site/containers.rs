@@ -70,9 +70,10 @@ impl Host {
             let backend = listener.local_addr().unwrap();
             // As an auth server, it accepts every request except those for the name `denied`.
             let authenticate = |request: Request| async move {
-                match request.headers()["host"] == "denied.example.com" {
-                    true => StatusCode::UNAUTHORIZED,
-                    false => StatusCode::ACCEPTED,
+                if request.headers()["host"] == "denied.example.com" {
+                    StatusCode::UNAUTHORIZED
+                } else {
+                    StatusCode::ACCEPTED
                 }
             };
             let router = Router::new().route("/oauth2/auth", any(authenticate));

@@ -12,7 +12,8 @@ const STATE: &str = "/var/lib/opensource-agent/state.json";
 /// Runs the agent against a Manager that returns `snapshot` unchecked. Returns the output and the last report.
 pub(crate) fn run(host: &Host, arguments: &str, snapshot: &Value) -> (String, Value) {
     let report = Arc::new(Mutex::new(Value::Null));
-    let (last, response) = (Arc::clone(&report), json!({"data": snapshot}));
+    let last = Arc::clone(&report);
+    let response = json!({"data": snapshot});
     let router = Router::new().fallback(move |Json(report): Json<Value>| {
         *last.lock().unwrap() = report;
         std::future::ready(Json(response.clone()))

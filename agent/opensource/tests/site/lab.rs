@@ -123,7 +123,8 @@ impl Lab {
             0 => (id, id),
             uid => (uid, metadata.gid()),
         };
-        let (mut users, mut groups) = (String::new(), String::new());
+        let mut users = String::new();
+        let mut groups = String::new();
         for (id, name) in (101..).zip(["opendkim", "vmail", "opensource-mail", "postfix"]) {
             let (uid, gid) = ids(id);
             users += &format!("{name}:x:{uid}:{gid}\n");
@@ -144,9 +145,10 @@ impl Lab {
         while let Some(directory) = directories.pop() {
             for entry in fs::read_dir(directory).unwrap() {
                 let path = entry.unwrap().path();
-                match path.is_dir() {
-                    true => directories.push(path),
-                    false => _ = files.insert(path.clone(), fs::read(path).unwrap()),
+                if path.is_dir() {
+                    directories.push(path);
+                } else {
+                    _ = files.insert(path.clone(), fs::read(path).unwrap());
                 }
             }
         }

@@ -68,7 +68,8 @@ fn chk_12_rejected_report_is_not_repeated_and_does_not_fail_the_run() {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0");
     let listener = lab.runtime.block_on(listener).unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
-    (lab.runtime).spawn(async { axum::serve(listener, router).await.unwrap() });
+    lab.runtime
+        .spawn(async { axum::serve(listener, router).await.unwrap() });
 
     for is_first in [true, false] {
         lab.write(LOG, "1\n2\n");

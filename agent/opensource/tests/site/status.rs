@@ -94,7 +94,9 @@ fn outage_is_another_condition_than_a_change_that_was_not_applied() {
         let samples = metrics
             .lines()
             .filter_map(|it| it.strip_prefix("opensource_agent_condition{"));
-        String::from_iter(samples.filter(|it| !it.contains("\"info\"")))
+        samples
+            .filter(|it| !it.contains("\"info\""))
+            .collect::<String>()
     };
     assert_eq!(alerting(), "");
 

@@ -263,7 +263,9 @@ exit 1
     assert!(view.contains(expected), "{view}");
     assert_eq!(node.exec(&["systemctl", "is-active", "k3s"]), "active");
     node.wait_until("the removal of the failed unit", |node| {
-        !(node.exec(&["systemctl", "list-units", "--all"])).contains("pbx-restore-")
+        !node
+            .exec(&["systemctl", "list-units", "--all"])
+            .contains("pbx-restore-")
     });
 
     node.exec(&["cp", "/working", "/usr/local/bin/k3s"]);

@@ -172,7 +172,8 @@ impl Host for RealHost<'_> {
     }
 
     fn interrupt(&mut self, task: &Recorded<Task>, point: &InterruptPoint<'_>) {
-        let (path, aside) = (self.lab.path(point.blocked_path), self.lab.path("aside"));
+        let path = self.lab.path(point.blocked_path);
+        let aside = self.lab.path("aside");
         let existed = fs::rename(&path, &aside).is_ok();
         fs::create_dir_all(path.join("something")).unwrap();
         let result = self.perform(task);
@@ -283,12 +284,11 @@ impl Host for SimulatedHost {
     fn add_other_server(&mut self, serves: bool) {
         let other: NodeName = OTHER.parse().unwrap();
         let mut cluster = self.cluster.lock().unwrap();
-        match serves {
-            true => cluster.serve(&other, self.now),
-            false => {
-                cluster.serve(&other, self.now);
-                cluster.withdraw(&other);
-            }
+        if serves {
+            cluster.serve(&other, self.now)
+        } else {
+            cluster.serve(&other, self.now);
+            cluster.withdraw(&other);
         }
         self.now = self.now.plus_ms(1_000);
     }

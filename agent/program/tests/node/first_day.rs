@@ -121,7 +121,8 @@ fn enrolls_after_correction(lab: &Lab, key: &str, wrong: &str, idle_code: &str) 
 // rules ENR-12, CMD-10
 #[test]
 fn corrected_token_enrolls_with_new_keys() {
-    let (lab, wrong) = (Lab::new(), "pbx_enroll_mistyped");
+    let lab = Lab::new();
+    let wrong = "pbx_enroll_mistyped";
     assert!(!enrolls_after_correction(
         &lab,
         "enrollment_token",
@@ -200,7 +201,8 @@ fn stopped_agent_is_not_ready() {
 // rules CMD-10, ANS-4: each start checks the revocation again.
 #[test]
 fn wait_follows_a_revocation_and_its_end() {
-    let (lab, other) = (Lab::new(), Lab::new());
+    let lab = Lab::new();
+    let other = Lab::new();
     for (portal, expected) in [(&lab, READY), (&other, IDLE), (&other, IDLE), (&lab, READY)] {
         lab.configure("portal", &portal.portal.agents_url);
         let _agent = lab.start();
@@ -213,7 +215,8 @@ fn wait_follows_a_revocation_and_its_end() {
 #[test]
 fn renewed_ca_file_is_used_without_a_restart() {
     let lab = Lab::secured(Ipv4Addr::LOCALHOST.into());
-    let (renewed, old) = (lab.read(CA_FILE), authority("old").pem());
+    let renewed = lab.read(CA_FILE);
+    let old = authority("old").pem();
     lab.write(CA_FILE, &old);
     let _agent = lab.start();
     let problem = lab.problem("add its CA to ca_file");
@@ -264,10 +267,8 @@ fn unusable_ca_file_leaves_the_previous_cas_trusted() {
 // rule WIRE-8: the clients for downloads, the bucket and the metadata service share their trust.
 #[test]
 fn download_client_uses_the_renewed_ca_file() {
-    let (lab, renewed) = (
-        Lab::secured(Ipv4Addr::LOCALHOST.into()),
-        authority("renewed"),
-    );
+    let lab = Lab::secured(Ipv4Addr::LOCALHOST.into());
+    let renewed = authority("renewed");
     let server = lab.serve_tls(&renewed, "127.0.0.1", [2000, 2999]);
     lab.configure("metadata_url", &format!("https://{server}/id"));
     let _agent = lab.start();
@@ -280,7 +281,8 @@ fn download_client_uses_the_renewed_ca_file() {
 // rule WIRE-9
 #[test]
 fn connection_errors_name_the_host_the_cause_and_a_remedy() {
-    let (servers, trusted) = (Lab::new(), authority("trusted"));
+    let servers = Lab::new();
+    let trusted = authority("trusted");
     let tls = |authority: &Authority| servers.serve_tls(authority, "127.0.0.1", [2000, 2999]);
     let closed = tokio::net::TcpSocket::new_v4().unwrap();
     closed.bind((Ipv4Addr::LOCALHOST, 0).into()).unwrap();

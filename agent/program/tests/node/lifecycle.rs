@@ -119,7 +119,11 @@ impl Node {
             (Some((before, since)), Some(run)) if before == run => Some((run, since)),
             (_, run) => run.map(|run| (run, Instant::now())),
         };
-        if (self.timer.as_ref()).is_some_and(|(_, since)| since.elapsed() > ROLLBACK_AFTER) {
+        if self
+            .timer
+            .as_ref()
+            .is_some_and(|(_, since)| since.elapsed() > ROLLBACK_AFTER)
+        {
             self.timer = None;
             self.stop();
             self.run_until_success(PREVIOUS_PATH, &["rollback"]);
@@ -422,12 +426,11 @@ fn modification_times(lab: &Lab) -> BTreeMap<PathBuf, SystemTime> {
         while let Some(dir) = dirs.pop() {
             for file in fs::read_dir(dir).unwrap() {
                 let file = file.unwrap();
-                match file.file_type().unwrap().is_dir() {
-                    true => dirs.push(file.path()),
-                    false => {
-                        let modified = file.metadata().unwrap().modified().unwrap();
-                        times.insert(file.path(), modified);
-                    }
+                if file.file_type().unwrap().is_dir() {
+                    dirs.push(file.path())
+                } else {
+                    let modified = file.metadata().unwrap().modified().unwrap();
+                    times.insert(file.path(), modified);
                 }
             }
         }

@@ -78,11 +78,13 @@ fn new_node_enrolls_configures_k3s_and_syncs() {
 // rules ENR-2, ENR-12, FILE-15
 #[test]
 fn configured_server_id_replaces_the_metadata_service() {
-    let (lab, path) = (Lab::new(), "etc/pbx-agent/config.yaml");
+    let lab = Lab::new();
+    let path = "etc/pbx-agent/config.yaml";
     let metadata = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     metadata.set_nonblocking(true).unwrap();
     let configure = |id: &str| {
-        let (config, address) = (lab.read(path), metadata.local_addr().unwrap());
+        let config = lab.read(path);
+        let address = metadata.local_addr().unwrap();
         let (others, _) = config.split_once("metadata_url").unwrap();
         lab.write(
             path,

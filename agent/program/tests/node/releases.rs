@@ -9,9 +9,10 @@ use crate::boot_image::boot_image;
 use crate::lab::Lab;
 use crate::machine::image;
 
-const ARCH: &str = match cfg!(target_arch = "aarch64") {
-    true => "arm64",
-    false => "amd64",
+const ARCH: &str = if cfg!(target_arch = "aarch64") {
+    "arm64"
+} else {
+    "amd64"
 };
 
 const TEMPLATE: &str = "\

@@ -39,7 +39,8 @@ impl Node {
     }
 
     fn assert_keeps_running(&self, situation: &str) {
-        let (process, started) = (self.property("MainPID"), Instant::now());
+        let process = self.property("MainPID");
+        let started = Instant::now();
         assert_ne!(process, "0", "{situation}");
         self.wait_until(situation, |_| started.elapsed() > LONGER_THAN_TIMEOUT);
         assert_eq!(
