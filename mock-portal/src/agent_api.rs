@@ -301,13 +301,17 @@ impl AgentApi {
     {
         let mut flight = self.arrive(&head, head.uri.path(), None).await;
         flight.read_body(&mut body, &self.dialect).await?;
-        let headers: Vec<(&str, &[u8])> = (head.headers.iter())
+        let headers: Vec<(&str, &[u8])> = head
+            .headers
+            .iter()
             .map(|(name, value)| (name.as_str(), value.as_bytes()))
             .collect();
         let peer = head.extensions.get::<Peer>();
         let peer = peer.map_or(Ipv4Addr::LOCALHOST.into(), |peer| peer.0);
         let now = self.clock.now().wall;
-        let response = (self.manager).record_last_access(service, peer, &headers, now);
+        let response = self
+            .manager
+            .record_last_access(service, peer, &headers, now);
         let response = CheckInResponse::from(response);
         flight.finish(Outcome {
             status: response.encoded.status,
@@ -345,7 +349,9 @@ impl AgentApi {
             method: head.method.as_str(),
             target: checkin::PATH,
             headers: &headers,
-            body: (body_bytes.as_ref()).map_or(Body::TooLarge, |body| Body::Complete(body)),
+            body: body_bytes
+                .as_ref()
+                .map_or(Body::TooLarge, |body| Body::Complete(body)),
         };
         let mut triggered = self.portal.select_faults(&raw, self.clock.now());
         if let Some(triggered) = &triggered {

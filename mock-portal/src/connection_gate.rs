@@ -40,7 +40,8 @@ impl ConnectionGate {
 
     /// Recomputes when the port is closed. Call this after the fault rules may have changed.
     pub fn refresh(&self) {
-        let (now, now_ms) = (Instant::now(), self.clock.now().monotonic_ms);
+        let now = Instant::now();
+        let now_ms = self.clock.now().monotonic_ms;
         let instant = |ms: u64| match ms.checked_sub(now_ms) {
             Some(remaining_ms) => now + Duration::from_millis(remaining_ms),
             None => now
@@ -67,7 +68,8 @@ impl ConnectionGate {
     /// Returns the TLS faults for new connections. Faulty certificates are derived from
     /// `certificate`.
     pub fn tls(&self, certificate: &Certificate) -> TlsFaults {
-        let (portal, clock) = (Arc::clone(&self.portal), self.clock);
+        let portal = Arc::clone(&self.portal);
+        let clock = self.clock;
         TlsFaults::new(certificate, move |peer| {
             match portal.connection_fault(peer, clock.now())? {
                 Fault::Tls(fault) => Some(fault),

@@ -485,7 +485,9 @@ impl Journal {
             Some(_) => matches.take(filter.limit).map(numbered).collect(),
             None => {
                 let open = ring.open_matches(&filter.matching).rev();
-                let newest = (open.map(OpenEntry::snapshot)).chain(matches.rev().map(numbered));
+                let newest = open
+                    .map(OpenEntry::snapshot)
+                    .chain(matches.rev().map(numbered));
                 let mut newest: Vec<_> = newest.take(filter.limit).collect();
                 newest.reverse();
                 newest
@@ -508,7 +510,8 @@ impl Journal {
         next: u64,
         bodies: bool,
     ) -> Page {
-        let (first, dropped) = (ring.first, ring.first - ring.first_since_reset);
+        let first = ring.first;
+        let dropped = ring.first - ring.first_since_reset;
         // Release the lock before hashing, so that requests are not blocked.
         drop(ring);
         let entries = selected
@@ -614,7 +617,8 @@ impl Journal {
         let explanation = entry.explanation.map(|mut explanation| {
             explanation.came = self.redact(&explanation.came);
             // The canonical string of a signature includes the path.
-            (explanation.signature)
+            explanation
+                .signature
                 .take_if(|signed| self.redact(&signed.canonical) != signed.canonical);
             explanation
         });
@@ -746,7 +750,8 @@ pub(crate) mod tests {
     #[test]
     fn filter_selects_matching_entries() {
         let journal = Journal::new(Capacity::default());
-        let (skewed, replayed) = (Some(ProblemCode::ClockSkew), Some(ProblemCode::Replayed));
+        let skewed = Some(ProblemCode::ClockSkew);
+        let replayed = Some(ProblemCode::Replayed);
         journal.push(entry("a", Endpoint::Enroll, None, "{}"));
         journal.push(entry("a", Endpoint::Sync, skewed, "{}"));
         journal.push(entry("b", Endpoint::Sync, None, "{}"));

@@ -48,7 +48,8 @@ impl Objects {
     fn discovery(&self) -> Value {
         let mut groups = BTreeMap::<_, BTreeMap<_, Vec<Value>>>::new();
         for (path, object) in &self.by_path {
-            if let ["", "apis", group, version, plural, _] = Vec::from_iter(path.split('/'))[..] {
+            if let ["", "apis", group, version, plural, _] = path.split('/').collect::<Vec<_>>()[..]
+            {
                 let resources = groups.entry(group).or_default().entry(version).or_default();
                 resources.push(json!({"resource": plural, "scope": "Cluster", "responseKind": {"kind": object["kind"]}}));
                 resources.dedup();
@@ -58,9 +59,9 @@ impl Objects {
             let versions = versions
                 .iter()
                 .map(|(version, resources)| json!({"version": version, "resources": resources}));
-            json!({"metadata": {"name": group}, "versions": Value::from_iter(versions)})
+            json!({"metadata": {"name": group}, "versions": versions.into_iter().collect::<Value>()})
         });
-        json!({"apiVersion": "apidiscovery.k8s.io/v2", "kind": "APIGroupDiscoveryList", "items": Value::from_iter(groups)})
+        json!({"apiVersion": "apidiscovery.k8s.io/v2", "kind": "APIGroupDiscoveryList", "items": groups.into_iter().collect::<Value>()})
     }
 
     /// Server-side apply. The manager is always recorded as `pbx-agent`.
@@ -134,7 +135,8 @@ impl Objects {
         let selector = query
             .split('&')
             .find_map(|it| it.strip_prefix("labelSelector="));
-        let selector: Vec<(&str, &str)> = (selector.into_iter())
+        let selector: Vec<(&str, &str)> = selector
+            .into_iter()
             .flat_map(|labels| labels.split("%2C"))
             .filter_map(|label| label.split_once("%3D"))
             .collect();
@@ -246,9 +248,10 @@ async fn handle(State(kubernetes): State<Kubernetes>, request: Request) -> Respo
         }
         (Method::PUT, _, Some(existing)) => {
             let version = |object: &Value| object["metadata"]["resourceVersion"].clone();
-            match version(&existing) == version(&body) {
-                true => axum::Json(objects.put(&path, body)).into_response(),
-                false => status_response(StatusCode::CONFLICT, &path),
+            if version(&existing) == version(&body) {
+                axum::Json(objects.put(&path, body)).into_response()
+            } else {
+                status_response(StatusCode::CONFLICT, &path)
             }
         }
         (Method::PATCH, _, Some(mut existing)) if is_merge => {
@@ -264,15 +267,14 @@ async fn handle(State(kubernetes): State<Kubernetes>, request: Request) -> Respo
         (Method::PATCH, _, None) if is_merge => status_response(StatusCode::NOT_FOUND, &path),
         (Method::PATCH, _, _) => axum::Json(objects.apply(&path, body, &query)).into_response(),
         (Method::DELETE, _, Some(existing)) => {
-            match existing["metadata"]["uid"] == body["preconditions"]["uid"] {
-                true => {
-                    // Deleting a chart also removes its release.
-                    let release = path.rsplit('/').next().unwrap_or_default();
-                    let release = format!("/sh.helm.release.v1.{release}.v1");
-                    objects.by_path.retain(|path, _| !path.ends_with(&release));
-                    axum::Json(objects.by_path.remove(&path)).into_response()
-                }
-                false => status_response(StatusCode::CONFLICT, &path),
+            if existing["metadata"]["uid"] == body["preconditions"]["uid"] {
+                // Deleting a chart also removes its release.
+                let release = path.rsplit('/').next().unwrap_or_default();
+                let release = format!("/sh.helm.release.v1.{release}.v1");
+                objects.by_path.retain(|path, _| !path.ends_with(&release));
+                axum::Json(objects.by_path.remove(&path)).into_response()
+            } else {
+                status_response(StatusCode::CONFLICT, &path)
             }
         }
         (Method::POST, _, _) if path.ends_with("/token") => {

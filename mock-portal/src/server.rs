@@ -146,9 +146,10 @@ impl Server {
             .as_ref()
             .map(Certificate::server_config)
             .transpose()?;
-        let (agents, lab) = (serve::listen(config.agents)?, serve::listen(config.lab)?);
-        let (agents_address, lab_address) =
-            (address(&agents, config.agents), address(&lab, config.lab));
+        let agents = serve::listen(config.agents)?;
+        let lab = serve::listen(config.lab)?;
+        let agents_address = address(&agents, config.agents);
+        let lab_address = address(&lab, config.lab);
 
         #[expect(
             clippy::disallowed_methods,
@@ -209,7 +210,8 @@ impl Server {
         let manager_url = format!("{scheme}://{}", reachable(agents_address));
         let certificate = config.certificate.as_ref();
         let proxy = upstream.map(|upstream| {
-            let (rules, journal) = (Arc::clone(&portal), Arc::clone(&journal));
+            let rules = Arc::clone(&portal);
+            let journal = Arc::clone(&journal);
             Arc::new(Proxy::new(rules, upstream, journal, clock))
         });
         let router = match &proxy {
@@ -421,7 +423,8 @@ impl RunningServer {
     /// Opens another listener of the agent API, and returns its address.
     #[doc(hidden)]
     pub fn open_tap(&mut self, requested: SocketAddr, tap: Tap) -> Result<SocketAddr, BindError> {
-        let (listener, tap) = (serve::listen(requested)?, Arc::new(tap));
+        let listener = serve::listen(requested)?;
+        let tap = Arc::new(tap);
         let address = address(&listener, requested);
         let task = self.agent_service.start(listener, Some(Arc::clone(&tap)));
         self.taps.push((address, tap, task));
@@ -538,7 +541,8 @@ impl AgentService {
                 if let Some(tap) = &tap {
                     request.extensions_mut().insert(Arc::clone(tap));
                 }
-                let (api, progress) = (Arc::clone(&api), Arc::clone(&progress));
+                let api = Arc::clone(&api);
+                let progress = Arc::clone(&progress);
                 let proxied = proxied.clone();
                 async move {
                     let mut response = match proxied {
@@ -582,7 +586,8 @@ fn start_router(
         let router = router.clone();
         service_fn(move |request: Request<Incoming>| {
             progress.request_begins();
-            let (router, progress) = (router.clone(), Arc::clone(&progress));
+            let router = router.clone();
+            let progress = Arc::clone(&progress);
             async move {
                 let response: Result<Response<axum::body::Body>, std::convert::Infallible> =
                     router.oneshot(request).await;

@@ -56,7 +56,8 @@ pub fn describe(profile: Profile) -> Vec<String> {
     ];
     match profile {
         Profile::Friendly => vec!["accepts the HTTP variations that `strict` rejects".to_owned()],
-        Profile::Strict => (requirements.iter())
+        Profile::Strict => requirements
+            .iter()
             .map(|Requirement { rule, expected }| format!("requires {expected} ({rule})"))
             .collect(),
         // The descriptions of these profiles already say that they are strict.

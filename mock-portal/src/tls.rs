@@ -245,10 +245,8 @@ mod tests {
 
     #[test]
     fn unusable_certificate_errors_name_the_cause() {
-        let (one, other) = (
-            Certificate::self_signed(None).unwrap(),
-            Certificate::self_signed(None).unwrap(),
-        );
+        let one = Certificate::self_signed(None).unwrap();
+        let other = Certificate::self_signed(None).unwrap();
         let (chain, key) = one.pem().unwrap();
         for (error, expected) in [
             (

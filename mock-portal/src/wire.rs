@@ -144,10 +144,15 @@ impl<T> MonitoredStream<T> {
     /// Returns the script player that intercepts writes, if a script is active.
     fn player(&mut self) -> Option<&mut ScriptPlayer> {
         if self.player.is_none() && self.progress.is_scripted() {
-            let mut script = (self.progress.script.lock()).unwrap_or_else(PoisonError::into_inner);
+            let mut script = self
+                .progress
+                .script
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner);
             let hang_timeout = self.timeouts.idle;
-            self.player =
-                (script.take()).map(|script| Box::new(ScriptPlayer::new(*script, hang_timeout)));
+            self.player = script
+                .take()
+                .map(|script| Box::new(ScriptPlayer::new(*script, hang_timeout)));
         }
         self.player.as_deref_mut()
     }
@@ -272,7 +277,8 @@ const NEEDLE: &[u8] = b"\ncontent-length";
 
 impl LineFinder {
     fn feed(&mut self, bytes: &[u8]) -> bool {
-        let (mut found, mut index) = (false, 0);
+        let mut found = false;
+        let mut index = 0;
         while index < bytes.len() {
             if self.matched == 0 {
                 // The needle's first byte occurs only once in it, so it is safe to skip to the next

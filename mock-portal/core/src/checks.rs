@@ -101,7 +101,8 @@ fn check_content_type(request: &RawRequest<'_>) -> Result<(), Box<Rejection>> {
         ))
     };
     let mut lines = header(request, "content-type");
-    let (first, extra_count) = (lines.next(), lines.count());
+    let first = lines.next();
+    let extra_count = lines.count();
     match first {
         None => reject("no Content-Type".to_owned()),
         Some(_) if extra_count > 0 => reject(format!("{} Content-Type headers", extra_count + 1)),
@@ -149,11 +150,9 @@ pub(crate) fn parse_signature_headers<'a>(
             .read(field, single_header(request, header.name())?)
             .ok_or_else(|| malformed(header.name(), header.template(), "another form".to_owned())),
     };
-    let (agent, at, signature) = (
-        field(HeaderField::AgentId)?,
-        field(HeaderField::Timestamp)?,
-        field(HeaderField::Signature)?,
-    );
+    let agent = field(HeaderField::AgentId)?;
+    let at = field(HeaderField::Timestamp)?;
+    let signature = field(HeaderField::Signature)?;
     let extras = SignatureExtras {
         nonce: field(HeaderField::Nonce)?.to_owned(),
         key_id: field(HeaderField::KeyId)?.to_owned(),
@@ -438,7 +437,9 @@ pub(crate) fn parse_body(
         ));
     }
     let minimum_protocol = settings.minimum_protocol;
-    let canonical = (settings.dialect).request_to_canonical(route.endpoint, routed.body);
+    let canonical = settings
+        .dialect
+        .request_to_canonical(route.endpoint, routed.body);
     let body = canonical.as_deref().unwrap_or(routed.body);
     let to_body_error = |error: JsonError| match error {
         JsonError::Syntax(syntax) => invalid(

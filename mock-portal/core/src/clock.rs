@@ -35,7 +35,8 @@ impl ClockSetting {
     pub(crate) fn monotonic_ms(&self, wall: Timestamp) -> u64 {
         let set_at = self.set_at.unwrap_or(wall);
         let elapsed_ms = wall.unix_ms().saturating_sub(set_at.unix_ms());
-        (self.set_at_monotonic_ms).saturating_add(u64::try_from(elapsed_ms).unwrap_or(0))
+        self.set_at_monotonic_ms
+            .saturating_add(u64::try_from(elapsed_ms).unwrap_or(0))
     }
 
     /// Applies the offset and drift to `now`.
@@ -102,7 +103,8 @@ mod tests {
             ),
         ] {
             let (offset_ms, drift_ppm, set_at_monotonic_ms) = setting;
-            let (wall, monotonic_ms) = (Timestamp::from_unix_ms(now.0), now.1);
+            let wall = Timestamp::from_unix_ms(now.0);
+            let monotonic_ms = now.1;
             let instant = ClockSetting {
                 offset_ms,
                 drift_ppm,

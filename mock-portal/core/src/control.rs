@@ -91,7 +91,8 @@ impl<'a> Control<'a> {
             .keys()
             .map(|index| self.portal.shard(*index))
             .collect();
-        let (mut tokens, mut changes) = (Vec::new(), Vec::new());
+        let mut tokens = Vec::new();
+        let mut changes = Vec::new();
         for (shard, bindings) in locked.iter_mut().zip(by_shard.into_values()) {
             let Shard { state, sealer, .. } = &mut **shard;
             let mut tx = Transaction::new(state);
@@ -402,7 +403,8 @@ impl<'a> Control<'a> {
         let manifest = releases::parse_either_form(&signed.payload, dialect)
             .map_err(ControlError::Manifest)?;
         self.check_envelope_size(&signed)?;
-        let (version, is_unsigned) = (manifest.version, signed.signatures.is_empty());
+        let version = manifest.version;
+        let is_unsigned = signed.signatures.is_empty();
         let (mut warnings, changes) = self.store_release(&version, signed);
         if is_unsigned {
             warnings.push("the envelope has no signature, so agents will reject it".to_owned());
@@ -412,7 +414,11 @@ impl<'a> Control<'a> {
 
     fn check_envelope_size(&self, signed: &SignedManifest) -> Result<(), ControlError> {
         let body = serde_json::to_vec(signed).unwrap_or_default();
-        let body = (self.portal.settings().dialect).to_wire(Message::ManifestResponse, body);
+        let body = self
+            .portal
+            .settings()
+            .dialect
+            .to_wire(Message::ManifestResponse, body);
         check_size("manifest, signed,", body.len(), BODY_BYTES_MAX)
     }
 
@@ -635,7 +641,8 @@ fn document_warnings(releases: &Releases, input: &DesiredInput) -> Vec<String> {
     };
     let mut warnings = Vec::new();
     if manifest.agent.version != input.agent_version {
-        let (release, release_agent) = (&input.release, &manifest.agent.version);
+        let release = &input.release;
+        let release_agent = &manifest.agent.version;
         warnings.push(format!(
             "release {release} has agent {release_agent}, not {}; agents will report manifest_rejected",
             input.agent_version

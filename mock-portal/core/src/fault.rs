@@ -316,13 +316,18 @@ impl RequestFaults {
                 Fault::Hang(_) | Fault::Slow(_) | Fault::Framing(_)
             )
         };
-        (self.triggered.iter().filter(can_stall)).map(|triggered| &triggered.taken_back)
+        self.triggered
+            .iter()
+            .filter(can_stall)
+            .map(|triggered| &triggered.taken_back)
     }
 
     /// The total delay before the request is processed. Rules that have since been removed do not
     /// count.
     pub fn delay(&self) -> Duration {
-        let delays = (self.triggered.iter())
+        let delays = self
+            .triggered
+            .iter()
             .filter(|triggered| !triggered.taken_back.is_set())
             .filter_map(|triggered| match &triggered.rule.fault {
                 Fault::Delay(cost) => Some(cost.at(triggered.draw)),
@@ -334,8 +339,10 @@ impl RequestFaults {
     /// How long to wait before checking again whether the portal is paused, or `None` if it is not
     /// paused. The caller must poll, because the rule can be removed at any time.
     pub fn pause_wait(&self, portal: &Portal, now: PortalNow) -> Option<Duration> {
-        let mut pauses =
-            (self.triggered.iter()).filter(|triggered| triggered.rule.fault == Fault::Pause);
+        let mut pauses = self
+            .triggered
+            .iter()
+            .filter(|triggered| triggered.rule.fault == Fault::Pause);
         let rules = pauses
             .clone()
             .next()
@@ -463,7 +470,7 @@ impl RequestFaults {
             });
         retain_effective(&mut self.triggered, portal, |triggered| {
             let age_ms = now.monotonic_ms.saturating_sub(triggered.since_ms);
-            let activated_ms = (portal_time.unix_ms()).saturating_sub_unsigned(age_ms);
+            let activated_ms = portal_time.unix_ms().saturating_sub_unsigned(age_ms);
             let context = bytes::FaultContext {
                 time: portal_time,
                 date,
@@ -508,9 +515,10 @@ impl RequestFaults {
             let others = Script::from_faults(others).unwrap_or_default();
             let is_invisible = Script::from_faults([&triggered.rule.fault]).is_some()
                 && others.steps(bytes.clone()).eq(steps.iter().cloned());
-            match is_invisible {
-                true => portal.revert_injection(&self.triggered.remove(index)),
-                false => index += 1,
+            if is_invisible {
+                portal.revert_injection(&self.triggered.remove(index));
+            } else {
+                index += 1;
             }
         }
     }
@@ -547,7 +555,11 @@ impl RequestFaults {
             Fault::Problem(_) | Fault::Page(_) | Fault::Redirect(_) => true,
             fault => fault.cut() == Some(Cut::Before),
         };
-        let name = (self.triggered.iter().find(intercepts)).map_or("", |it| it.rule.name.as_str());
+        let name = self
+            .triggered
+            .iter()
+            .find(intercepts)
+            .map_or("", |it| it.rule.name.as_str());
         Explanation {
             rule: "fault",
             expected: "a normal response".to_owned(),

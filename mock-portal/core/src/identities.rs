@@ -304,7 +304,10 @@ pub(crate) fn request_rotation_if_due(
     now: PortalInstant,
 ) {
     let is_old = |keys: &KeyPair| {
-        let age_ms = (now.time.unix_ms()).saturating_sub(keys.registered_at.unix_ms());
+        let age_ms = now
+            .time
+            .unix_ms()
+            .saturating_sub(keys.registered_at.unix_ms());
         age_ms >= KEY_AGE_MS_MAX
     };
     // Fast path: most agents sign with recent keys, and the keys checked below are never older than
@@ -333,7 +336,8 @@ pub(crate) fn request_rotation_if_due(
     if !is_old(keys) || recently_requested {
         return;
     }
-    let (cluster, target) = (agent.cluster.clone(), Some(agent.node_name.clone()));
+    let cluster = agent.cluster.clone();
+    let target = Some(agent.node_name.clone());
     let operation = sealer.mint_operation(tx.state());
     let params = ClearParams::none();
     let kind = OperationKind::AgentRotateKey;

@@ -336,14 +336,13 @@ impl ManagerState {
                 continue;
             };
             let is_ready = result["applied"] == true || result["applied"] == "true";
-            *state = match is_ready {
-                true => VolumeState::Ready,
-                false => {
-                    let message = result["message"].as_str();
-                    let message = message.unwrap_or("the host gave no reason");
-                    let message = message.chars().take(MESSAGE_CHARS_MAX).collect();
-                    VolumeState::Failed { message }
-                }
+            *state = if is_ready {
+                VolumeState::Ready
+            } else {
+                let message = result["message"].as_str();
+                let message = message.unwrap_or("the host gave no reason");
+                let message = message.chars().take(MESSAGE_CHARS_MAX).collect();
+                VolumeState::Failed { message }
             };
         }
     }

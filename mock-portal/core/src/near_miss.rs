@@ -64,9 +64,10 @@ impl WrongSignature<'_> {
             NearMiss::NotSearched
         };
         SignatureExplanation {
-            canonical: match self.dialect.signed_string().contains("{body}") {
-                true => text(&canonical[..canonical.len().min(SHOWN_BYTES_MAX)]),
-                false => text(&canonical),
+            canonical: if self.dialect.signed_string().contains("{body}") {
+                text(&canonical[..canonical.len().min(SHOWN_BYTES_MAX)])
+            } else {
+                text(&canonical)
             },
             near_miss,
         }
@@ -350,7 +351,9 @@ enum JsonStyle {
 /// preserved.
 fn reformat(json: &str, style: JsonStyle) -> Vec<u8> {
     let mut out = Vec::with_capacity(json.len() * 2);
-    let (mut depth, mut in_string, mut escaped) = (0_usize, false, false);
+    let mut depth = 0_usize;
+    let mut in_string = false;
+    let mut escaped = false;
     let newline = |out: &mut Vec<u8>, depth: usize| {
         if let JsonStyle::Indented(width) = style {
             out.push(b'\n');

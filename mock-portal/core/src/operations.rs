@@ -147,9 +147,10 @@ pub(crate) fn next_offer(
         let operation = tx.state().operations.get(*id);
         operation.is_some_and(|operation| operation.target.as_ref() == Some(&agent.node_name))
     };
-    let id = match mutant!("hands-out-two-at-once") {
-        true => cluster.queue.iter().find(targets_agent),
-        false => cluster.queue.front(),
+    let id = if mutant!("hands-out-two-at-once") {
+        cluster.queue.iter().find(targets_agent)
+    } else {
+        cluster.queue.front()
     };
     let id = id?.clone();
     let target = match &tx.state().operations.get(&id)?.target {
@@ -290,9 +291,10 @@ fn classify_events(
                 .events
                 .get(index)
                 .or_else(|| stored.get(index - operation.events.len()));
-            match first == Some(event) {
-                true => discarded.repeats += 1,
-                false => discarded.different_repeats += 1,
+            if first == Some(event) {
+                discarded.repeats += 1;
+            } else {
+                discarded.different_repeats += 1;
             }
         }
     }

@@ -577,9 +577,10 @@ impl Portal {
                 )
         };
         let in_dialect = stored.map(|signed| {
-            match self.settings.dialect.translates(Message::Manifest) && is_own(&signed) {
-                true => Arc::new(self.sign_in_dialect(signed.payload.to_vec())),
-                false => signed,
+            if self.settings.dialect.translates(Message::Manifest) && is_own(&signed) {
+                Arc::new(self.sign_in_dialect(signed.payload.to_vec()))
+            } else {
+                signed
             }
         });
         in_dialect.ok_or_else(|| {
@@ -628,7 +629,8 @@ impl Portal {
         let mut tx = Transaction::new(state);
         let result = {
             let mut registry = self.registry();
-            let (releases, hetzner) = (self.releases(), self.hetzner());
+            let releases = self.releases();
+            let hetzner = self.hetzner();
             let context = EnrollContext {
                 releases: &releases,
                 hetzner: &hetzner,

@@ -274,7 +274,8 @@ mod tests {
     // rule KEY-3
     #[test]
     fn key_3_replay_key_depends_on_key_and_signed_bytes() {
-        let (one, other) = (SigningPublicKey([1; 32]), SigningPublicKey([2; 32]));
+        let one = SigningPublicKey([1; 32]);
+        let other = SigningPublicKey([2; 32]);
         assert_eq!(
             ReplayKey::of_bytes(&one, b"x"),
             ReplayKey::of_bytes(&one, b"x")
@@ -346,8 +347,10 @@ mod tests {
             steps in prop::collection::vec((0_u64..90, -200_i64..200, 0_u8..40, -60_i64..=60), 1..200),
             jumps in any::<bool>(),
         ) {
-            let (mut cache, mut model) = (ReplayCache::default(), Model::default());
-            let (mut monotonic_s, mut second) = (0, 1_000_000_i64);
+            let mut cache = ReplayCache::default();
+            let mut model = Model::default();
+            let mut monotonic_s = 0;
+            let mut second = 1_000_000_i64;
             for (elapsed, jump, n, ahead) in steps {
                 monotonic_s += elapsed;
                 second += elapsed as i64 + if jumps && jump % 7 == 0 { jump } else { 0 };

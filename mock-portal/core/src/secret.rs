@@ -21,9 +21,10 @@ pub(crate) const REDACTED: &str = "(redacted)";
 /// Deserializes a secret string and rejects the placeholder.
 pub(crate) fn not_redacted<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
     let secret = String::deserialize(deserializer)?;
-    match secret == REDACTED {
-        true => Err(Error::custom(PLACEHOLDER_ERROR)),
-        false => Ok(secret),
+    if secret == REDACTED {
+        Err(Error::custom(PLACEHOLDER_ERROR))
+    } else {
+        Ok(secret)
     }
 }
 
@@ -116,9 +117,10 @@ impl<'de> Visitor<'de> for ClearOrSealedVisitor {
     }
 
     fn visit_str<E: Error>(self, secret: &str) -> Result<ClearOrSealed, E> {
-        match secret == REDACTED {
-            true => Err(E::custom(PLACEHOLDER_ERROR)),
-            false => Ok(secret.into()),
+        if secret == REDACTED {
+            Err(E::custom(PLACEHOLDER_ERROR))
+        } else {
+            Ok(secret.into())
         }
     }
 

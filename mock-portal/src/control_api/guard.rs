@@ -46,7 +46,8 @@ impl std::fmt::Debug for LabToken {
 impl LabToken {
     /// Compares in constant time, so that timing does not reveal how many bytes matched.
     fn matches(&self, other: &str) -> bool {
-        let (own, other) = (self.0.as_bytes(), other.as_bytes());
+        let own = self.0.as_bytes();
+        let other = other.as_bytes();
         own.len() == other.len()
             && own.iter().zip(other).fold(0, |diff, (a, b)| diff | (a ^ b)) == 0
     }

@@ -107,7 +107,8 @@ const NO_ENDPOINT: &str = "none";
 
 fn families(api: &ControlApi) -> Vec<Family> {
     let control = api.control();
-    let (census, counter_lines) = (control.census(), control.counters().answers);
+    let census = control.census();
+    let counter_lines = control.counters().answers;
     let endpoint_label = |endpoint: Option<Endpoint>| endpoint.map_or(NO_ENDPOINT, Endpoint::label);
     let number = |metric, value| Family {
         metric,

@@ -271,9 +271,10 @@ impl ControlApi {
             proxy::allow(call.path, &request.body)?;
         }
         call.validate(&request)?;
-        let closed = match call.is_reset() {
-            true => Some(self.journal.gate.close().await),
-            false => None,
+        let closed = if call.is_reset() {
+            Some(self.journal.gate.close().await)
+        } else {
+            None
         };
         let output = (call.handler)(self, &request);
         if let Some(proxied) = proxied.filter(|_| call.is_reset()) {

@@ -186,9 +186,10 @@ fn redact_secrets(value: &mut Value) {
 
 /// Builds a HAR entry. Data without a HAR equivalent goes in `_journal`.
 fn har_entry(mut line: Line) -> Value {
-    let started_at = match line.is_in_flight() {
-        true => line.at,
-        false => Timestamp::from_unix_ms(line.at.unix_ms() - line.latency_us.div_ceil(1000) as i64),
+    let started_at = if line.is_in_flight() {
+        line.at
+    } else {
+        Timestamp::from_unix_ms(line.at.unix_ms() - line.latency_us.div_ceil(1000) as i64)
     };
     let explanation = match line.explanation.as_deref() {
         None => line.is_in_flight().then(|| "in flight".to_owned()),

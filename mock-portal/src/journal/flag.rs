@@ -193,12 +193,14 @@ impl AgentHistory {
         let is_too_often = self.budget_used_until > now + interval_min;
         self.budget_used_until = self.budget_used_until.max(now) + interval_min;
         if let Some(interval) = self.last_sync.map(|last| now.saturating_sub(last)) {
-            let (shortest, longest) = (self.shortest.min(interval), self.longest.max(interval));
+            let shortest = self.shortest.min(interval);
+            let longest = self.longest.max(interval);
             let is_similar =
                 self.similar_count > 0 && longest - shortest < SPREAD_MIN.mul_f64(time_scale);
-            (self.similar_count, self.shortest, self.longest) = match is_similar {
-                true => (self.similar_count + 1, shortest, longest),
-                false => (1, interval, interval),
+            (self.similar_count, self.shortest, self.longest) = if is_similar {
+                (self.similar_count + 1, shortest, longest)
+            } else {
+                (1, interval, interval)
             };
         }
         self.last_sync = Some(now);
@@ -295,8 +297,8 @@ mod tests {
     #[test]
     fn retries_without_backoff_are_too_often() {
         for (seconds, flagged) in [(1, 54), (5, 0)] {
-            let (mut detector, agent) =
-                (AnomalyDetector::with_time_scale(1.0), "a".parse().unwrap());
+            let mut detector = AnomalyDetector::with_time_scale(1.0);
+            let agent = "a".parse().unwrap();
             let times = (100..164).map(|it| Duration::from_secs(it * seconds));
             assert_eq!(
                 times
@@ -318,7 +320,8 @@ mod tests {
 
     #[test]
     fn flags_overlapping_requests() {
-        let (sync, events) = (Endpoint::Sync, Endpoint::Events);
+        let sync = Endpoint::Sync;
+        let events = Endpoint::Events;
         let sequential = flags([(sync, 0.0, 2.0), (events, 2.0, 1.0), (events, 3.1, 1.0)]);
         assert_eq!(sequential.concat(), []);
         // The longer request is recorded later.

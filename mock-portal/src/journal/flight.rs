@@ -72,7 +72,9 @@ impl Ring {
         &'a self,
         matching: &'a Match,
     ) -> impl DoubleEndedIterator<Item = &'a OpenEntry> {
-        (self.open.values()).filter(|open| matching.matches(&open.entry))
+        self.open
+            .values()
+            .filter(|open| matching.matches(&open.entry))
     }
 }
 
@@ -103,7 +105,7 @@ pub(crate) struct Outcome {
 impl Outcome {
     pub(crate) fn of(decision: &PortalResponse, dialect: &Dialect) -> Self {
         Self {
-            status: (decision.success_body()).map_or(decision.status(), |it| {
+            status: decision.success_body().map_or(decision.status(), |it| {
                 dialect.success_statuses(it.endpoint())[0]
             }),
             code: decision.code(),
@@ -164,7 +166,13 @@ impl Journal {
         let mut tap = None;
         if let Some(it) = arrival.head.extensions.get::<Arc<Tap>>() {
             // The observer may have finished.
-            tap = (it.observer.clone().reserve_owned().await.ok()).map(|permit| (it, permit));
+            tap = it
+                .observer
+                .clone()
+                .reserve_owned()
+                .await
+                .ok()
+                .map(|permit| (it, permit));
         }
         let pass = self.gate.enter().await;
         let started_at = clock.elapsed();
@@ -409,9 +417,10 @@ impl Flight<'_> {
                 .detector()
                 .known_report(agent)
                 .is_some_and(|known| *known == hash);
-        let fields = match is_known {
-            true => BodyFields::default(),
-            false => BodyFields::inspect(endpoint, canonical),
+        let fields = if is_known {
+            BodyFields::default()
+        } else {
+            BodyFields::inspect(endpoint, canonical)
         };
         let timing = RequestTiming {
             endpoint,
@@ -441,9 +450,12 @@ impl Flight<'_> {
 
 impl Drop for Flight<'_> {
     fn drop(&mut self) {
-        let outcome = (self.outcome.take())
+        let outcome = self
+            .outcome
+            .take()
             .unwrap_or_else(|| Outcome::aborted("the connection closed before the response"));
-        let (at, latency_us) = (self.clock.now().wall, micros(self.elapsed()));
+        let at = self.clock.now().wall;
+        let latency_us = micros(self.elapsed());
         // One lock for both steps, so that a reader finds the request exactly once.
         let mut ring = self.journal.ring();
         // The entry is gone if the journal was cleared.

@@ -156,9 +156,10 @@ impl ExpectedCount {
                 None => "no similar request; GET /journal lists all requests".to_owned(),
                 Some(miss) => format!(
                     "{} is the nearest: its {} is {}",
-                    match miss.entry.is_in_flight() {
-                        true => "a request in flight".to_owned(),
-                        false => format!("request {}", miss.entry.sequence),
+                    if miss.entry.is_in_flight() {
+                        "a request in flight".to_owned()
+                    } else {
+                        format!("request {}", miss.entry.sequence)
                     },
                     miss.condition,
                     miss.came.as_deref().unwrap_or("unknown"),

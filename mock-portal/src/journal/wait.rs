@@ -241,9 +241,10 @@ impl PendingWait {
 
     /// Returns whether a request in flight arrived in the period that this wait covers.
     fn counts(&self, id: u64, open: &OpenEntry) -> bool {
-        match self.from_now {
-            true => id > self.id,
-            false => open.preceded_by >= self.since,
+        if self.from_now {
+            id > self.id
+        } else {
+            open.preceded_by >= self.since
         }
     }
 
@@ -292,10 +293,8 @@ mod tests {
     async fn wait_returns_nth_matching_request() {
         let journal = Arc::new(Journal::new(Capacity::default()));
         sync(&journal, "a");
-        let (from_now, from_start) = (
-            wait_for_second_sync(&journal, None),
-            wait_for_second_sync(&journal, Some(0)),
-        );
+        let from_now = wait_for_second_sync(&journal, None);
+        let from_start = wait_for_second_sync(&journal, Some(0));
         for agent in ["b", "a", "b", "a", "a"] {
             sync(&journal, agent);
         }
@@ -331,7 +330,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn wait_fails_on_timeout_or_clear() {
         let journal = Arc::new(Journal::new(Capacity::default()));
-        let (started_at, pending) = (Instant::now(), wait_for_second_sync(&journal, None));
+        let started_at = Instant::now();
+        let pending = wait_for_second_sync(&journal, None);
         sync(&journal, "a");
         sync(&journal, "b");
         let error = pending.within(MINUTE).await.unwrap_err();

@@ -41,7 +41,7 @@ fn respond(folders: &[(Folder, Vec<PathBuf>)], uri: &Uri) -> Response {
                 .strip_prefix(&folder.key_id)
                 .is_some_and(|rest| rest.starts_with(['/', '.']))
     };
-    let allowed = Vec::from_iter(folders.iter().filter(is_allowed));
+    let allowed: Vec<_> = folders.iter().filter(is_allowed).collect();
     if allowed.is_empty() {
         let body = "<Error><Code>InvalidAccessKeyId</Code></Error>";
         return (StatusCode::FORBIDDEN, body).into_response();
@@ -77,8 +77,10 @@ fn respond(folders: &[(Folder, Vec<PathBuf>)], uri: &Uri) -> Response {
         .keys()
         .filter(|it| it.starts_with(&*parameter("prefix")));
     let keys = keys.map(|it| it.replace('&', "&amp;").replace('<', "&lt;"));
-    let objects =
-        Vec::from_iter(keys.map(|it| format!("<Contents><Key>{it}</Key></Contents>"))).concat();
+    let objects = keys
+        .map(|it| format!("<Contents><Key>{it}</Key></Contents>"))
+        .collect::<Vec<_>>()
+        .concat();
     format!(
         "<ListBucketResult xmlns=\"http://s3.amazonaws.com/doc/2006-03-01/\"><IsTruncated>false</IsTruncated>\
          {objects}</ListBucketResult>"

@@ -12,7 +12,8 @@ const DESCRIPTION: &str = "The calls that `loadgen --control` makes. Each is tag
 
 pub fn document() -> Map<String, Value> {
     let mut generator = generator();
-    let (text, any) = (json!({"type": "string"}), || json_schema!({}));
+    let text = json!({"type": "string"});
+    let any = || json_schema!({});
     let list = |items: Schema| json!({"type": "array", "items": items});
     let mut node = json!({"cluster_id": text, "node_name": text, "boot_image_sha256": text});
     let mut token = node.clone();

@@ -16,9 +16,10 @@ pub(super) fn run(command: FaultCommand) -> Result<(), Failure> {
         FaultCommand::Kinds => print_bytes(reference::faults().as_bytes())?,
         FaultCommand::List { lab, json } => {
             let response = Client::new(lab)?.get("/faults")?;
-            match json {
-                true => print_json(&response)?,
-                false => print_bytes(format_rules(&response, false).as_bytes())?,
+            if json {
+                print_json(&response)?;
+            } else {
+                print_bytes(format_rules(&response, false).as_bytes())?;
             }
         }
         FaultCommand::Add(options) => {

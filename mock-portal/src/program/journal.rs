@@ -46,15 +46,17 @@ fn show(options: Journal) -> Result<(), Failure> {
             if options.follow && is_in_flight(entry) {
                 continue;
             }
-            match options.json {
-                true => _ = writeln!(text, "{entry}"),
-                false => text.push_str(&format_entry(entry, "")),
+            if options.json {
+                _ = writeln!(text, "{entry}");
+            } else {
+                text.push_str(&format_entry(entry, ""));
             }
         }
         // JSON output has each request once.
         if options.follow && !options.json {
             let open = client.get(&format!("/journal?in_flight=true&limit=1000{matching}"))?;
-            let now_held: BTreeSet<String> = (array_field(&open, "entries").iter())
+            let now_held: BTreeSet<String> = array_field(&open, "entries")
+                .iter()
                 .filter(|entry| entry["latency_us"].as_u64() >= Some(HELD_MICROSECONDS))
                 .map(|entry| format_entry(entry, ""))
                 .collect();
@@ -121,10 +123,8 @@ fn verify(options: Verify) -> Result<(), Failure> {
     match outcome {
         Ok(_) => Ok(()),
         Err(result) => {
-            let (detail, hint) = (
-                display_value(&result["detail"]),
-                display_value(&result["hint"]),
-            );
+            let detail = display_value(&result["detail"]);
+            let hint = display_value(&result["hint"]);
             Err(Failure::Failed(anyhow!("{detail}; {hint}")))
         }
     }
@@ -219,9 +219,10 @@ fn format_entry(entry: &Value, suffix: &str) -> String {
         .iter()
         .map(display_value)
         .collect();
-    let mut anomalies = match flags.is_empty() {
-        true => String::new(),
-        false => format!("  anomalies: {}", flags.join(", ")),
+    let mut anomalies = if flags.is_empty() {
+        String::new()
+    } else {
+        format!("  anomalies: {}", flags.join(", "))
     };
     let unknown: Vec<String> = array_field(entry, "unknown_members")
         .iter()

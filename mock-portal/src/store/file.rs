@@ -158,7 +158,9 @@ impl DataFile {
         let opened = catch_corruption(path, || {
             let mut database = Database::create(path).map_err(|error| open_error(path, error))?;
             // Opening verifies no checksums, and a later write would panic at a damaged page.
-            (database.check_integrity()).map_err(|error| open_error(path, error))?;
+            database
+                .check_integrity()
+                .map_err(|error| open_error(path, error))?;
             Ok(database)
         });
         Ok(Self {

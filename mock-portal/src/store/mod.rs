@@ -89,10 +89,8 @@ pub fn open(data: &Data, settings: &mut Settings) -> Result<OpenedDataFile, Data
         None => Metadata::new(&settings.release_key),
         Some(metadata) => {
             let key = metadata.release_key(file.path())?;
-            let (kept, named) = (
-                key.public().key_id(),
-                settings.release_key.public().key_id(),
-            );
+            let kept = key.public().key_id();
+            let named = settings.release_key.public().key_id();
             if data.release_key_named && kept != named {
                 let path = file.path().to_owned();
                 return Err(DataError::OtherReleaseKey { path, kept, named });

@@ -118,7 +118,8 @@ impl PendingWrites {
     /// Removes the gap-free run of changes after `durable`. Returns its last sequence number and
     /// the concatenated bytes.
     fn take_batch(&mut self, durable: u64) -> (u64, Vec<u8>) {
-        let (mut last, mut batch) = (durable, Vec::new());
+        let mut last = durable;
+        let mut batch = Vec::new();
         self.discard_changes(durable);
         while let Some(bytes) = self.changes.remove(&(last + 1)) {
             batch.extend_from_slice(&bytes);

@@ -409,7 +409,8 @@ async fn kill_under_load_loses_no_acknowledged_change() {
                 portal.url("agents_url").to_owned(),
                 portal.url("lab_url").to_owned(),
             );
-            let (sync_count, progress) = (Arc::clone(&sync_count), Arc::clone(&progress));
+            let sync_count = Arc::clone(&sync_count);
+            let progress = Arc::clone(&progress);
             let seed = rng.random();
             tasks.spawn(async move {
                 let (acknowledged, disconnected) =

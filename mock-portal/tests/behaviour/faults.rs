@@ -262,7 +262,8 @@ async fn mgr_6_faults_apply_to_manager_responses() {
     for fault in rows {
         let added = lab(&url, "POST", "/faults", rule(fault.clone())).await;
         assert_eq!(added.status, 200, "{fault}");
-        let (one, other) = (check_in().await, check_in().await);
+        let one = check_in().await;
+        let other = check_in().await;
         assert_ne!(tag(&one), tag(&other), "{fault}");
         let data = &one.json()["data"];
         let other_site = fault["snapshot"] == "other_site";

@@ -77,7 +77,8 @@ pub(crate) async fn post_json(lab: &Router, path: &str, body: Value) -> (u16, Va
 async fn verifies_exact_count_for_one_agent() {
     let harness = new_harness(Profile::Strict);
     let lab = lab(&harness);
-    let (first, second) = (harness.enroll("n1").await, harness.enroll("n2").await);
+    let first = harness.enroll("n1").await;
+    let second = harness.enroll("n2").await;
     let new = |seed| SigningKey::from_seed([seed; 32]);
     let exactly_one = |agent: &Agent| json!({"match": {"endpoint": "rotate-key", "agent": agent.id}, "exactly": 1});
 
@@ -147,7 +148,8 @@ async fn wait_returns_match_or_times_out() {
 async fn shutdown_fails_pending_waits() {
     let running = server(|_| {}).await;
     let connect = || TcpStream::connect(address(&running.lab_url));
-    let (mut waiter, mut other) = (connect().await.unwrap(), connect().await.unwrap());
+    let mut waiter = connect().await.unwrap();
+    let mut other = connect().await.unwrap();
     let wait = post("/_lab/v1/journal/wait", br#"{"match": {}}"#);
     let verify = post("/_lab/v1/journal/verify", br#"{"match": {}}"#);
     assert_eq!(exchange(&mut waiter, &verify).await.unwrap().status, 409);
@@ -279,7 +281,8 @@ fn desired(secrets: &Value, addon: &str) -> Value {
 async fn anomalous_requests_are_served_flagged_and_counted() {
     let harness = new_harness(Profile::Strict);
     let lab = lab(&harness);
-    let (mut newer, mut frequent) = (harness.enroll("n1").await, harness.enroll("n2").await);
+    let mut newer = harness.enroll("n1").await;
+    let mut frequent = harness.enroll("n2").await;
     let mut report = newer.report();
     report["mood"] = json!("good");
     report["k3s"]["nodes"] = json!(3);
@@ -389,7 +392,8 @@ async fn redacts_manager_secrets_leaked_by_host() {
 async fn export_contains_no_leaked_secrets() {
     let harness = new_harness(Profile::Strict);
     let lab = lab(&harness);
-    let (used, unused) = (token(&harness.portal, "n1"), token(&harness.portal, "n2"));
+    let used = token(&harness.portal, "n1");
+    let unused = token(&harness.portal, "n2");
     let secrets = json!({
         "hcloud_token": "canary-hcloud", "s3": {
             "endpoint": "https://s3.example", "region": "r", "bucket": "b", "folder": "c1", "access_key": "canary-access",

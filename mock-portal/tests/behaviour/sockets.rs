@@ -591,10 +591,8 @@ async fn restart_drops_in_flight_requests() {
 /// Returns a connection on which the server has read all but the last byte of a request, and that
 /// byte.
 async fn incomplete_request(server_address: SocketAddr) -> (TcpStream, Vec<u8>) {
-    let (mut busy, mut other) = (
-        TcpStream::connect(server_address).await.unwrap(),
-        TcpStream::connect(server_address).await.unwrap(),
-    );
+    let mut busy = TcpStream::connect(server_address).await.unwrap();
+    let mut other = TcpStream::connect(server_address).await.unwrap();
     let message = post(SYNC, b"{}");
     for stream in [&mut busy, &mut other] {
         assert_eq!(exchange(stream, &message).await.unwrap().status, 401);
@@ -644,10 +642,8 @@ struct LoadCounters {
 
 impl Load {
     fn start(connector: &TlsConnector, server_address: SocketAddr, agents: Vec<Agent>) -> Self {
-        let (stop, counters) = (
-            Arc::new(AtomicBool::new(false)),
-            Arc::new(LoadCounters::default()),
-        );
+        let stop = Arc::new(AtomicBool::new(false));
+        let counters = Arc::new(LoadCounters::default());
         let tasks = agents
             .into_iter()
             .map(|agent| {
@@ -745,7 +741,8 @@ async fn reset_under_load_loses_no_counts() {
     let before = lab_call(&running, "POST", "/reset").await;
     load.wait_for(|counters| &counters.unknown, 100).await;
     let counters = load.finish().await;
-    let (ok, unknown) = (counters.ok.load(Relaxed), counters.unknown.load(Relaxed));
+    let ok = counters.ok.load(Relaxed);
+    let unknown = counters.unknown.load(Relaxed);
     assert_eq!(
         (counters.other.load(Relaxed), counters.broken.load(Relaxed)),
         (0, 0),
@@ -779,7 +776,8 @@ async fn reset_under_load_loses_no_counts() {
 async fn restart_without_data_under_load_yields_unknown_agent() {
     let mut running = server(with_tls).await;
     let connector = connector(&running);
-    let (url, release_keys) = (running.agents_url.clone(), running.release_keys.clone());
+    let url = running.agents_url.clone();
+    let release_keys = running.release_keys.clone();
     let agents = fleet(&running, &connector).await;
     let load = Load::start(&connector, address(&url), agents);
     for round in 1..=3 {

@@ -68,7 +68,8 @@ impl FaultServer {
             let shared_faults = Arc::clone(&shared_faults);
             service_fn(move |request: Request<Incoming>| {
                 progress.request_begins();
-                let (shared_faults, progress) = (Arc::clone(&shared_faults), Arc::clone(&progress));
+                let shared_faults = Arc::clone(&shared_faults);
+                let progress = Arc::clone(&progress);
                 async move {
                     let number: usize = request.uri().path()[1..].parse().unwrap();
                     request.into_body().collect().await.unwrap();
@@ -303,9 +304,10 @@ async fn framing_faults_appear_on_wire() {
                 ),
             };
             assert!(is_visible, "{framing:?}: {head}");
-            let expected = match is_abrupt {
-                true => server.fin(),
-                false => Ending::Graceful,
+            let expected = if is_abrupt {
+                server.fin()
+            } else {
+                Ending::Graceful
             };
             assert_eq!(ending, expected, "{framing:?}");
         }

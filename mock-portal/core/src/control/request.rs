@@ -151,7 +151,8 @@ impl TokensInput {
             .map_err(|error| invalid_id("cluster_id", error))?,
             None => self.cluster_id.clone(),
         };
-        let (server_id, boot_image_sha256) = (self.server_id, self.boot_image_sha256);
+        let server_id = self.server_id;
+        let boot_image_sha256 = self.boot_image_sha256;
         Ok(TokenBinding {
             cluster,
             node_name,

@@ -147,7 +147,8 @@ impl EncodedResponse {
 /// The next time that is a whole multiple of `span` after the rule became active, relative to the
 /// `Date` header.
 fn next_retry_date(context: &FaultContext<'_>, span: Duration) -> Timestamp {
-    let (time_ms, activated_ms) = (context.time.unix_ms(), context.activated_at.unix_ms());
+    let time_ms = context.time.unix_ms();
+    let activated_ms = context.activated_at.unix_ms();
     let span_ms = i64::try_from(span.as_millis()).unwrap_or(i64::MAX);
     let elapsed_ms = time_ms.saturating_sub(activated_ms).checked_rem(span_ms);
     let remaining_ms = span_ms - elapsed_ms.unwrap_or(0);
@@ -240,9 +241,10 @@ fn corrupt_object(
                     is_changed = true;
                 }
             }
-            match is_changed {
-                true => fields.to_string().into_bytes(),
-                false => body.to_vec(),
+            if is_changed {
+                fields.to_string().into_bytes()
+            } else {
+                body.to_vec()
             }
         }
         Json::Milliseconds => {

@@ -241,7 +241,9 @@ impl Passage<'_> {
         }
         let rules = &self.relay.rules;
         let dialect = &rules.settings().dialect;
-        let route = (self.route.as_ref())
+        let route = self
+            .route
+            .as_ref()
             .filter(|it| dialect.success_statuses(it.endpoint).contains(&status));
         // Faults work on the canonical form. A body that none of them changes is passed on byte for byte.
         let message = route.map_or(Some(Message::Error), |it| Message::response(it.endpoint));

@@ -142,14 +142,17 @@ impl Script {
         let forced_close = must_close.then_some((length, End::Close));
         Steps {
             end: ends.chain(forced_close).min_by_key(|(until, _)| *until),
-            flipped: (self.flipped.iter())
+            flipped: self
+                .flipped
+                .iter()
                 .map(|bit| (bit.byte(length), bit.mask()))
                 .collect(),
-            writes: match self.http.contains(&Http::Writes) {
-                true => split_offsets(&response.start[response.head..])
+            writes: if self.http.contains(&Http::Writes) {
+                split_offsets(&response.start[response.head..])
                     .map(|end| (response.head + end) as u64)
-                    .collect(),
-                false => Vec::new(),
+                    .collect()
+            } else {
+                Vec::new()
             },
             slow: self.slow,
             response,
@@ -253,9 +256,10 @@ impl WireResponse {
     }
 
     fn length(&self) -> u64 {
-        match self.repeated.is_empty() {
-            true => self.start.len() as u64,
-            false => u64::MAX,
+        if self.repeated.is_empty() {
+            self.start.len() as u64
+        } else {
+            u64::MAX
         }
     }
 
@@ -422,7 +426,8 @@ static GZIP_BOMB: LazyLock<Vec<u8>> = LazyLock::new(|| {
     Compress::new(Compression::best(), false)
         .compress_vec(&spaces, &mut compressed, FlushCompress::Full)
         .expect("compression fails only with a dictionary, and none is used");
-    let (mut block_crc, mut total_crc) = (Crc::new(), Crc::new());
+    let mut block_crc = Crc::new();
+    let mut total_crc = Crc::new();
     block_crc.update(&spaces);
     (0..MEGABYTES).for_each(|_| total_crc.combine(&block_crc));
 
@@ -450,7 +455,8 @@ mod tests {
 
     /// The text that is sent, and how the connection ends.
     fn play(faults: &[Fault]) -> (String, Option<End>) {
-        let (mut sent, mut end) = (Vec::new(), None);
+        let mut sent = Vec::new();
+        let mut end = None;
         for step in steps(faults) {
             match step {
                 Step::Send(piece) => sent.extend(piece),
@@ -518,7 +524,8 @@ mod tests {
     #[test]
     fn slow_response_pauses_between_pieces() {
         let every = Duration::from_millis(5);
-        let (head, body) = (HEAD.len(), BODY.len());
+        let head = HEAD.len();
+        let body = BODY.len();
         // The slowed part, the bytes per piece and the expected write sizes.
         let cases = [
             (ResponsePart::All, 60, vec![60, head + body - 60]),

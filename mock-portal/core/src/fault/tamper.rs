@@ -226,7 +226,10 @@ fn find_foreign_document<'a>(
     sender: &Sender,
 ) -> Option<(&'a AgentId, &'a DocumentOfCluster)> {
     let own = sender.cluster.as_deref();
-    let mut others = (state.clusters.iter()).filter(|(id, _)| Some(id.as_str()) != own);
+    let mut others = state
+        .clusters
+        .iter()
+        .filter(|(id, _)| Some(id.as_str()) != own);
     others.find_map(|(_, cluster)| Some((cluster.agents.first()?, cluster.document.as_ref()?)))
 }
 
@@ -297,7 +300,9 @@ pub(super) fn tamper_with_manifest(
             }
         }
         Manifest::OtherVersion => {
-            let canonical = (portal.settings().dialect)
+            let canonical = portal
+                .settings()
+                .dialect
                 .to_canonical(protocol::dialect::Message::Manifest, &signed.payload);
             let mut manifest: Value =
                 serde_json::from_slice(&canonical.unwrap_or_default()).unwrap_or_default();

@@ -154,14 +154,16 @@ impl Manager {
             since: now,
             count: 0,
         });
-        let is_over_limit = (self.settings.refusals_max).is_some_and(|max| recent.count >= max);
-        let mut response = match is_over_limit && self.settings.locks_out_addresses {
-            true => too_many_requests(recent, now),
-            false => {
-                let caller = self.authenticate(key.as_deref(), request);
-                let result = caller.and_then(|caller| handler(&mut state, &caller, body));
-                result.unwrap_or_else(reject)
-            }
+        let is_over_limit = self
+            .settings
+            .refusals_max
+            .is_some_and(|max| recent.count >= max);
+        let mut response = if is_over_limit && self.settings.locks_out_addresses {
+            too_many_requests(recent, now)
+        } else {
+            let caller = self.authenticate(key.as_deref(), request);
+            let result = caller.and_then(|caller| handler(&mut state, &caller, body));
+            result.unwrap_or_else(reject)
         };
         if is_over_limit && response.status >= 400 {
             response = too_many_requests(recent, now);
@@ -212,9 +214,10 @@ impl Manager {
         let forwarded = ["x-real-ip", "x-forwarded-for"];
         let is_forwarded = forwarded.iter().any(|name| request.header(name).is_some());
         request.peer.to_canonical().is_loopback()
-            && match self.settings.believes_forwarded {
-                true => forwarded.into_iter().all(claims_local),
-                false => !is_forwarded,
+            && if self.settings.believes_forwarded {
+                forwarded.into_iter().all(claims_local)
+            } else {
+                !is_forwarded
             }
     }
 

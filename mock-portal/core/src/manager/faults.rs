@@ -45,9 +45,10 @@ impl Manager {
             None => {
                 // The Manager does not know the ETag of a snapshot that a fault modifies, so the
                 // fault handles `If-None-Match`.
-                let (tags, headers): (Vec<(&str, &[u8])>, Vec<_>) = (request.headers.iter())
-                    .copied()
-                    .partition(|(name, _)| *name == "if-none-match" && faults.has_snapshot_fault());
+                let (tags, headers): (Vec<(&str, &[u8])>, Vec<_>) =
+                    request.headers.iter().copied().partition(|(name, _)| {
+                        *name == "if-none-match" && faults.has_snapshot_fault()
+                    });
                 let sent_tag = tags.first().and_then(|(_, tag)| str::from_utf8(tag).ok());
                 let request = ManagerRequest {
                     headers: &headers,

@@ -121,7 +121,9 @@ impl Manager {
             ..
         } = input.section(&self.seed);
         let password = relayhost.and_then(|relay| relay.password);
-        let secrets = (dkim.into_iter().map(|key| key.private_key))
+        let secrets = dkim
+            .into_iter()
+            .map(|key| key.private_key)
             .chain(unsubscribe.keys.into_iter().map(|key| key.secret))
             .chain(password);
         for PlaintextSecret(secret) in secrets {

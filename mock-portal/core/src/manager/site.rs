@@ -172,7 +172,9 @@ impl SiteInput {
     /// Builds the desired state of the site's hosts.
     pub(super) fn snapshot(&self, id: SiteId) -> Result<Snapshot, InvalidSite> {
         let mut nginx = Nginx {
-            external_domains: (self.domains.iter())
+            external_domains: self
+                .domains
+                .iter()
                 .map(|domain| Domain {
                     name: domain.name.clone(),
                 })

@@ -125,8 +125,8 @@ fn lists_agents_in_pages_with_filters() {
     lab.sync_ok(&mut agents[0]);
 
     let list_ids = |query: Value| {
-        let (mut query, mut ids): (AgentsQuery, Vec<AgentId>) =
-            (serde_json::from_value(query).unwrap(), Vec::new());
+        let mut query: AgentsQuery = serde_json::from_value(query).unwrap();
+        let mut ids: Vec<AgentId> = Vec::new();
         loop {
             let page = lab.portal.control(lab.now).agents(&query).unwrap();
             assert!(page.agents.len() <= query.limit.unwrap_or(100) as usize);
@@ -343,7 +343,8 @@ fn release_signed_elsewhere_is_served_unchanged() {
 fn sign_6_status_426_names_a_release() {
     let mut lab = Lab::with(|settings| settings.minimum_protocol = 2);
     let mut old = Lab::new();
-    let (mut a, mut b) = (old.agent("clu_a", "n", 1), old.agent("clu_b", "n", 2));
+    let mut a = old.agent("clu_a", "n", 1);
+    let mut b = old.agent("clu_b", "n", 2);
     old.set_desired("clu_a", desired());
     for changes in &old.changes {
         lab.portal.restore(changes);

@@ -160,7 +160,8 @@ fn op_9_rotation_is_idempotent() {
 #[test]
 fn op_9_second_rotation_replaces_pending_key() {
     let (mut lab, mut old) = one_agent();
-    let (mut second, mut third) = (old.with_keys(2), old.with_keys(3));
+    let mut second = old.with_keys(2);
+    let mut third = old.with_keys(3);
     let request = old.rotation_to(&second);
     rotate(&mut lab, &old, &request);
     let request = old.rotation_to(&third);
@@ -254,7 +255,8 @@ fn key_1_rotation_rejects_invalid_keys_and_proofs() {
 #[test]
 fn key_1_key_cannot_be_registered_twice() {
     let (mut lab, first) = one_agent();
-    let (second, third) = (first.with_keys(2), first.with_keys(3));
+    let second = first.with_keys(2);
+    let third = first.with_keys(3);
     for new in [&second, &third] {
         let request = first.rotation_to(new);
         rotate(&mut lab, &first, &request);

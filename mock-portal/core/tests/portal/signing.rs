@@ -850,7 +850,8 @@ fn ans_7_status_429_includes_retry_after() {
         seconds: 30,
     };
     let mut lab = Lab::with(|settings| settings.rate_limits.per_agent = Some(limit));
-    let (mut first, mut other) = (lab.agent("clu_a", "a", 1), lab.agent("clu_a", "b", 2));
+    let mut first = lab.agent("clu_a", "a", 1);
+    let mut other = lab.agent("clu_a", "b", 2);
     assert_eq!(outcome(&lab.sync(&mut first)), "200");
     assert_eq!(outcome(&lab.sync(&mut first)), "200");
     let response = lab.sync(&mut first);
@@ -889,20 +890,19 @@ fn typed_and_raw_calls_give_same_replies() {
             agent.reports += u64::from(step > 3);
             let request = Request::Sync(report);
             let at = UnixSeconds(lab.seconds().0 + if step == 5 { 90 } else { 0 });
-            let response = match typed {
-                true => {
-                    let mut fingerprint = [0; 16];
-                    fingerprint[..8].copy_from_slice(&at.0.to_le_bytes());
-                    let (agent, key) = (Some(agent.id().clone()), agent.signing.public());
-                    lab.send_typed(TypedCall {
-                        agent,
-                        key,
-                        at,
-                        fingerprint,
-                        request,
-                    })
-                }
-                false => lab.send(&TestRequest::signed(&agent, &request, at)),
+            let response = if typed {
+                let mut fingerprint = [0; 16];
+                fingerprint[..8].copy_from_slice(&at.0.to_le_bytes());
+                let (agent, key) = (Some(agent.id().clone()), agent.signing.public());
+                lab.send_typed(TypedCall {
+                    agent,
+                    key,
+                    at,
+                    fingerprint,
+                    request,
+                })
+            } else {
+                lab.send(&TestRequest::signed(&agent, &request, at))
             };
             replies.push(response.into_reply());
         }

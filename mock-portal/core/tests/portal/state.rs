@@ -343,7 +343,8 @@ fn restored(world: &World) -> Result<Portal, TestCaseError> {
 /// Rebuilds the portal from a serialized snapshot of the first half of the changes, and replays the
 /// second half.
 fn restored_from_snapshot(world: &World) -> Portal {
-    let (settings, changes) = (world.lab.portal.settings(), &world.lab.changes);
+    let settings = world.lab.portal.settings();
+    let changes = &world.lab.changes;
     let (before, after) = changes.split_at(changes.len() / 2);
     let first = Portal::new(settings.clone());
     before.iter().for_each(|changes| first.restore(changes));
@@ -398,8 +399,10 @@ proptest! {
         world.lab.advance_secs(1);
         second.advance_secs(1);
         for agent in &world.agents {
-            let (mut one, mut other) = (agent.clone(), agent.clone());
-            let (one, other) = (world.lab.sync(&mut one), second.sync(&mut other));
+            let mut one = agent.clone();
+            let mut other = agent.clone();
+            let one = world.lab.sync(&mut one);
+            let other = second.sync(&mut other);
             prop_assert_eq!(outcome(&one), outcome(&other));
         }
     }
@@ -451,7 +454,8 @@ fn concurrent_requests_lose_no_changes() {
     let agents: Vec<Agent> = (0..8)
         .map(|n| lab.agent(&format!("clu_{n}"), "n", n))
         .collect();
-    let (portal, now) = (&lab.portal, lab.now);
+    let portal = &lab.portal;
+    let now = lab.now;
     let sequences: Vec<u64> = std::thread::scope(|scope| {
         let threads: Vec<_> = agents
             .iter()

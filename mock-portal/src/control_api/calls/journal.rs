@@ -44,7 +44,9 @@ pub(super) fn journal(
         filter.since,
     ) {
         (false, _) => api.journal.page(&filter),
-        (true, None) => (api.journal).in_flight(&filter.matching, limit, filter.bodies),
+        (true, None) => api
+            .journal
+            .in_flight(&filter.matching, limit, filter.bodies),
         (true, Some(_)) => {
             return Err(ControlApiError::invalid(
                 "in_flight cannot be combined with since: a request gets its number when it ends",
