@@ -367,7 +367,7 @@ pub(crate) fn by_agents(capacity: &Capacity) -> Vec<Value> {
             [agents as f64, end],
         )
     };
-    let marks = Vec::from_iter(capacity.upper_bound.map(beyond));
+    let marks: Vec<_> = capacity.upper_bound.map(beyond).into_iter().collect();
     let chart = |title: &str, unit, meaning, lines: Vec<Line<'_>>| {
         let plot = Plot {
             title: title.to_owned(),

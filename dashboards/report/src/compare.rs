@@ -116,7 +116,8 @@ fn setup_differences(baseline: ComparedRun<'_>, candidate: ComparedRun<'_>) -> C
     let baseline = baseline.result;
     let candidate = candidate.result;
     let differs = |property: &str, get: fn(&RunResult) -> String| {
-        let (a, b) = (get(baseline), get(candidate));
+        let a = get(baseline);
+        let b = get(candidate);
         (a != b).then(|| format!("{property}: {a} in the baseline, {b} in the candidate"))
     };
     let incomparable = [

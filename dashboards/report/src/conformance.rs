@@ -40,7 +40,7 @@ pub fn html(verdict: Verdict, reason: &str, about: &str, cases: &[CaseReport<'_>
         let exchanges = all
             .iter()
             .map(|it| evidence::exchange(it, index == 0 && it.problem.is_some()));
-        json!({"name": case.id, "file": file, "details": case.details.join("\n"), "exchanges": Vec::from_iter(exchanges)})
+        json!({"name": case.id, "file": file, "details": case.details.join("\n"), "exchanges": exchanges.into_iter().collect::<Vec<_>>()})
     });
     text::markup(
         include_str!("report.html"),
@@ -50,7 +50,7 @@ pub fn html(verdict: Verdict, reason: &str, about: &str, cases: &[CaseReport<'_>
             "reason": reason,
             "about": about,
             "problems": table("Cases that did not pass", false),
-            "evidence": Vec::from_iter(evidence),
+            "evidence": evidence.into_iter().collect::<Vec<_>>(),
             "tables": [table("Passed cases", true)],
         }),
     )

@@ -16,7 +16,7 @@ pub(crate) fn by_check(details: &Details) -> Vec<Value> {
             let first = cited.or_else(|| problems().position(|it| it.is_some()));
             let exchanges = it.exchanges.iter().enumerate();
             let exchanges = exchanges.map(|(position, it)| exchange(it, index == 0 && Some(position) == first));
-            json!({"name": it.name, "expected": it.expected, "file": it.file_name(index), "exchanges": Vec::from_iter(exchanges)})
+            json!({"name": it.name, "expected": it.expected, "file": it.file_name(index), "exchanges": exchanges.into_iter().collect::<Vec<_>>()})
         })
         .collect()
 }
@@ -53,15 +53,19 @@ fn indented(json: &str) -> String {
     if !json.trim_start().starts_with('{') {
         return json.to_owned();
     }
-    let (mut text, mut depth) = (String::new(), 0_usize);
-    let (mut is_quoted, mut is_escaped, mut previous) = (false, false, ' ');
+    let mut text = String::new();
+    let mut depth = 0_usize;
+    let mut is_quoted = false;
+    let mut is_escaped = false;
+    let mut previous = ' ';
     for c in json.chars() {
         if is_quoted {
             (is_quoted, is_escaped) = (is_escaped || c != '"', !is_escaped && c == '\\');
         } else if c.is_whitespace() {
             continue;
         } else {
-            let (opens, closes) = (matches!(previous, '{' | '['), matches!(c, '}' | ']'));
+            let opens = matches!(previous, '{' | '[');
+            let closes = matches!(c, '}' | ']');
             depth = (depth + usize::from(opens)).saturating_sub(closes.into());
             if opens != closes || previous == ',' {
                 text.push('\n');

@@ -48,7 +48,10 @@ pub(crate) fn markdown(details: &Details) -> String {
         0 => String::new(),
         count => format!("\nAnd {}.\n", pluralize(count, "more incident")),
     };
-    format!("\n## Findings\n\n{}{omitted}", String::from_iter(items))
+    format!(
+        "\n## Findings\n\n{}{omitted}",
+        items.into_iter().collect::<String>()
+    )
 }
 
 /// One line for each finding.

@@ -9,13 +9,16 @@ pub(crate) fn by_expectation(result: &RunResult) -> Vec<Value> {
     let event =
         |it: &HistoryEvent| json!({"time": it.time(), "kind": it.kind, "text": it.to_string()});
     let history = |it: &AgentHistory| {
-        let events = Vec::from_iter(it.events.iter().map(event));
+        let events: Vec<_> = it.events.iter().map(event).collect();
         json!({"title": it.title(), "events": events})
     };
-    let failed = (result.expectations.iter()).filter(|it| !it.histories().is_empty());
+    let failed = result
+        .expectations
+        .iter()
+        .filter(|it| !it.histories().is_empty());
     failed
         .map(|it| {
-            let agents = Vec::from_iter(it.histories().iter().map(history));
+            let agents: Vec<_> = it.histories().iter().map(history).collect();
             json!({"expectation": it.text, "agents": agents})
         })
         .collect()

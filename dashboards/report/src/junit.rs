@@ -76,7 +76,7 @@ fn render(
                 Verdict::Skipped => Some("skipped"),
                 _ => Some("error"),
             };
-            let mut lines = Vec::from_iter(element.is_none().then_some(&message));
+            let mut lines: Vec<_> = element.is_none().then_some(&message).into_iter().collect();
             lines.extend(output.iter().filter(|_| index == 0));
             json!({"name": name, "element": element, "message": message, "output": lines, "time": time})
         })

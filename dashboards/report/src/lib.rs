@@ -108,11 +108,10 @@ pub fn markdown(result: &RunResult) -> String {
 #[doc(hidden)]
 pub fn markdown_with_details(result: &RunResult, details: &Details) -> String {
     let Conclusion { sentence, remarks } = conclusion(result, details);
-    let remarks = String::from_iter(
-        remarks
-            .iter()
-            .map(|it| format!("- {}\n\n", text::markdown(it))),
-    );
+    let remarks: String = remarks
+        .iter()
+        .map(|it| format!("- {}\n\n", text::markdown(it)))
+        .collect();
     let [scenario, reason, about] =
         [&result.run.scenario, &sentence, &tables::about(result)].map(|it| text::markdown(it));
     let mut page = format!(

@@ -174,7 +174,7 @@ fn lay_out_lanes(marks: &[Mark], end: f64, char_width: f64, lanes_max: usize) ->
             None => omitted += names.len(),
         }
     }
-    json!({"rows": Value::from_iter(rows.into_iter().map(lane)), "omitted": omitted})
+    json!({"rows": rows.into_iter().map(lane).collect::<Value>(), "omitted": omitted})
 }
 
 /// Gives each text the space up to its neighbour, because it needs a larger share of a narrow chart.

@@ -101,20 +101,22 @@ impl Plot<'_> {
         });
         let values = lines.iter().map(|(line, _)| {
             let values = line.values.iter();
-            Value::from_iter(values.map(|it| it.map_or(Value::Null, compact)))
+            values
+                .map(|it| it.map_or(Value::Null, compact))
+                .collect::<Value>()
         });
         let data = json!({
             "axis": self.axis,
             "end": self.end,
             "unit": self.unit,
             "positions": self.positions,
-            "lines": Value::from_iter(values),
+            "lines": values.into_iter().collect::<Value>(),
             "marks": self.marks,
         });
         json!({
             "title": self.title,
             "end": self.end,
-            "lines": Value::from_iter(drawn),
+            "lines": drawn.into_iter().collect::<Value>(),
             "x_ticks": ticks(&(0.0..self.end), self.axis.tick_step(self.end), |it| self.axis.format(it)),
             "y_ticks": ticks(&range, round_step((range.end - range.start) / Y_INTERVALS_MAX), |it| self.unit.format(it)),
             "bands": marks::bands(self.marks, self.end),

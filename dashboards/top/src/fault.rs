@@ -53,9 +53,10 @@ impl Fault {
 
     /// Such as `25 s left`.
     pub(crate) fn time_left(&self, now: &Snapshot) -> String {
-        match self.window.until >= now.duration {
-            true => "until the end".to_owned(),
-            false => format!("{} left", countdown(self.window.until, now.at)),
+        if self.window.until >= now.duration {
+            "until the end".to_owned()
+        } else {
+            format!("{} left", countdown(self.window.until, now.at))
         }
     }
 

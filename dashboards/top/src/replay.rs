@@ -82,10 +82,7 @@ impl Replay {
 
     /// The status label for the title bar, such as `PAUSED`.
     pub fn status(&self) -> String {
-        let label = match self.is_playing {
-            true => "PLAYING",
-            false => "PAUSED",
-        };
+        let label = if self.is_playing { "PLAYING" } else { "PAUSED" };
         match self.doublings {
             0 => label.to_owned(),
             _ => format!("{label} {}x", self.speed()),

@@ -43,13 +43,12 @@ pub(crate) fn draw_lines(theme: Theme, buffer: &mut Buffer, area: Rect, lines: &
     let area = area.intersection(buffer.area);
     for (row, line) in (area.top()..area.bottom()).zip(lines) {
         let text = line.to_string();
-        match display_width(text.trim_end()) > usize::from(area.width) {
-            true => {
-                let length = truncated_length(theme, &text, usize::from(area.width));
-                let line = truncate_line(theme, line, length);
-                buffer.set_line(area.left(), row, &line, area.width)
-            }
-            false => buffer.set_line(area.left(), row, line, area.width),
+        if display_width(text.trim_end()) > usize::from(area.width) {
+            let length = truncated_length(theme, &text, usize::from(area.width));
+            let line = truncate_line(theme, line, length);
+            buffer.set_line(area.left(), row, &line, area.width)
+        } else {
+            buffer.set_line(area.left(), row, line, area.width)
         };
     }
 }
@@ -82,12 +81,16 @@ fn truncated_length(theme: Theme, text: &str, width: usize) -> usize {
     let prefix: String = text.chars().take_while(fits).collect();
     let word_tail = text[prefix.len()..].split(' ').next().unwrap_or_default();
     let word_head = prefix.rsplit(' ').next().unwrap_or_default();
-    let is_number = (word_head.chars().chain(word_tail.chars())).any(|char| char.is_ascii_digit());
+    let is_number = word_head
+        .chars()
+        .chain(word_tail.chars())
+        .any(|char| char.is_ascii_digit());
     // Split the word anyway if it alone is wider than the available space.
     let is_only_word = prefix.trim_start().len() == word_head.len();
-    let retained = match is_number && !word_tail.is_empty() && !is_only_word {
-        true => &prefix[..prefix.len() - word_head.len()],
-        false => &prefix,
+    let retained = if is_number && !word_tail.is_empty() && !is_only_word {
+        &prefix[..prefix.len() - word_head.len()]
+    } else {
+        &prefix
     };
     retained.trim_end().chars().count()
 }
@@ -125,7 +128,8 @@ pub(crate) fn wrapped(text: &str, width: usize, indent: usize) -> Vec<String> {
     let text = text.replace(" %", &format!("{NO_BREAK_SPACE}%"));
     // Drop an indent that would leave too little space.
     let indent = if indent > width / 2 { 0 } else { indent };
-    let (mut rows, mut row) = (Vec::new(), String::new());
+    let mut rows = Vec::new();
+    let mut row = String::new();
     let mut used = 0;
     let mut next = |row: &mut String, used: &mut usize| {
         rows.push(finish_row(row));
@@ -171,7 +175,8 @@ pub(crate) fn page(
     height: u16,
     scroll: &Scroll,
 ) -> Vec<Line<'static>> {
-    let (total, height) = (lines.len(), usize::from(height));
+    let total = lines.len();
+    let height = usize::from(height);
     let first = scroll.clamp(total, height);
     let mut page: Vec<_> = lines.into_iter().skip(first).take(height).collect();
     let below = total.saturating_sub(first + height);
@@ -216,12 +221,11 @@ pub(crate) fn rule_with_note(theme: Theme, width: u16, heading: &str, note: &str
 /// number.
 pub(crate) fn fit_width(theme: Theme, text: &str, width: usize) -> String {
     let text = theme.text(text);
-    let mut fitted: String = match display_width(&text) <= width {
-        true => text.into_owned(),
-        false => {
-            let prefix = text.chars().take(truncated_length(theme, &text, width));
-            prefix.chain(theme.ellipsis().chars()).collect()
-        }
+    let mut fitted: String = if display_width(&text) <= width {
+        text.into_owned()
+    } else {
+        let prefix = text.chars().take(truncated_length(theme, &text, width));
+        prefix.chain(theme.ellipsis().chars()).collect()
     };
     while display_width(&fitted) > width {
         fitted.pop();
@@ -258,9 +262,10 @@ pub(crate) fn column_width<'a>(cells: impl Iterator<Item = &'a String>) -> usize
 pub(crate) fn flow(items: Vec<Span<'static>>, width: u16) -> Vec<Line<'static>> {
     let width = usize::from(width);
     let tight: usize = items.iter().map(|item| 1 + item.width()).sum();
-    let gap = match tight <= width && tight + items.len() > width {
-        true => " ",
-        false => "  ",
+    let gap = if tight <= width && tight + items.len() > width {
+        " "
+    } else {
+        "  "
     };
     let mut rows: Vec<Line<'static>> = Vec::new();
     for item in items {

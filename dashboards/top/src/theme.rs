@@ -42,10 +42,7 @@ pub(crate) enum Tone {
 impl Theme {
     pub(crate) fn style(self, tone: Tone) -> Style {
         let plain = Style::new();
-        let coloured = |color: Color| match self.color {
-            true => plain.fg(color),
-            false => plain,
-        };
+        let coloured = |color: Color| if self.color { plain.fg(color) } else { plain };
         match tone {
             Tone::Plain => plain,
             Tone::Heading => coloured(Color::Cyan).add_modifier(Modifier::BOLD),
@@ -62,30 +59,29 @@ impl Theme {
 
     /// The background of a fault period in a chart.
     pub(crate) const fn shading(self) -> Style {
-        match self.color {
-            true => Style::new().bg(SHADING),
-            false => Style::new(),
+        if self.color {
+            Style::new().bg(SHADING)
+        } else {
+            Style::new()
         }
     }
 
     /// The marker for truncated text.
     pub(crate) const fn ellipsis(self) -> &'static str {
-        match self.ascii {
-            true => "...",
-            false => "…",
-        }
+        if self.ascii { "..." } else { "…" }
     }
 
     /// Applies the substitutions that change a text's width. Call this before layout, so that
     /// measured and drawn widths agree.
     pub(crate) fn text(self, text: &str) -> Cow<'_, str> {
-        match self.ascii && text.contains(['…', '≤', '≥']) {
-            true => Cow::Owned(
+        if self.ascii && text.contains(['…', '≤', '≥']) {
+            Cow::Owned(
                 text.replace('…', "...")
                     .replace('≤', "<=")
                     .replace('≥', ">="),
-            ),
-            false => Cow::Borrowed(text),
+            )
+        } else {
+            Cow::Borrowed(text)
         }
     }
 

@@ -39,16 +39,17 @@ impl TimeCharts<'_> {
                 (0..points.len()).map(|point| rare.iter().map(|(_, counts)| counts[point]).sum());
             outcomes.push(("other".to_owned(), sums.collect()));
         }
-        let rates = Vec::from_iter(outcomes.iter().map(|(name, counts)| {
-            Line {
+        let rates: Vec<_> = outcomes
+            .iter()
+            .map(|(name, counts)| Line {
                 name,
                 values: points
                     .iter()
                     .zip(counts)
                     .map(|(point, count)| point.rate(*count))
                     .collect(),
-            }
-        }));
+            })
+            .collect();
         let times = [("p50", 0.5), ("p95", 0.95), ("p99", 0.99)].map(|(name, quantile)| Line {
             name,
             values: points

@@ -115,9 +115,10 @@ fn row_at(index: u64, page: &AgentPage) -> Option<&AgentRow> {
 
 pub(super) fn lines(scene: &Scene<'_>, body: Rect) -> Vec<Line<'static>> {
     let Some(page) = &scene.now.agents_shown else {
-        let text = match scene.key_hints.is_replay() {
-            true => " Individual agents are shown only during a run; results contain totals.",
-            false => " No agent data yet.",
+        let text = if scene.key_hints.is_replay() {
+            " Individual agents are shown only during a run; results contain totals."
+        } else {
+            " No agent data yet."
         };
         return vec![Line::default(), line(scene.theme, Tone::Plain, text)];
     };
@@ -159,10 +160,11 @@ fn list(scene: &Scene<'_>, page: &AgentPage, width: u16, height: u16) -> Vec<Lin
         (false, "") => String::new(),
         (false, filter) => format!(" with /{filter}"),
     };
-    let heading = match browser.is_current(page) {
-        true => format!("Agents: {}{filter}", grouped(page.matching)),
+    let heading = if browser.is_current(page) {
+        format!("Agents: {}{filter}", grouped(page.matching))
+    } else {
         // The rows below still belong to the previous filter.
-        false => format!("Agents: -{filter}"),
+        format!("Agents: -{filter}")
     };
     let mut lines = vec![rule(scene.theme, width, &heading)];
     let columns = Columns::for_width(usize::from(width));
@@ -315,24 +317,23 @@ impl Columns {
     fn row(&self, scene: &Scene<'_>, cell: impl Fn(Column) -> String) -> String {
         let cells = self.0.iter().map(|(column, width)| {
             let text = cell(*column);
-            match column.is_numeric() {
-                true => format!("{text:>width$}"),
-                false => {
-                    // Leave two spaces after a number, and one after a text.
-                    let before = usize::from(*column == Column::LastRequest) * 2;
-                    let room = width - before - 1;
-                    // `sync 409` reads better than `sync 409 cl…`.
-                    let status = text
-                        .rsplit_once(' ')
-                        .map(|(start, _)| start)
-                        .filter(|start| {
-                            *column == Column::LastRequest
-                                && text.len() > room
-                                && start.ends_with(|c: char| c.is_ascii_digit())
-                        });
-                    let text = fit_width(scene.theme, status.unwrap_or(&text), room);
-                    format!("{:before$}{text} ", "")
-                }
+            if column.is_numeric() {
+                format!("{text:>width$}")
+            } else {
+                // Leave two spaces after a number, and one after a text.
+                let before = usize::from(*column == Column::LastRequest) * 2;
+                let room = width - before - 1;
+                // `sync 409` reads better than `sync 409 cl…`.
+                let status = text
+                    .rsplit_once(' ')
+                    .map(|(start, _)| start)
+                    .filter(|start| {
+                        *column == Column::LastRequest
+                            && text.len() > room
+                            && start.ends_with(|c: char| c.is_ascii_digit())
+                    });
+                let text = fit_width(scene.theme, status.unwrap_or(&text), room);
+                format!("{:before$}{text} ", "")
             }
         });
         cells.collect()

@@ -103,7 +103,9 @@ impl TimeChart {
         if plot.is_empty() {
             return;
         }
-        let columns: Vec<_> = (self.series.iter())
+        let columns: Vec<_> = self
+            .series
+            .iter()
             .map(|series| self.by_column(series, time))
             .collect();
         let values = columns.iter().flatten().flatten().map(|point| point.1);
@@ -111,9 +113,10 @@ impl TimeChart {
         let segments: Vec<_> = columns.iter().map(|it| segments(it)).collect();
         let mut datasets = Vec::new();
         for (series, segments) in self.series.iter().zip(&segments) {
-            let marker = match uses_symbols(scene.theme) {
-                true => Marker::Custom(series.symbol),
-                false => Marker::Braille,
+            let marker = if uses_symbols(scene.theme) {
+                Marker::Custom(series.symbol)
+            } else {
+                Marker::Braille
             };
             datasets.extend(segments.iter().map(|it| {
                 Dataset::default()
@@ -133,7 +136,9 @@ impl TimeChart {
 
     /// Reduces a series to one point per column, in the coordinates of the plot.
     fn by_column(&self, series: &Series, time: &TimeAxis) -> Vec<Option<(f64, f64)>> {
-        let columns = (series.points).chunk_by(|a, b| time.column(a.0) == time.column(b.0));
+        let columns = series
+            .points
+            .chunk_by(|a, b| time.column(a.0) == time.column(b.0));
         let point = |points: &[(f64, Option<f64>)]| {
             let values = points.iter().map(|point| point.1);
             let value = match self.unit {

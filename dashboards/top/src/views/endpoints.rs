@@ -40,7 +40,9 @@ pub(super) fn requests(scene: &Scene<'_>, width: u16) -> Vec<Line<'static>> {
         return vec![Line::default(), line(theme, Tone::Plain, text)];
     }
     let total = scene.now.account.total();
-    let label_width = (total.ended.counted())
+    let label_width = total
+        .ended
+        .counted()
         .map(|(outcome, _)| labels::outcome(outcome).len() + 1)
         .fold(LABEL_WIDTH_MIN, usize::max);
     // No count in a column exceeds its number of scheduled requests.
@@ -102,9 +104,10 @@ pub(super) fn requests(scene: &Scene<'_>, width: u16) -> Vec<Line<'static>> {
         .iter()
         .filter(|outcome| total.ended[**outcome] > 0);
     for outcome in outcomes {
-        let tone = match outcome.is_success() {
-            true => Tone::Good,
-            false => Tone::Bad,
+        let tone = if outcome.is_success() {
+            Tone::Good
+        } else {
+            Tone::Bad
         };
         let name = labels::outcome(*outcome);
         lines.push(row(&name, tone, &|counters| counters.ended[*outcome]));

@@ -94,10 +94,8 @@ fn charts(scene: &Scene<'_>) -> [TimeChart; 4] {
             value,
         )],
     };
-    let (now, connections) = (
-        scene.now.generator,
-        grouped(scene.now.gauges[Gauge::Connected]),
-    );
+    let now = scene.now.generator;
+    let connections = grouped(scene.now.gauges[Gauge::Connected]);
     [
         chart(
             "CPU, % of a core",

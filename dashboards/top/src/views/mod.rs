@@ -212,7 +212,10 @@ fn right_title(scene: &Scene<'_>, width: usize, tabs_width: usize) -> String {
     let elapsed = scene.now.at.format_whole_seconds();
     let progress = format!("{elapsed} of {}", scene.now.duration.format_whole_seconds());
     let join = |labels: [&str; 4]| {
-        let labels = Vec::from_iter(labels.into_iter().filter(|label| !label.is_empty()));
+        let labels: Vec<_> = labels
+            .into_iter()
+            .filter(|label| !label.is_empty())
+            .collect();
         format!(" {} ", labels.join(" "))
     };
     let long = join([frozen, paused[0], scene.status, &progress]);

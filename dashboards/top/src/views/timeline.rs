@@ -48,22 +48,21 @@ fn steps(scene: &Scene<'_>, width: u16) -> Vec<Line<'static>> {
         );
         lines.push(line(theme, Tone::Muted, names));
     }
-    let faults: BTreeMap<usize, &Fault> = (scene.faults.iter())
+    let faults: BTreeMap<usize, &Fault> = scene
+        .faults
+        .iter()
         .filter_map(|fault| Some((fault.step?, fault)))
         .collect();
     for (index, step) in steps.iter().enumerate() {
         let (tone, time, description) = describe_step(scene, step, faults.get(&index).copied());
         let due = step.due.format_elapsed();
-        let rows = match width >= WIDE {
-            true => {
-                let text = format!(" {due:<DUE_WIDTH$}{time:<DONE_WIDTH$}{description}");
-                wrapped(&text, width, 1 + DUE_WIDTH + DONE_WIDTH)
-            }
-            false => {
-                let mut rows = vec![format!(" {due}, {time}")];
-                rows.extend(wrapped(&format!("   {description}"), width, 3));
-                rows
-            }
+        let rows = if width >= WIDE {
+            let text = format!(" {due:<DUE_WIDTH$}{time:<DONE_WIDTH$}{description}");
+            wrapped(&text, width, 1 + DUE_WIDTH + DONE_WIDTH)
+        } else {
+            let mut rows = vec![format!(" {due}, {time}")];
+            rows.extend(wrapped(&format!("   {description}"), width, 3));
+            rows
         };
         lines.extend(rows.into_iter().map(|text| line(theme, tone, text)));
     }

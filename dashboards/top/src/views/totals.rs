@@ -22,7 +22,8 @@ const NAME_WIDTH: usize = 11;
 const CELL_WIDTH: usize = 11;
 
 pub(super) fn lines(scene: &Scene<'_>, endpoints: &[Endpoint], width: u16) -> Vec<Line<'static>> {
-    let (theme, details) = (scene.theme, scene.details);
+    let theme = scene.theme;
+    let details = scene.details;
     let columns = usize::from(width).saturating_sub(NAME_WIDTH + 1) / CELL_WIDTH;
     let row = |tone, name: &str, cells: &[String]| {
         let cells: String = cells
@@ -83,7 +84,9 @@ pub(super) fn lines(scene: &Scene<'_>, endpoints: &[Endpoint], width: u16) -> Ve
 
 /// The upper bound and the count of each bucket, in steps of 1, 2 and 5, from the first sample to the last.
 fn buckets(times: &Histogram) -> Vec<(Micros, u64)> {
-    let (mut buckets, mut below, total) = (Vec::new(), 0, times.count());
+    let mut buckets = Vec::new();
+    let mut below = 0;
+    let total = times.count();
     for bound in (1..13).flat_map(|power| [1, 2, 5].map(|it| Micros(it * 10_u64.pow(power)))) {
         let within = times.count_within(bound);
         if within > 0 && below < total {

@@ -17,7 +17,8 @@ pub(super) struct Panel {
 
 /// The active fault rules, with the one that ends next first.
 pub(super) fn rules(scene: &Scene<'_>) -> Vec<Line<'static>> {
-    let (theme, now) = (scene.theme, scene.now);
+    let theme = scene.theme;
+    let now = scene.now;
     let active = scene.faults.iter().filter(|it| it.is_active(now.at));
     let mut active: Vec<&Fault> = active.collect();
     active.sort_by_key(|fault| fault.window.until);
@@ -44,9 +45,10 @@ pub(super) fn rules(scene: &Scene<'_>) -> Vec<Line<'static>> {
 
 pub(super) fn next_step(scene: &Scene<'_>) -> Option<Line<'static>> {
     let step = timeline::next_step(scene.now)?;
-    let label = match step.due > scene.now.at {
-        true => format!(" Next in {}: ", countdown(step.due, scene.now.at)),
-        false => " Next: ".to_owned(),
+    let label = if step.due > scene.now.at {
+        format!(" Next in {}: ", countdown(step.due, scene.now.at))
+    } else {
+        " Next: ".to_owned()
     };
     Some(Line::from(vec![
         span(scene.theme, Tone::Accent, label),
