@@ -260,7 +260,9 @@ impl AddonsApi<'_> {
         now: Monotonic,
     ) -> &mut SimObject {
         if let Body::Chart { release, .. } = &body {
-            (self.addons.releases).insert(release.clone(), Installed::There);
+            self.addons
+                .releases
+                .insert(release.clone(), Installed::There);
         }
         let uids = &mut *self.uids;
         let stored = self.addons.objects.entry(id.clone()).or_insert_with(|| {
@@ -493,7 +495,9 @@ fn body(object: &Object) -> Body {
             chart: text("chart").unwrap_or_default().to_owned(),
         },
         ObjectKind::Platform => Body::Platform {
-            is_empty: (spec.get("components").and_then(|it| it.as_array()))
+            is_empty: spec
+                .get("components")
+                .and_then(|it| it.as_array())
                 .is_none_or(|components| components.is_empty()),
         },
         ObjectKind::HelmChartConfig | ObjectKind::Secret => Body::Plain,
@@ -524,7 +528,8 @@ mod tests {
             name: "web".to_owned(),
             namespace: NAMESPACE.to_owned(),
         };
-        let (costs, start) = (AddonCosts::default(), Monotonic::default());
+        let costs = AddonCosts::default();
+        let start = Monotonic::default();
         for hook_fails in [false, true] {
             let mut api = AddonsApi {
                 addons: &mut Addons::default(),

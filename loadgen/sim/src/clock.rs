@@ -90,9 +90,10 @@ impl<T> VirtualClock<T> {
         let at_ms = at.max(self.now).as_ms();
         let order = u128::from(at_ms) << 64 | u128::from(self.scheduled);
         self.scheduled += 1;
-        let queue = match at_ms - self.now.as_ms() < NEAR_MS {
-            true => &mut self.near,
-            false => &mut self.far,
+        let queue = if at_ms - self.now.as_ms() < NEAR_MS {
+            &mut self.near
+        } else {
+            &mut self.far
         };
         queue.push(QueuedEvent { order, event });
     }
@@ -100,9 +101,10 @@ impl<T> VirtualClock<T> {
     /// Pops the next event that is due by `until` and advances to its time. If there is none,
     /// advances to `until`.
     pub fn next_by(&mut self, until: Monotonic) -> Option<T> {
-        let queue = match self.near.peek() > self.far.peek() {
-            true => &mut self.near,
-            false => &mut self.far,
+        let queue = if self.near.peek() > self.far.peek() {
+            &mut self.near
+        } else {
+            &mut self.far
         };
         let Some(at) = queue.peek().map(QueuedEvent::at).filter(|at| *at <= until) else {
             self.now = self.now.max(until);
@@ -148,7 +150,9 @@ impl NodeClock {
     pub fn read(&self, at: Monotonic) -> Now {
         let elapsed_ms = i64::try_from(at.as_ms()).unwrap_or(i64::MAX);
         let drift_ms = elapsed_ms.saturating_mul(self.drift_ppm) / 1_000_000;
-        let wall_ms = (self.started_at.unix_ms())
+        let wall_ms = self
+            .started_at
+            .unix_ms()
             .saturating_add(elapsed_ms)
             .saturating_add(self.offset_ms)
             .saturating_add(drift_ms);

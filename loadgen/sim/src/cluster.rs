@@ -154,7 +154,12 @@ impl SimCluster {
 
     /// Stops k3s on the servers other than `own`, as the operator does before a restore.
     pub(crate) fn stop_others(&mut self, own: &NodeName, rule: &str) {
-        let others = Vec::from_iter(self.etcd.members().filter(|node| *node != own).cloned());
+        let others: Vec<_> = self
+            .etcd
+            .members()
+            .filter(|node| *node != own)
+            .cloned()
+            .collect();
         for node in others {
             self.withdraw(&node);
             self.stopped.add(node, rule);
@@ -210,7 +215,10 @@ impl SimCluster {
     /// (OP-4).
     pub fn forget_stale(&mut self, own: &NodeName) -> Result<Vec<NodeName>, ApiDown> {
         let up_since = self.up_since.ok_or(ApiDown)?;
-        let stale: Vec<_> = (self.data.nodes.iter())
+        let stale: Vec<_> = self
+            .data
+            .nodes
+            .iter()
             .filter(|(name, node)| *name != own && node.seen < up_since)
             .map(|(name, _)| name.clone())
             .collect();
@@ -508,9 +516,10 @@ impl SimCluster {
 impl Data {
     /// Whether the cluster has servers other than `own`.
     fn servers(&self, own: &NodeName) -> Servers {
-        match self.nodes.keys().eq([own]) {
-            true => Servers::OnlyThis,
-            false => Servers::Several,
+        if self.nodes.keys().eq([own]) {
+            Servers::OnlyThis
+        } else {
+            Servers::Several
         }
     }
 

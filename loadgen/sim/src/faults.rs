@@ -156,7 +156,10 @@ impl NodeFaults {
     /// Whether a rule that has triggered has not ended yet.
     pub(crate) fn is_active(&self, name: &str, now: Monotonic) -> bool {
         let lasts = |it: &ActiveRule| it.active_period().1.is_none_or(|end| now.as_ms() < end);
-        (self.rules().rules().iter()).any(|it| it.rule.name == name && lasts(it))
+        self.rules()
+            .rules()
+            .iter()
+            .any(|it| it.rule.name == name && lasts(it))
     }
 
     /// Every rule that triggers at a site whose faults add up.

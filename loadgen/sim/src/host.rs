@@ -180,7 +180,11 @@ impl From<&EnrollResponse> for Bootstrap {
             agent_token: response.k3s.agent_token.clone(),
             secrets: Arc::new(response.secrets.clone()),
             drop_ins: response.host.as_ref().map(|host| Box::new(host.into())),
-            joins: (response.k3s.config.get("server")).is_some_and(|server| server != ""),
+            joins: response
+                .k3s
+                .config
+                .get("server")
+                .is_some_and(|server| server != ""),
             manifests: manifests
                 .filter_map(|it| Some((addon_of(it)?, addons::fingerprint_of(&it.content))))
                 .collect(),
@@ -193,7 +197,8 @@ impl Bootstrap {
         let BootstrapSecrets {
             hcloud_token, s3, ..
         } = &*self.secrets;
-        let (token, agent_token) = (&self.token, &self.agent_token);
+        let token = &self.token;
+        let agent_token = &self.agent_token;
         [
             token,
             agent_token,
@@ -291,7 +296,9 @@ impl SimHost {
         Observation {
             boot: self.slots.report(),
             k3s: K3sReport {
-                version: (self.k3s_configured).then(|| self.slots.k3s_version().to_owned()),
+                version: self
+                    .k3s_configured
+                    .then(|| self.slots.k3s_version().to_owned()),
                 unit: match self.k3s {
                     K3s::Stopped => UnitState::Inactive,
                     K3s::Joining | K3s::Replaced | K3s::Exited { .. } => UnitState::Activating,
@@ -707,7 +714,8 @@ impl SimHost {
             Task::MakeKeys(KeySlot::Next { old }) => self.make_next_keys(old, effects),
             Task::PromoteKeys { new, taken } => self.promote_keys(new, taken, effects),
             Task::FetchProgram(program) => {
-                (self.programs).fetch(program, &self.server.quirks.programs, effects)?;
+                self.programs
+                    .fetch(program, &self.server.quirks.programs, effects)?;
                 Ok(TaskOutput::Plain)
             }
             Task::CheckProgram(version) => {
@@ -739,10 +747,13 @@ impl SimHost {
             Task::StartK3s => self.enable_k3s(now, effects),
             Task::StopK3s(purpose) => self.stop_for(purpose, record, now, effects),
             Task::RestartK3s => self.restart_k3s(now, effects),
-            Task::WaitApi => match self.cluster().is_served_by(&self.server.node) {
-                true => Ok(TaskOutput::Plain),
-                false => Err(ApiDown.into()),
-            },
+            Task::WaitApi => {
+                if self.cluster().is_served_by(&self.server.node) {
+                    Ok(TaskOutput::Plain)
+                } else {
+                    Err(ApiDown.into())
+                }
+            }
             Task::WriteSecrets(Secrets::Bootstrap) => {
                 let bootstrap = self.bootstrap.as_ref().ok_or(NO_BOOTSTRAP)?;
                 self.write_secrets(&Arc::clone(&bootstrap.secrets), effects)

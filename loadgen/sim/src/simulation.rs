@@ -213,7 +213,10 @@ impl<O> Simulation<O> {
 
     /// An agent's crash opportunities since [`Simulation::plan`] was called.
     pub fn crash_opportunities(&self, agent: usize) -> &[CrashOpportunity] {
-        (self.nodes[agent].crash_plan.as_ref()).map_or(&[], |plan| &plan.opportunities)
+        self.nodes[agent]
+            .crash_plan
+            .as_ref()
+            .map_or(&[], |plan| &plan.opportunities)
     }
 
     /// The index of the first opportunity after an agent's first planned crash, if that has occurred.

@@ -38,9 +38,12 @@ impl SimSite {
 
     /// The host's current state.
     pub fn observe(&self) -> Observation {
-        let state = |service| match self.running.contains(&service) {
-            true => UnitState::Active,
-            false => UnitState::Inactive,
+        let state = |service| {
+            if self.running.contains(&service) {
+                UnitState::Active
+            } else {
+                UnitState::Inactive
+            }
         };
         let states = MANAGED.iter().map(|it| (it.service, state(it.service)));
         Observation {
@@ -138,13 +141,15 @@ impl SimSite {
             // A mail unit is down only before the claim, or because the agent has disabled it.
             let awaits_agent = managed.is_switched && !is_running;
             let status = UnitStatus {
-                activity: match is_running {
-                    true => Activity::Running,
-                    false => Activity::NeverStarted,
+                activity: if is_running {
+                    Activity::Running
+                } else {
+                    Activity::NeverStarted
                 },
-                enablement: match awaits_agent {
-                    true => Enablement::Disabled,
-                    false => Enablement::Enabled,
+                enablement: if awaits_agent {
+                    Enablement::Disabled
+                } else {
+                    Enablement::Enabled
                 },
                 awaits_agent,
             };

@@ -123,7 +123,7 @@ impl Binaries {
     /// restart.
     pub(super) fn fire(&mut self) -> bool {
         self.timer = None;
-        let Some(trial) = (self.trial.as_mut()).filter(|trial| trial.is_uncommitted()) else {
+        let Some(trial) = self.trial.as_mut().filter(|trial| trial.is_uncommitted()) else {
             return false;
         };
         trial.state = TrialState::RolledBack;

@@ -42,7 +42,9 @@ pub(super) struct Checkpoint {
 
 impl SimHost {
     pub(super) fn checkpoint_of(&self, record: &StepRecord) -> Option<&Checkpoint> {
-        (self.checkpoint.as_deref()).filter(|it| Some(&it.operation) == operation(record))
+        self.checkpoint
+            .as_deref()
+            .filter(|it| Some(&it.operation) == operation(record))
     }
 
     pub(super) fn failure_of(&self, record: &StepRecord) -> Option<String> {
@@ -150,7 +152,9 @@ impl SimHost {
         }
         let finding = (!self.has_ready_workloads())
             .then(|| format!("Node {} is not Ready", self.server.node));
-        Ok(TaskOutput::Committed(Vec::from_iter(finding)))
+        Ok(TaskOutput::Committed(
+            finding.into_iter().collect::<Vec<_>>(),
+        ))
     }
 
     pub(super) fn undo_again(

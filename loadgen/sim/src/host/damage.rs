@@ -40,7 +40,9 @@ impl SimHost {
     /// The events since the last call.
     #[doc(hidden)]
     pub fn take_datastore_events(&mut self) -> Vec<DatastoreEvent> {
-        (self.damage.as_mut()).map_or_else(Vec::new, |it| std::mem::take(&mut it.events))
+        self.damage
+            .as_mut()
+            .map_or_else(Vec::new, |it| std::mem::take(&mut it.events))
     }
 
     pub(super) fn record_event(&mut self, event: DatastoreEvent) {
@@ -77,7 +79,8 @@ impl SimHost {
     }
 
     pub(super) fn repair_damage(&mut self, now: Monotonic) {
-        let (is_busy, faults) = (self.is_replacing_datastore(), &self.server.faults);
+        let is_busy = self.is_replacing_datastore();
+        let faults = &self.server.faults;
         let has_ended = |rule: &mut String| !is_busy && !faults.is_active(rule, now);
         if self
             .damage

@@ -53,9 +53,10 @@ impl SimHost {
     fn ensure_no_peer_serves(&self) -> Result<(), TaskError> {
         let is_blind = mutant!("restores-beside-running-servers")
             && !self.cluster().is_served_by(&self.server.node);
-        match self.others_serve() && !is_blind {
-            true => Err("k3s still runs on another server".into()),
-            false => Ok(()),
+        if self.others_serve() && !is_blind {
+            Err("k3s still runs on another server".into())
+        } else {
+            Ok(())
         }
     }
 
@@ -82,7 +83,9 @@ impl SimHost {
     ) -> Result<TaskOutput, TaskError> {
         self.check_bucket_keys(s3)?;
         let cluster = self.cluster();
-        let data = (cluster.in_bucket(name)).ok_or("the bucket has no object of that name")?;
+        let data = cluster
+            .in_bucket(name)
+            .ok_or("the bucket has no object of that name")?;
         let bytes = format!("{data:?}");
         Ok(TaskOutput::SnapshotConfirmed {
             size: bytes.len() as u64,
@@ -166,18 +169,20 @@ impl SimHost {
         let bootstrap = self.bootstrap.as_ref().ok_or(NO_BOOTSTRAP)?;
         let token = self.open_one(&bootstrap.token);
         let token = token.ok_or("k3s.token in bootstrap.json cannot be decrypted")?;
-        match token_hash(token.expose_text().unwrap_or_default()) == expected {
-            true => Ok(()),
-            false => Err("the snapshot was taken with another token than this node's".to_owned()),
+        if token_hash(token.expose_text().unwrap_or_default()) == expected {
+            Ok(())
+        } else {
+            Err("the snapshot was taken with another token than this node's".to_owned())
         }
     }
 
     /// Checks that the token decrypts and that another server is up to join.
     pub(super) fn check_joinable(&self, params: &ServerRejoinParams) -> Result<(), String> {
         self.open_one(&params.token).ok_or(UNDECRYPTABLE_TOKEN)?;
-        match self.others_serve() {
-            true => Ok(()),
-            false => Err(format!("cannot reach {}", params.server_url)),
+        if self.others_serve() {
+            Ok(())
+        } else {
+            Err(format!("cannot reach {}", params.server_url))
         }
     }
 

@@ -39,7 +39,10 @@ impl SimHost {
         old: &SigningPublicKey,
         effects: &mut EffectCounter,
     ) -> Result<TaskOutput, TaskError> {
-        let old_index = (self.keys.iter()).position(|keys| keys.handle.signing == *old);
+        let old_index = self
+            .keys
+            .iter()
+            .position(|keys| keys.handle.signing == *old);
         let Some(old_index) = old_index else {
             return Err(format!("there is no key {} on this node", old.key_id()).into());
         };
@@ -136,18 +139,22 @@ impl SimHost {
         values: impl IntoIterator<Item = &'a Sealed>,
     ) -> Vec<Option<Arc<Secret>>> {
         let cached = self.decrypted.len();
-        let secrets = Vec::from_iter(values.into_iter().map(|sealed| {
-            let (keys, secret) = self.decrypt(sealed)?;
-            let (key, is_retired) = (keys.handle.sealing, keys.is_retired);
-            self.decrypted.retain(|it| it.sealed != *sealed);
-            self.decrypted.reserve_exact(1);
-            self.decrypted.push(Decrypted {
-                sealed: sealed.clone(),
-                secret: Arc::clone(&secret),
-                key,
-            });
-            (!is_retired).then_some(secret)
-        }));
+        let secrets: Vec<_> = values
+            .into_iter()
+            .map(|sealed| {
+                let (keys, secret) = self.decrypt(sealed)?;
+                let key = keys.handle.sealing;
+                let is_retired = keys.is_retired;
+                self.decrypted.retain(|it| it.sealed != *sealed);
+                self.decrypted.reserve_exact(1);
+                self.decrypted.push(Decrypted {
+                    sealed: sealed.clone(),
+                    secret: Arc::clone(&secret),
+                    key,
+                });
+                (!is_retired).then_some(secret)
+            })
+            .collect();
         if self.decrypted.len() > cached {
             let older = self
                 .decrypted

@@ -99,7 +99,9 @@ impl SimHost {
             step: step(record),
             ..Activity::default()
         };
-        let rule = (self.server.faults)
+        let rule = self
+            .server
+            .faults
             .trigger_k3s(self.fault_target(), activity, applies, now)?
             .rule;
         match rule.fault {
@@ -114,7 +116,9 @@ impl SimHost {
         activity: Activity,
         now: Monotonic,
     ) -> Option<TriggeredFault> {
-        (self.server.faults).trigger(site, self.fault_target(), activity, now)
+        self.server
+            .faults
+            .trigger(site, self.fault_target(), activity, now)
     }
 
     fn fault_target(&self) -> TargetNode<'_> {
@@ -162,8 +166,10 @@ impl SimHost {
 
     /// The injected extra delay of a boot, in milliseconds. Call it once per boot.
     pub fn boot_delay_ms(&self, now: Monotonic) -> u64 {
-        let triggered =
-            (self.server.faults).trigger_all(FaultSite::Start, self.fault_target(), now);
+        let triggered = self
+            .server
+            .faults
+            .trigger_all(FaultSite::Start, self.fault_target(), now);
         let delays = triggered.iter().map(|it| match &it.rule.fault {
             Fault::BootDelay(cost) => ms(cost.at(it.draw)),
             _ => 0,

@@ -36,20 +36,22 @@ impl SimHost {
         effects: &mut EffectCounter,
     ) -> Result<TaskOutput, TaskError> {
         effects.next()?;
-        match self.cluster().uncordon(node)? {
-            true => Ok(TaskOutput::Plain),
-            false => Err(format!("there is no Node {node}").into()),
+        if self.cluster().uncordon(node)? {
+            Ok(TaskOutput::Plain)
+        } else {
+            Err(format!("there is no Node {node}").into())
         }
     }
 
     pub(super) fn preview_drain(&mut self, node: &NodeName) -> Result<TaskOutput, TaskError> {
         let remaining = self.cluster().guarded_pods(node)?;
         let remaining = remaining.ok_or_else(|| format!("there is no Node {node}"))?;
-        Ok(match remaining.is_empty() {
-            true => TaskOutput::Cordoned {
+        Ok(if remaining.is_empty() {
+            TaskOutput::Cordoned {
                 pods: self.cluster().pods(node),
-            },
-            false => TaskOutput::Evicted { left: remaining },
+            }
+        } else {
+            TaskOutput::Evicted { left: remaining }
         })
     }
 

@@ -104,7 +104,8 @@ impl SimHost {
         let s3 = [&secrets.s3.access_key, &secrets.s3.secret_key];
         // The agent writes the same values again at each reapply.
         self.open_new(hcloud.into_iter().chain(s3));
-        let (hcloud, s3) = (self.secret_hash(&hcloud)?, self.secret_hash(&s3)?);
+        let hcloud = self.secret_hash(&hcloud)?;
+        let s3 = self.secret_hash(&s3)?;
         let mut cluster = self.cluster();
         for (name, content) in [
             ("kube-system/hcloud", hcloud),

@@ -149,7 +149,8 @@ impl SimHost {
     /// The first-start manifests must not overwrite the objects of a cluster that the server joins or restores.
     pub(super) fn skip_all_manifests(&mut self) {
         let manifests = self.bootstrap.iter().flat_map(|it| &it.manifests);
-        (self.skipped_manifests).extend(manifests.map(|(addon, _)| addon.clone()));
+        self.skipped_manifests
+            .extend(manifests.map(|(addon, _)| addon.clone()));
     }
 
     pub(super) fn exit_k3s(&mut self, now: Monotonic) {

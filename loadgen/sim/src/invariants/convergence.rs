@@ -68,7 +68,8 @@ impl Convergence {
                 self.stored(durable, now);
             }
             Event::Stored(durable) => {
-                let (newest, generation) = (self.newest, durable.applied_generation);
+                let newest = self.newest;
+                let generation = durable.applied_generation;
                 if generation < newest {
                     let violation = format!("generation {generation} was applied after {newest}");
                     recorder.record(Invariant::Convergence, Some(violation));
@@ -119,7 +120,8 @@ impl Convergence {
         // 330 s: a call may have just failed, and after the longest backoff the next sync may be
         // one interval away.
         let limits = &self.limits;
-        let deadline = (since.max(self.excused_until))
+        let deadline = since
+            .max(self.excused_until)
             .plus_ms(limits.backoff_ms_max + limits.sync_interval_ms + modelled_ms);
         let reached = self
             .reached

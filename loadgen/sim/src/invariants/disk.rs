@@ -149,8 +149,8 @@ impl DiskChecker {
                 *verified
             }
             _ => {
-                let (manifest, release) =
-                    (Arc::clone(&document.manifest), document.release.clone());
+                let manifest = Arc::clone(&document.manifest);
+                let release = document.release.clone();
                 let verified = self.verify_and_remember(keys, &manifest, &release);
                 self.manifest = Some((manifest, release, verified));
                 verified

@@ -175,9 +175,10 @@ impl PacingChecker {
             two_keys: has_two_keys(durable),
             revoked: self.revoked,
             token_rejections: self.token_rejections,
-            token_rejections_max: match lost_last_rejection {
-                true => REJECTIONS_MAX + 1,
-                false => self.token_rejections_max,
+            token_rejections_max: if lost_last_rejection {
+                REJECTIONS_MAX + 1
+            } else {
+                self.token_rejections_max
             },
             ..Self::new(limits)
         };
@@ -398,7 +399,8 @@ impl PacingChecker {
         let limits = &self.limits;
         let bounds = match reason {
             WakeReason::SyncDue => self.last_sync.map(|last| {
-                let (interval, jitter) = (limits.sync_interval_ms, limits.sync_jitter_ms);
+                let interval = limits.sync_interval_ms;
+                let jitter = limits.sync_jitter_ms;
                 (last, interval.saturating_sub(jitter), interval + jitter)
             }),
             WakeReason::FirstSync => self
@@ -444,7 +446,8 @@ impl PacingChecker {
         let Some((from, low, high)) = bounds else {
             return;
         };
-        let (earliest, latest) = (from.plus_ms(low), from.plus_ms(high));
+        let earliest = from.plus_ms(low);
+        let latest = from.plus_ms(high);
         // A slow cycle delays the next one, so an overdue wake-up is due immediately (SYNC-9).
         let fits = at >= earliest && (at <= latest || at <= recorder.now.monotonic);
         recorder.record(

@@ -121,9 +121,10 @@ impl SurvivalChecker {
                         format!("k3s was healthy before an operation, and is now {unit}");
                     recorder.record(Invariant::K3sSurvives, (!is_active).then_some(violation));
                 }
-                self.phase = match is_checked && is_active {
-                    true => Phase::Survived,
-                    false => Phase::Unaffected,
+                self.phase = if is_checked && is_active {
+                    Phase::Survived
+                } else {
+                    Phase::Unaffected
                 };
                 self.is_healthy = is_active && !self.undo_failed;
             }

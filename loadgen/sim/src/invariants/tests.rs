@@ -300,9 +300,10 @@ fn invariant_4_allows_manifest_retry_after_another_release_is_named() {
         run.at(180)
             .reject(&sync_request(1), naming_release(release));
         run.at(600).reject(&manifest_request(), rejection());
-        match passes {
-            true => run.assert_passed(4),
-            false => run.assert_violated(4, "refused with 400 3 times"),
+        if passes {
+            run.assert_passed(4);
+        } else {
+            run.assert_violated(4, "refused with 400 3 times");
         }
     }
 }
@@ -836,9 +837,10 @@ fn invariant_10_exempts_only_a_document_whose_manifest_was_rejected_three_times(
         }));
         let call = run.at(980).call(&sync_request(1));
         check_convergence(run.emit(Event::Answered { call, body }).at(1_000));
-        match is_exempt {
-            true => assert_eq!(run.report(10).judged, 0),
-            false => run.assert_violated(10, "generation 2 is not reached"),
+        if is_exempt {
+            assert_eq!(run.report(10).judged, 0);
+        } else {
+            run.assert_violated(10, "generation 2 is not reached");
         }
     }
 }

@@ -78,10 +78,13 @@ fn is_open(window: &MaintenanceWindow, unix_ms: i64) -> bool {
         let at = jiff::Timestamp::from_millisecond(unix_ms).ok()?;
         let day = at.to_zoned(zone.clone()).date();
         let day = day.checked_sub(days_before.days()).ok()?;
-        let (hour, minute) = (window.start.hour(), window.start.minute());
+        let hour = window.start.hour();
+        let minute = window.start.minute();
         let opens = day.at(hour.cast_signed(), minute.cast_signed(), 0, 0);
         let opens = opens.to_zoned(zone).ok()?.timestamp().as_millisecond();
-        (window.days.iter())
+        window
+            .days
+            .iter()
             .any(|opens| weekday(*opens) == day.weekday())
             .then_some(opens)
     };

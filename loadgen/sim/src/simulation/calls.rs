@@ -107,7 +107,8 @@ impl<O: Observer> Simulation<O> {
         let request_hash = RequestHash::of(&call.request);
         self.digest.call(agent, now, ticket, &call, request_hash);
         self.nodes[agent].link.pending_call = Some(ticket);
-        let (endpoint, intended) = (call.request.endpoint(), call.intended);
+        let endpoint = call.request.endpoint();
+        let intended = call.intended;
         let wire = self.settings.wire;
         let dialect = &self.portal.settings().dialect;
         let payload = match wire.encode(dialect, &mut self.nodes[agent], call, request_hash) {
@@ -151,7 +152,7 @@ impl<O: Observer> Simulation<O> {
         let response_fate = match fault {
             Some(RandomFault::Crash(_, CrashTiming::Before)) => return self.crash(agent),
             Some(RandomFault::Unreachable) => {
-                let (after_ms, outcome) = (node.fault_rng).pick([
+                let (after_ms, outcome) = node.fault_rng.pick([
                     (request_ms, Outcome::ConnectRefused),
                     (CONNECT_SECONDS_MAX * 1_000, Outcome::TimedOutConnect),
                 ]);
@@ -166,7 +167,8 @@ impl<O: Observer> Simulation<O> {
                 return self.schedule_after(agent, request_ms + response_ms, kind);
             }
             Some(RandomFault::AnswerLost) => ResponseFate::Lost {
-                after_ms: (node.fault_rng)
+                after_ms: node
+                    .fault_rng
                     .pick([response_ms, REQUEST_SECONDS_MAX * 1_000 - request_ms]),
             },
             Some(RandomFault::AnswerBroken) => ResponseFate::Broken,
@@ -208,7 +210,8 @@ impl<O: Observer> Simulation<O> {
     ) -> Option<ConnectedCall> {
         let now = self.portal_now();
         let link = self.link(agent);
-        let (reused, from) = (link.has_connection, link.address.into());
+        let reused = link.has_connection;
+        let from = link.address.into();
         let failure = if self.portal.is_closed(now.monotonic_ms) {
             Some(Outcome::ConnectRefused)
         } else if !reused && let Some(Fault::Tls(_)) = self.portal.connection_fault(from, now) {
@@ -253,7 +256,8 @@ impl<O: Observer> Simulation<O> {
 
     /// Handles a request that reaches the portal. A fault may delay it first.
     pub(super) fn arrive(&mut self, agent: usize, boot: u32, mut request: InFlightRequest) {
-        let (now, portal_now) = (self.clock.now(), self.portal_now());
+        let now = self.clock.now();
+        let portal_now = self.portal_now();
         if request.faults.is_none() {
             let faults = match &request.payload {
                 Payload::Pbx(request) => request.faults(&self.portal, portal_now),
@@ -297,7 +301,8 @@ impl<O: Observer> Simulation<O> {
             });
         }
         let kind = EventKind::Arrives(Box::new(request));
-        (self.clock).schedule(now.plus_ms(wait_ms), Scheduled { agent, boot, kind });
+        self.clock
+            .schedule(now.plus_ms(wait_ms), Scheduled { agent, boot, kind });
     }
 
     fn respond(&mut self, agent: usize, boot: u32, request: InFlightRequest) {
@@ -379,9 +384,10 @@ impl<O: Observer> Simulation<O> {
         let node = &mut self.nodes[agent];
         let call_result = match response_fate {
             ResponseFate::Lost { after_ms } => {
-                let outcome = match after_ms > response_ms {
-                    true => Outcome::TimedOutAnswer,
-                    false => Outcome::Reset,
+                let outcome = if after_ms > response_ms {
+                    Outcome::TimedOutAnswer
+                } else {
+                    Outcome::Reset
                 };
                 return self.fail_call(agent, ticket, after_ms, outcome);
             }

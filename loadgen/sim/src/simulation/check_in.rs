@@ -168,7 +168,8 @@ impl<O: Observer> Simulation<O> {
     }
 
     fn schedule_run(&mut self, agent: usize, at: Monotonic) {
-        let (boot, kind) = (self.boot_of(agent), EventKind::AgentStart);
+        let boot = self.boot_of(agent);
+        let kind = EventKind::AgentStart;
         self.clock.schedule(at, Scheduled { agent, boot, kind });
     }
 
@@ -241,11 +242,13 @@ impl<O: Observer> Simulation<O> {
     }
 
     fn send_check_in(&mut self, agent: usize, ticket: Ticket, call: &Call<CheckIn>) {
-        let (now, endpoint) = (self.clock.now(), Endpoint::CheckIn);
+        let now = self.clock.now();
+        let endpoint = Endpoint::CheckIn;
         self.observer.call_sent(agent, now, endpoint, call.intended);
         let host = self.host_mut(agent);
         host.link.pending_call = Some(ticket);
-        let (api_key, peer) = (host.spec.api_key.as_deref(), host.link.address.into());
+        let api_key = host.spec.api_key.as_deref();
+        let peer = host.link.address.into();
         let payload = Payload::CheckIn(CheckInRequest::new(&call.request, api_key, peer));
         let latency = self.draw_latency(agent);
         if let Some(connected) = self.connect(agent, ticket, latency) {
@@ -309,7 +312,9 @@ impl<O: Observer> Simulation<O> {
             return;
         }
         host.without_power_until = host.without_power_until.max(now.plus_ms(lasts_ms));
-        let next_run = (host.without_power_until).plus_ms(host.spec.timer.boot_ms(host.run));
+        let next_run = host
+            .without_power_until
+            .plus_ms(host.spec.timer.boot_ms(host.run));
         host.stop();
         self.observer.gone(agent, now);
         self.schedule_run(agent, next_run);

@@ -34,7 +34,9 @@ impl Delivery {
                 later: Duration::ZERO,
             };
         };
-        let (mut sent, mut delay, mut end) = (Vec::new(), Duration::ZERO, End::Hang);
+        let mut sent = Vec::new();
+        let mut delay = Duration::ZERO;
+        let mut end = End::Hang;
         for step in script.steps(response.to_http1()) {
             match step {
                 Step::Send(bytes) => sent.extend(bytes),

@@ -43,7 +43,8 @@ impl<O: Observer> Simulation<O> {
         let seed = node.boot_seed();
         node.machine = Some(Agent::boot(durable, node.facts(), seed, now));
         if let Some(at) = node.host.image_rollback_at() {
-            let (boot, kind) = (node.boot, EventKind::ImageRollback);
+            let boot = node.boot;
+            let kind = EventKind::ImageRollback;
             let at = at.max(self.clock.now());
             self.clock.schedule(at, Scheduled { agent, boot, kind });
         }
@@ -145,7 +146,8 @@ impl<O: Observer> Simulation<O> {
         self.observer.wake(agent, now, wake);
         self.digest.wake(agent, now, wake);
         if let Some((at, number)) = node.timer.set(wake.map(|wake| wake.at)) {
-            let (boot, kind) = (node.boot, EventKind::Tick(number));
+            let boot = node.boot;
+            let kind = EventKind::Tick(number);
             self.clock.schedule(at, Scheduled { agent, boot, kind });
         }
     }

@@ -91,7 +91,8 @@ impl<O: Observer> Simulation<O> {
 
     /// Draws the fault, if any, for this injection site.
     pub(super) fn draw_fault(&mut self, agent: usize, site: Site) -> Option<RandomFault> {
-        let (node, now) = (&mut self.nodes[agent], self.clock.now());
+        let node = &mut self.nodes[agent];
+        let now = self.clock.now();
         let random_fault = self.fault_table.draw(site, now, &mut node.fault_rng);
         let fault = node.take_crash_at(site).or(random_fault)?;
         node.record_fault(fault, now);

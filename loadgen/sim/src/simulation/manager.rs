@@ -27,7 +27,12 @@ pub(super) struct CheckInRequest {
 impl CheckInRequest {
     pub(super) fn new(check_in: &CheckIn, api_key: Option<&str>, peer: IpAddr) -> Self {
         let mut headers = vec![("content-type", "application/json".to_owned())];
-        headers.extend((check_in.tag.as_ref()).map(|tag| ("if-none-match", tag.to_string())));
+        headers.extend(
+            check_in
+                .tag
+                .as_ref()
+                .map(|tag| ("if-none-match", tag.to_string())),
+        );
         headers.extend(api_key.map(|key| ("authorization", format!("Bearer {key}"))));
         Self {
             peer,
@@ -62,7 +67,8 @@ pub(super) fn read_response(response: EncodedResponse) -> CallResult {
     let headers: Vec<_> = headers
         .map(|(name, value)| (name.to_ascii_lowercase(), value))
         .collect();
-    let headers: Vec<(&str, &[u8])> = (headers.iter())
+    let headers: Vec<(&str, &[u8])> = headers
+        .iter()
         .map(|(name, value)| (name.as_str(), value.as_bytes()))
         .collect();
     CallResult::CheckIn(read_reply(response.status, &headers, &response.body))
@@ -98,7 +104,8 @@ impl<O> Simulation<O> {
             headers: &request.headers(),
             body: Some(&request.body),
         };
-        let (manager, nonce) = (&self.manager, now.monotonic_ms);
+        let manager = &self.manager;
+        let nonce = now.monotonic_ms;
         let response = manager.respond_with_faults(&request, &self.portal, faults, now, nonce);
         if let Some(status) = response.manager_status {
             let counters = &mut self.manager_counters;

@@ -110,10 +110,8 @@ impl Nodes {
             let drawn = rng.within(UniformRange::new(0, 2 * max));
             drawn.cast_signed() - max.cast_signed()
         };
-        let (offset_ms, drift_ppm) = (
-            signed_within(self.clock_offset_ms_max),
-            signed_within(self.clock_drift_ppm_max),
-        );
+        let offset_ms = signed_within(self.clock_offset_ms_max);
+        let drift_ppm = signed_within(self.clock_drift_ppm_max);
         let agent_version = AgentVersion::new("1.4.0").expect("the version is valid");
         let server = Server {
             node: config.node_name.clone(),

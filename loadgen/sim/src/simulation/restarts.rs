@@ -118,7 +118,8 @@ impl<O: Observer> Simulation<O> {
     pub(super) fn schedule_binary_rollback(&mut self, agent: usize) {
         let node = &self.nodes[agent];
         if let Some(at) = node.host.rolls_back_at() {
-            let (boot, kind) = (node.boot, EventKind::BinaryRollback);
+            let boot = node.boot;
+            let kind = EventKind::BinaryRollback;
             self.clock.schedule(at, Scheduled { agent, boot, kind });
         }
     }

@@ -85,7 +85,8 @@ impl Wire {
             why: "the signing key is missing on this node".into(),
         };
         if self == Self::Signed {
-            let (method, path) = (request.method(), request.path(dialect));
+            let method = request.method();
+            let path = request.path(dialect);
             let body = dialect.request_to_wire(request.endpoint(), requests.body(&request));
             let mut headers = vec![("Accept".to_owned(), "application/json".to_owned())];
             if method == "POST" {
@@ -315,7 +316,7 @@ fn read_body(
     match request {
         Request::Enroll(_) => Request::Enroll(parse(body)),
         Request::Sync(_) => Request::Sync(match agent {
-            Some(agent) => (portal.read_report(agent, body)).expect(ROUND_TRIP),
+            Some(agent) => portal.read_report(agent, body).expect(ROUND_TRIP),
             None => parse(body),
         }),
         Request::Events { operation, .. } => Request::Events {

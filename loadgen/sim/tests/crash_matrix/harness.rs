@@ -70,7 +70,8 @@ impl Harness {
             servers_per_cluster: servers,
             ..Nodes::new(servers)
         };
-        let (mut names, mut id) = (Vec::new(), None);
+        let mut names = Vec::new();
+        let mut id = None;
         nodes
             .add_to(&mut simulation, |_, spec| {
                 let config = &spec.facts.config;

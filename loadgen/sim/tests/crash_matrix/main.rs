@@ -83,9 +83,10 @@ fn run(case: &'static Case, crashes: &[(PlannedCrash, CrashLocation)]) -> RunRes
     let planned = crashes.iter().map(|(planned, _)| *planned);
     let (harness, result) = Harness::run(case, planned);
     let locations: Vec<CrashLocation> = crashes.iter().map(|(_, location)| *location).collect();
-    let allowed = match harness.breaks_k3s {
-        true => expected::outcomes_of_undo(&case.kind(), &locations),
-        false => expected::allowed_outcomes(&case.kind(), &locations),
+    let allowed = if harness.breaks_k3s {
+        expected::outcomes_of_undo(&case.kind(), &locations)
+    } else {
+        expected::allowed_outcomes(&case.kind(), &locations)
     };
     let outcome = FinalState::of(&result.view);
     assert!(

@@ -143,7 +143,10 @@ pub(crate) fn check(lab: &Lab) -> EndStates {
             let has_enrolled = durable.identity.is_some();
             // An agent with two keys probes with one of them (ANS-4), and the portal may know only
             // the other.
-            let has_two_keys = (durable.identity.as_ref()).is_some_and(|it| it.other.is_some());
+            let has_two_keys = durable
+                .identity
+                .as_ref()
+                .is_some_and(|it| it.other.is_some());
             assert!(
                 has_two_keys || !has_enrolled && faults.keys().any(|it| may_abort_enrollment(*it)),
                 "{agent} is idle: {:?} after {faults:?}",
@@ -322,11 +325,9 @@ fn agents_recover_from_random_faults_reproducibly() {
             .map(|result| field(&result.end_states))
             .sum::<u32>()
     };
-    let (healthy, idle, stopped) = (
-        count(|end_states| end_states.healthy),
-        count(|end_states| end_states.idle),
-        count(|end_states| end_states.stopped),
-    );
+    let healthy = count(|end_states| end_states.healthy);
+    let idle = count(|end_states| end_states.idle);
+    let stopped = count(|end_states| end_states.stopped);
     let mut counts: BTreeMap<String, u64> = [
         ("seeds", results.len() as u64),
         ("agents", u64::from(healthy + idle + stopped)),

@@ -52,7 +52,10 @@ impl Schedule {
             tempo: populations().map(|it| it.tempo).fold(0.0, f64::max),
             start: arrival.unwrap_or_default().as_secs(),
             share: if scenario.agents() > 1 { 0.5 } else { 1.0 },
-            document: (fleet.get("/portal/document").cloned()).unwrap_or_else(|| json!({})),
+            document: fleet
+                .get("/portal/document")
+                .cloned()
+                .unwrap_or_else(|| json!({})),
             documents: 0,
             operations: BTreeSet::new(),
             steps: Vec::new(),
@@ -103,7 +106,9 @@ impl Schedule {
 
     /// Whether an invariant's checker is reliable under this schedule's faults.
     pub fn checks(&self, invariant: u8) -> bool {
-        (self.faults.iter()).all(|fault| is_checkable(invariant, *fault))
+        self.faults
+            .iter()
+            .all(|fault| is_checkable(invariant, *fault))
     }
 }
 
@@ -406,7 +411,8 @@ impl Builder {
         if self.may_stop_agents {
             return vec![json!({"duplicate_identities": {"at_most": 0}})];
         }
-        let (after, end) = (self.start + self.scaled(FAULT_SECONDS), self.end());
+        let after = self.start + self.scaled(FAULT_SECONDS);
+        let end = self.end();
         let settled = seconds(end - self.scaled(600));
         let mut all = vec![
             json!({"enrolled": {"exactly": "all"}}),
@@ -414,7 +420,7 @@ impl Builder {
             json!({"share": {"endpoint": "sync", "outcome": "ok", "at_least": 0.9, "from": settled}}),
             json!({"results": {"once": "all"}}),
         ];
-        all.extend((self.operations.iter()).map(
+        all.extend(self.operations.iter().map(
             |kind| json!({"operations": {"kind": kind, "state": "unfinished", "exactly": 0}}),
         ));
         if !self.has_node_faults {
