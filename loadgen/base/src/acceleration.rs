@@ -95,7 +95,7 @@ mod tests {
     #[test]
     fn hash_matches_ring() {
         for length in (0..=130).chain([900, 70_000]) {
-            let bytes = Vec::from_iter((0..length).map(|index| index as u8));
+            let bytes: Vec<_> = (0..length).map(|index| index as u8).collect();
             let expected = ring::digest::digest(&ring::digest::SHA256, &bytes);
             assert_eq!(sha256(&bytes), expected.as_ref(), "{length} bytes");
         }

@@ -327,11 +327,15 @@ impl Checker {
         let Some((history, after)) = rest.split_first_mut() else {
             return;
         };
-        let (name, findings) = (&history.name, &mut self.findings);
+        let name = &history.name;
+        let findings = &mut self.findings;
         // The servers of a cluster are registered consecutively.
         let is_peer = |other: &&AgentHistory| other.name.cluster == name.cluster;
-        let peers =
-            (before.iter().rev().take_while(is_peer)).chain(after.iter().take_while(is_peer));
+        let peers = before
+            .iter()
+            .rev()
+            .take_while(is_peer)
+            .chain(after.iter().take_while(is_peer));
         if let Some(secrets) = decrypted.enrollment {
             if let Some((field, owner)) = foreign_canary(&secrets, &name.cluster) {
                 let text = format!("{name}: {field} in its enrollment belongs to cluster {owner}");

@@ -231,7 +231,8 @@ impl Runner for Explorer {
         count: usize,
         test: impl Fn(usize) -> Option<T> + Sync,
     ) -> Option<(usize, T)> {
-        let (next, found) = (AtomicUsize::new(0), Mutex::new(BTreeMap::new()));
+        let next = AtomicUsize::new(0);
+        let found = Mutex::new(BTreeMap::new());
         // Indices are taken in order and every test finishes, so the lowest match is never missed.
         let work = || {
             while lock(&found).is_empty() && !self.is_stopped() {

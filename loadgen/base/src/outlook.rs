@@ -39,7 +39,10 @@ pub fn count_selected_agents(scenario: &Scenario, injection: &Injection) -> Opti
     }
     let count = |population: &Population| {
         let is_check_in = population.protocol == Protocol::CheckIn;
-        if (when.endpoint).is_some_and(|it| (it == Endpoint::CheckIn) != is_check_in) {
+        if when
+            .endpoint
+            .is_some_and(|it| (it == Endpoint::CheckIn) != is_check_in)
+        {
             return 0;
         }
         if when.node.is_none() && when.cluster.is_none() {

@@ -99,7 +99,9 @@ impl Processors {
     /// Takes an idle CPU, if there is one, until the guard is dropped.
     fn take(&self) -> Option<ProcessorGuard<'_>> {
         let one_less = |free: usize| free.checked_sub(1);
-        let result = (self.0).fetch_update(Ordering::Relaxed, Ordering::Relaxed, one_less);
+        let result = self
+            .0
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, one_less);
         result.ok().map(|_| ProcessorGuard(self))
     }
 }
@@ -304,7 +306,8 @@ fn run_timeline(
 ) -> Duration {
     let duration = scenario.duration;
     let mut agenda = Agenda::new(scenario);
-    let (mut reached, mut second) = (Duration::ZERO, 1);
+    let mut reached = Duration::ZERO;
+    let mut second = 1;
     while reached < duration {
         let next_step = agenda.next_at().unwrap_or(duration);
         let next = Duration::from_secs(second).min(next_step).min(duration);
@@ -350,7 +353,8 @@ fn perform_steps(partitions: &mut [Partition<'_>], due: Vec<DueStep<'_>>) {
 
 /// The gauges and request counters of all partitions together.
 fn fleet_state(partitions: &mut [Partition<'_>]) -> (ByLabel<Gauge, u64>, RequestCounters) {
-    let (mut gauges, mut counters) = (ByLabel::<Gauge, u64>::default(), RequestCounters::default());
+    let mut gauges = ByLabel::<Gauge, u64>::default();
+    let mut counters = RequestCounters::default();
     for collector in partitions.iter_mut().flat_map(Partition::collectors_mut) {
         for (gauge, count) in collector.gauges.iter() {
             gauges[gauge] += count;
@@ -444,7 +448,12 @@ impl<'a> RunTotals<'a> {
             Wire::Json => "messages were serialized as JSON",
             Wire::Signed => "messages were signed and serialized as HTTP",
         };
-        let has = |protocol| (self.scenario.populations.iter()).any(|it| it.protocol == protocol);
+        let has = |protocol| {
+            self.scenario
+                .populations
+                .iter()
+                .any(|it| it.protocol == protocol)
+        };
         let wire = match (has(Protocol::Pbx), has(Protocol::CheckIn)) {
             (_, false) => wire.to_owned(),
             (true, true) => format!("pbx {wire}, and check-ins were serialized as JSON"),
@@ -503,7 +512,8 @@ mod tests {
             let outcome = simulate_scenario(&scenario, &options, &Progress::default());
             outcome.map(|it| it.digest).expect("the run starts")
         };
-        let (none, two) = (Processors::default(), Processors::default());
+        let none = Processors::default();
+        let two = Processors::default();
         two.release();
         two.release();
         assert_eq!(digest(&none), digest(&two));

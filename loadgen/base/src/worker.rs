@@ -284,9 +284,11 @@ impl WorkerProcess {
             .kill_on_drop(true)
             .spawn()?;
         let no_streams = || io::Error::other("it has no standard streams");
-        let (commands, responses) = (process.stdin.take(), process.stdout.take());
+        let commands = process.stdin.take();
+        let responses = process.stdout.take();
         let stderr = process.stderr.take().ok_or_else(no_streams)?;
-        let (log, prefix) = (program.tell, label.to_owned());
+        let log = program.tell;
+        let prefix = label.to_owned();
         tokio::spawn(async move {
             let mut lines = BufReader::new(stderr).lines();
             while let Ok(Some(line)) = lines.next_line().await {
@@ -473,7 +475,10 @@ mod tests {
         let lost = process.send::<u64>(()).await.unwrap_err();
         assert!(lost.to_string().contains("101"), "{lost}");
         assert_eq!(
-            Vec::from_iter(log.redacted().iter().map(ToString::to_string)),
+            log.redacted()
+                .iter()
+                .map(ToString::to_string)
+                .collect::<Vec<_>>(),
             [
                 "the load generator has a bug: the portal of shard 1 panicked at a.rs:1:1: in a task",
                 "the load generator has a bug: the portal of shard 1 panicked at b.rs:2:2: fatal",

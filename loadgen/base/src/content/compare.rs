@@ -89,7 +89,7 @@ fn compare(path: &str, expected: &Value, actual: &Value) -> Vec<Change> {
         }
         _ => Some(format!("{path} has another value")),
     };
-    Vec::from_iter(change.map(Change::Other))
+    change.map(Change::Other).into_iter().collect()
 }
 
 fn compare_fields(
@@ -109,25 +109,34 @@ fn compare_fields(
 
 fn compare_items(path: &str, expected: &[Value], actual: &[Value]) -> Vec<Change> {
     match path {
-        "addons" => Vec::from_iter(expected.iter().flat_map(|addon| {
-            let matching = actual.iter().find(|it| it["name"] == addon["name"]);
-            if matching.is_none() && addon["enabled"] == false {
-                return Vec::new();
-            }
-            let path = field_path(path, addon["name"].as_str().unwrap_or_default());
-            compare(&path, addon, matching.unwrap_or(&Value::Null))
-        })),
+        "addons" => expected
+            .iter()
+            .flat_map(|addon| {
+                let matching = actual.iter().find(|it| it["name"] == addon["name"]);
+                if matching.is_none() && addon["enabled"] == false {
+                    return Vec::new();
+                }
+                let path = field_path(path, addon["name"].as_str().unwrap_or_default());
+                compare(&path, addon, matching.unwrap_or(&Value::Null))
+            })
+            .collect::<Vec<_>>(),
         "maintenance_window.days" => {
             let is_subset = |a: &[Value], b: &[Value]| a.iter().all(|day| b.contains(day));
             let is_changed = !is_subset(expected, actual) || !is_subset(actual, expected);
-            Vec::from_iter(is_changed.then(|| Change::Other(format!("{path} has other days"))))
+            is_changed
+                .then(|| Change::Other(format!("{path} has other days")))
+                .into_iter()
+                .collect::<Vec<_>>()
         }
         _ if expected.len() != actual.len() => vec![Change::Other(format!(
             "{path} has {} items instead of {}",
             actual.len(),
             expected.len()
         ))],
-        _ => (expected.iter().zip(actual).enumerate())
+        _ => expected
+            .iter()
+            .zip(actual)
+            .enumerate()
             .flat_map(|(index, (expected, actual))| {
                 compare(&format!("{path}[{index}]"), expected, actual)
             })

@@ -184,7 +184,8 @@ impl DocumentHistory {
         document: &DecryptedDocument,
         findings: &mut Findings,
     ) {
-        let (name, generation) = (context.name, document.generation);
+        let name = context.name;
+        let generation = document.generation;
         let backwards = || {
             format!(
                 "{name}: received generation {generation} after {}",
@@ -388,7 +389,8 @@ impl LastDocument {
         if self.generation != other.generation {
             return None;
         }
-        let (old, new) = (without_secrets(&self.raw)?, without_secrets(&other.raw)?);
+        let old = without_secrets(&self.raw)?;
+        let new = without_secrets(&other.raw)?;
         difference(&old, &new)
             .or_else(|| addition(&old, &new))
             .or_else(|| {

@@ -122,7 +122,8 @@ impl OperationHistory {
     ) {
         let operations = self.0.get_or_insert_default();
         let index = operations.receipt(agent, &offer.id);
-        let (receipt, id) = (&mut operations.receipts[index], &offer.id);
+        let receipt = &mut operations.receipts[index];
+        let id = &offer.id;
         if receipt.acknowledged_final().is_some() {
             let text = format!(
                 "{agent}: operation {id} was offered again after the portal acknowledged its final event"
@@ -240,9 +241,10 @@ pub(super) fn condense(value: Value) -> Value {
         Value::String(text) => {
             // Agents replace NUL when they serialize a request.
             let text = text.replace('\0', "\u{fffd}");
-            match text.len() > STRING_BYTES_MAX {
-                true => Sha256Hex::of(text.as_bytes()).to_string().into(),
-                false => text.into(),
+            if text.len() > STRING_BYTES_MAX {
+                Sha256Hex::of(text.as_bytes()).to_string().into()
+            } else {
+                text.into()
             }
         }
         Value::Array(items) => items.into_iter().map(condense).collect(),

@@ -105,7 +105,8 @@ impl Owners {
         is_exclusive: impl Fn(&str) -> bool,
         findings: &mut Findings,
     ) -> Option<String> {
-        let (mut registry, mut violation) = (self.lock(), None);
+        let mut registry = self.lock();
+        let mut violation = None;
         for (field, secret) in secrets {
             // A default secret names its owner, so it needs no memory.
             let Some(secret) = secret
@@ -125,9 +126,10 @@ impl Owners {
             let is_declared = declared.is_some();
             match registry.owners.get(&fingerprint(secret.as_bytes())) {
                 None => {
-                    let owner = match is_exclusive(field) && !is_declared {
-                        true => Owner::Cluster(cluster.clone()),
-                        false => Owner::User(cluster.clone()),
+                    let owner = if is_exclusive(field) && !is_declared {
+                        Owner::Cluster(cluster.clone())
+                    } else {
+                        Owner::User(cluster.clone())
                     };
                     if !registry.insert(secret, owner) {
                         findings.unchecked(Unchecked::TooManySecrets);
@@ -178,7 +180,9 @@ impl Registry {
     fn search(&self, path: &str, value: &Value) -> Option<String> {
         match value {
             Value::String(text) => self.describe_secret(path, text.as_bytes()),
-            Value::Array(items) => (items.iter().enumerate())
+            Value::Array(items) => items
+                .iter()
+                .enumerate()
                 .find_map(|(index, item)| self.search(&format!("{path}[{index}]"), item)),
             Value::Object(fields) => fields.iter().find_map(|(name, value)| {
                 self.describe_secret(path, name.as_bytes())

@@ -79,7 +79,8 @@ impl Queues {
 
     /// Whether the portal cannot have offered an operation that was queued `at` this time, because no sync has succeeded since.
     pub(crate) fn has_had_no_sync(&self, cluster: &ClusterId, at: Micros) -> bool {
-        (self.0.get(cluster))
+        self.0
+            .get(cluster)
             .is_some_and(|it| it.servers.iter().all(|(_, syncs)| syncs.until <= at))
     }
 
@@ -152,7 +153,8 @@ impl Queues {
 impl Cluster {
     /// The server that should have received the operation, and for how long no server of the cluster was offered any.
     fn idle_time(&self, operation: &Queued<'_>) -> Option<(&Recipient, Micros)> {
-        let (mut from, mut until) = (operation.at, Micros(u64::MAX));
+        let mut from = operation.at;
+        let mut until = Micros(u64::MAX);
         for (_, syncs) in &self.servers {
             (from, until) = (from.max(syncs.since?), until.min(syncs.until));
         }
@@ -187,10 +189,8 @@ mod tests {
         for second in idle_seconds {
             syncs.record_response(Micros::from_seconds(second), true);
         }
-        let (mut queues, mut findings) = (
-            Queues::new(vec![(agent.clone(), syncs)]),
-            Findings::default(),
-        );
+        let mut queues = Queues::new(vec![(agent.clone(), syncs)]);
+        let mut findings = Findings::default();
         for (number, (end, offered, ended)) in (1..).zip(operations) {
             let id: OperationId = format!("op_{number}").parse().unwrap();
             let receipt = offered.map(|offered| Receipt {

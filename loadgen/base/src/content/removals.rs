@@ -10,7 +10,8 @@ pub fn leftover(earlier: &Value, current: &Value, received: &Value) -> Option<St
     addons(received)
         .filter(|it| it["enabled"] == true)
         .find_map(|received| {
-            let (earlier, path) = (same_addon(earlier, received)?, addon_path(received));
+            let earlier = same_addon(earlier, received)?;
+            let path = addon_path(received);
             let Some(current) = same_addon(current, received) else {
                 return Some(format!("{path} was removed, but is still enabled"));
             };

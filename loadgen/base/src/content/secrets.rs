@@ -61,9 +61,15 @@ impl NewContent {
             }
             ResponseBody::Sync(sync) => DecryptedContent {
                 enrollment: None,
-                document: (sync.desired.as_ref().filter(|_| self.document))
+                document: sync
+                    .desired
+                    .as_ref()
+                    .filter(|_| self.document)
                     .and_then(|raw| document(raw, opener)),
-                operation: (sync.operation.as_ref().filter(|_| self.operation))
+                operation: sync
+                    .operation
+                    .as_ref()
+                    .filter(|_| self.operation)
                     .map(|offer| operation(offer, opener)),
             },
             _ => DecryptedContent::default(),

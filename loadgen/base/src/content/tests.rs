@@ -142,7 +142,8 @@ fn result() -> Value {
 #[test]
 fn default_secrets_differ_by_cluster_and_document() {
     let mut fleet = Fleet::new();
-    let (first, second) = (fleet.set(1, ""), fleet.set(2, ""));
+    let first = fleet.set(1, "");
+    let second = fleet.set(2, "");
     assert_eq!(first["secrets"]["hcloud_token"], "canary-hcloud-token.1.a");
     assert_eq!(
         second["secrets"]["s3"]["secret_key"],
@@ -267,7 +268,9 @@ fn foreign_secret_is_listed_before_the_changes_that_come_with_it() {
     }
     let findings = fleet.audit().finish();
     assert_eq!(
-        findings.by_kind.lines(&Vec::from_iter(findings.reports()))[1..],
+        findings
+            .by_kind
+            .lines(&findings.reports().collect::<Vec<_>>())[1..],
         [
             "       2  document-content: b1 of cluster b: generation 1: secrets.hcloud_token belongs to cluster a",
             "       1  document-content: b1 of cluster b: generation 1: changed without a new generation: secrets.s3.folder has another value",
@@ -297,7 +300,11 @@ fn secret_is_found_anywhere_in_a_large_error_page() {
         let expected = expected.map(|owner| {
             format!("19 a1 of cluster a: the HTTP 500 response to sync has a secret of {owner} in clear text")
         });
-        assert_eq!(fleet.violations(), Vec::from_iter(expected), "{text}");
+        assert_eq!(
+            fleet.violations(),
+            expected.into_iter().collect::<Vec<_>>(),
+            "{text}"
+        );
     }
 }
 
@@ -330,7 +337,8 @@ fn removed_addon_must_not_stay_enabled() {
 #[test]
 fn portal_may_raise_generation_but_not_revert_content() {
     let mut fleet = Fleet::new();
-    let (old, mut current) = (fleet.set(1, ""), fleet.set(2, ""));
+    let old = fleet.set(1, "");
+    let mut current = fleet.set(2, "");
     fleet.receive(0, 3, current.clone());
     current["release"] = "2026.12.1".into();
     fleet.receive(0, 4, current);
@@ -349,7 +357,8 @@ fn portal_may_raise_generation_but_not_revert_content() {
 #[test]
 fn generations_must_increase() {
     let mut fleet = Fleet::new();
-    let (first, second) = (fleet.set(1, ""), fleet.set(2, ""));
+    let first = fleet.set(1, "");
+    let second = fleet.set(2, "");
     // A replica may lag, as long as no agent's generation decreases.
     fleet.receive(1, 1, first.clone());
     fleet.receive(0, 2, second);

@@ -98,7 +98,9 @@ impl Capture {
     pub(super) fn compacted(&self) -> Self {
         let response = self.response.as_ref().map(|it| RawResponse {
             status: it.status,
-            headers: (it.headers.iter())
+            headers: it
+                .headers
+                .iter()
                 .filter_map(|(name, value)| {
                     Some((
                         name.clone(),
@@ -128,7 +130,7 @@ impl Capture {
     /// The portal's ID for the request, unless it only echoes ours. It is not redacted.
     pub(crate) fn portal_request_id(&self) -> Option<&str> {
         let headers = &self.response.as_ref().ok()?.headers;
-        let has_ours = |text: &str| (self.request_id.as_ref()).is_some_and(|it| text.contains(it));
+        let has_ours = |text: &str| self.request_id.as_ref().is_some_and(|it| text.contains(it));
         let sent = self.headers.iter();
         let sent = sent.filter(|(_, value)| value.to_str().is_ok_and(has_ours));
         let names = sent.map(|(name, _)| name.as_str()).chain(ID_HEADERS);

@@ -65,7 +65,9 @@ impl Mask {
                 continue;
             }
             let value: Value = serde_json::from_str(literal).unwrap_or_default();
-            let text = (value.as_str()).map_or_else(|| value.to_string(), str::to_owned);
+            let text = value
+                .as_str()
+                .map_or_else(|| value.to_string(), str::to_owned);
             let shown = if is_name {
                 self.field_name(&text)
             } else if values.identifiers.contains(&text) {
@@ -91,9 +93,10 @@ impl Mask {
             && name
                 .bytes()
                 .all(|it| it.is_ascii_alphabetic() || it == b'_');
-        match is_word && self.0.redact(name) != REDACTED {
-            true => redact_known(name),
-            false => self.text(name),
+        if is_word && self.0.redact(name) != REDACTED {
+            redact_known(name)
+        } else {
+            self.text(name)
         }
     }
 }
@@ -102,7 +105,8 @@ impl Mask {
 fn literal_length(json: &str) -> usize {
     let mut is_escaped = false;
     let end = match json.strip_prefix('"') {
-        Some(text) => (text.bytes())
+        Some(text) => text
+            .bytes()
             .position(|byte| {
                 let was_escaped = is_escaped;
                 is_escaped = !was_escaped && byte == b'\\';

@@ -42,7 +42,7 @@ pub fn build_pool(
         let records = own
             .take(GROUP_LENGTH)
             .map(|it| record(it, problem(it.number)));
-        Vec::from_iter(records)
+        records.into_iter().collect::<Vec<_>>()
     };
     let mut groups = Vec::new();
     for offences in &offences.0 {
@@ -67,9 +67,10 @@ pub fn build_pool(
     }));
     let mut samples = BTreeMap::<Topic, Vec<&StoredCapture>>::new();
     for stored in &captures {
-        let topic = match stored.has_failed() {
-            true => Topic::Failed(stored.endpoint, stored.status()),
-            false => Topic::Slow(stored.endpoint),
+        let topic = if stored.has_failed() {
+            Topic::Failed(stored.endpoint, stored.status())
+        } else {
+            Topic::Slow(stored.endpoint)
         };
         samples.entry(topic).or_default().push(stored);
     }
@@ -96,7 +97,8 @@ pub fn build_pool(
                 .zip(samples)
                 .take(GROUPS_PER_TOPIC)
                 .map(|(position, stored)| {
-                    let (endpoint, duration) = (stored.endpoint, stored.capture.duration);
+                    let endpoint = stored.endpoint;
+                    let duration = stored.capture.duration;
                     // The first failure of each kind ranks before any second one.
                     let (rank, problem) = match (&topic, stored.status()) {
                         (Topic::Slow(_), _) => {

@@ -70,12 +70,13 @@ impl Redactor {
         let private = sent.private.iter().chain(&received.private);
         known.extend(private.filter(|it| !is_public(it)).map(String::as_str));
         let mask = Mask(known);
-        let (base, shared) = match capture.is_control {
-            true => (CONTROL_URL.to_owned(), Default::default()),
-            false => (
+        let (base, shared) = if capture.is_control {
+            (CONTROL_URL.to_owned(), Default::default())
+        } else {
+            (
                 redact(&self.transport.base().to_string()),
                 self.transport.headers(),
-            ),
+            )
         };
         let own = capture.headers.iter();
         let has_id = |value: &str| {
@@ -92,9 +93,10 @@ impl Redactor {
             self.header(name, text, capture, &mask)
         });
         let response_headers = |headers: &HeaderMap| {
-            let redacted = (headers.iter())
+            let redacted = headers
+                .iter()
                 .map(|(name, value)| self.header(name, value.to_str().ok(), capture, &mask));
-            Vec::from_iter(redacted).into_iter()
+            redacted.into_iter().collect::<Vec<_>>().into_iter()
         };
         RecordedExchange {
             at: capture.at,
@@ -135,14 +137,15 @@ impl Redactor {
         let mut routes = ["POST", "GET"].into_iter();
         let route = routes.find_map(|method| route(&self.dialect, method, &capture.path).ok());
         let body = |message: Option<Message>| message.map_or(Body::Unknown, Body::Of);
-        let is_success = (capture.response.as_ref()).is_ok_and(|it| it.status < 300);
+        let is_success = capture.response.as_ref().is_ok_and(|it| it.status < 300);
         match route.map(|it| it.endpoint) {
             Some(Endpoint::CheckIn) => (Body::CheckIn, Body::CheckIn),
             endpoint => (
                 body(endpoint.and_then(Message::request)),
-                match is_success {
-                    true => body(endpoint.and_then(Message::response)),
-                    false => Body::Of(Message::Error),
+                if is_success {
+                    body(endpoint.and_then(Message::response))
+                } else {
+                    Body::Of(Message::Error)
                 },
             ),
         }
@@ -163,9 +166,10 @@ impl Redactor {
             // The rest of the value is the user's, and may be a credential.
             Some(id) if value.contains(id) => {
                 let is_trace = value.len() == 55 && value.starts_with(&format!("00-{id}-"));
-                Some(match value == id || is_trace {
-                    true => value.to_owned(),
-                    false => format!("{REDACTED} {id}"),
+                Some(if value == id || is_trace {
+                    value.to_owned()
+                } else {
+                    format!("{REDACTED} {id}")
                 })
             }
             _ if ID_HEADERS.contains(&name)
@@ -180,7 +184,10 @@ impl Redactor {
             {
                 Some(mask.text(value))
             }
-            _ => (PUBLIC_HEADERS.split(' ').any(|it| it == name)).then(|| mask.text(value)),
+            _ => PUBLIC_HEADERS
+                .split(' ')
+                .any(|it| it == name)
+                .then(|| mask.text(value)),
         });
         (
             redact_start(name, TEXT_BYTES_MAX, &SecretSet::default()),
@@ -253,7 +260,7 @@ mod tests {
             "endpoint": "https://u:hunter2@s3.example/?X-Amz-Signature=abc", "access_key": {"sealed": "hunter2"}}}}}"#;
         let record = record(&Dialect::default(), "/agent/v1/sync", "", (200, received));
         assert_eq!(
-            Vec::from_iter(record.response.body.split_whitespace()).concat(),
+            record.response.body.split_whitespace().collect::<Vec<_>>().concat(),
             r#"{"portal_time":"2026-11-30T01:02:03Z","debug":{"name":"[redacted]","pin":"[redacted]","on":true},"#.to_owned()
                 + r#""desired":{"generation":3,"generation":3,"secrets":{"hcloud_token":"[redacted]","s3":{"#
                 + r#""endpoint":"https://…@s3.example/?…","access_key":{"sealed":"[redacted]"}}}}}"#
@@ -266,7 +273,8 @@ mod tests {
 
     #[test]
     fn error_does_not_quote_secrets() {
-        let (dialect, path) = (Dialect::default(), "/agent/v1/enroll");
+        let dialect = Dialect::default();
+        let path = "/agent/v1/enroll";
         let sent = r#"{"token":"hunter2-token","node_name":"n1"}"#;
         let error =
             r#"{"code":"invalid_token","detail":"hunter2-token, hunter2-header or hunter2-known"}"#;

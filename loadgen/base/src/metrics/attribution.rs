@@ -95,7 +95,8 @@ impl<'a> Attribution<'a> {
             Class::TimedOut => TIMEOUT_LAG,
             _ => FAILURE_LAG,
         };
-        let (mut total, mut counted_until) = (0, Micros::ZERO);
+        let mut total = 0;
+        let mut counted_until = Micros::ZERO;
         for cause in self.causes.iter().filter(|it| {
             it.endpoint.is_none_or(|only| only == endpoint) && it.outcomes.contains(&outcome)
         }) {

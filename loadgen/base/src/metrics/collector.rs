@@ -307,7 +307,9 @@ impl MetricsCollector {
         limits: &Arc<Limits>,
     ) -> usize {
         let interval = Micros::from_ms(limits.sync_interval_ms);
-        let checker_index = (self.referees).admit(node.clone(), cluster_number, Arc::clone(limits));
+        let checker_index = self
+            .referees
+            .admit(node.clone(), cluster_number, Arc::clone(limits));
         self.checker_handles.push(AgentMonitor::new(checker_index));
         self.content.register(cluster.clone(), node.clone());
         Arc::make_mut(&mut self.histories).register();

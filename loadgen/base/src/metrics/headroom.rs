@@ -36,9 +36,10 @@ impl<T: Copy + PartialOrd> ResourceUse<T> {
 }
 
 fn percent(peak: f64, limit: f64) -> f64 {
-    match limit > 0.0 {
-        true => 100.0 * peak / limit,
-        false => 0.0,
+    if limit > 0.0 {
+        100.0 * peak / limit
+    } else {
+        0.0
     }
 }
 

@@ -44,9 +44,10 @@ impl PressureMeter {
         self.recent = [interval, self.recent[0]];
         self.whole_run = sum(self.whole_run, interval);
         let previous = std::mem::take(&mut self.previous);
-        match was_late {
-            true => self.while_late = sum(self.while_late, sum(previous, interval)),
-            false => self.previous = interval,
+        if was_late {
+            self.while_late = sum(self.while_late, sum(previous, interval));
+        } else {
+            self.previous = interval;
         }
     }
 
@@ -95,13 +96,11 @@ mod tests {
     #[test]
     fn load_at_other_times_is_not_the_cause() {
         let mut meter = PressureMeter::default();
-        let (mut own_us, mut machine) = (
-            0,
-            Contention {
-                cores: 1,
-                ..Contention::default()
-            },
-        );
+        let mut own_us = 0;
+        let mut machine = Contention {
+            cores: 1,
+            ..Contention::default()
+        };
         for second in 0..100 {
             own_us += if (50..55).contains(&second) {
                 950_000

@@ -58,9 +58,10 @@ pub fn timeline(scenario: &Scenario, unavailable: &Unavailable) -> Vec<Step> {
     let steps = steps.map(|(entry, what)| Step {
         due: entry.at.into(),
         what,
-        became: match scenario.skips(unavailable).step(&entry.action).is_some() {
-            true => StepStatus::LeftOut,
-            false => StepStatus::ToCome,
+        became: if scenario.skips(unavailable).step(&entry.action).is_some() {
+            StepStatus::LeftOut
+        } else {
+            StepStatus::ToCome
         },
     });
     steps.collect()

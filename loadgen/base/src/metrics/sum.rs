@@ -127,7 +127,9 @@ impl CollectorTotals {
             }
         }
         collector.attach_histories();
-        (self.fleet.doubled).attach_histories(&mut |name| collector.history_of(name));
+        self.fleet
+            .doubled
+            .attach_histories(&mut |name| collector.history_of(name));
         self.recorded.add(collector.recorder.metrics());
         self.fleet.add(&collector.fleet);
         if let Some(name) = &collector.scope {

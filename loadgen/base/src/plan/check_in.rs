@@ -27,9 +27,10 @@ impl PopulationConfig {
     /// The API key that host `index` sends if the Manager has issued `valid`.
     #[doc(hidden)]
     pub fn api_key<'a>(&self, index: u64, valid: Option<&'a str>) -> Option<&'a str> {
-        match self.population.wrong_keys.selects(index) {
-            true => Some(WRONG_KEY),
-            false => valid,
+        if self.population.wrong_keys.selects(index) {
+            Some(WRONG_KEY)
+        } else {
+            valid
         }
     }
 

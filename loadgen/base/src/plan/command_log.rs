@@ -16,11 +16,13 @@ pub(crate) struct CommandLog(Receiver<()>);
 impl CommandLog {
     /// Also returns the stderr for the command.
     pub(crate) fn start() -> io::Result<(Self, PipeWriter)> {
-        let ((reader, writer), (running, ended)) = (io::pipe()?, mpsc::channel());
+        let (reader, writer) = io::pipe()?;
+        let (running, ended) = mpsc::channel();
         let attach_to_run = crate::panics::inherit();
         std::thread::Builder::new().spawn(move || {
             attach_to_run();
-            let (mut reader, mut line) = (BufReader::new(reader), Vec::new());
+            let mut reader = BufReader::new(reader);
+            let mut line = Vec::new();
             while let Ok(1..) = (&mut reader)
                 .take(LINE_BYTES_MAX)
                 .read_until(b'\n', &mut line)

@@ -75,12 +75,11 @@ impl FromStr for TokenSource {
                 command => Ok(Self::Command(command.to_owned())),
             };
         }
-        Ok(
-            match text.starts_with("http:") || text.starts_with("https:") {
-                true => Self::Url(text.to_owned()),
-                false => Self::File(PathBuf::from(text)),
-            },
-        )
+        Ok(if text.starts_with("http:") || text.starts_with("https:") {
+            Self::Url(text.to_owned())
+        } else {
+            Self::File(PathBuf::from(text))
+        })
     }
 }
 
@@ -134,9 +133,10 @@ impl TokenSource {
 pub(crate) fn read_at_most(source: impl Read, bytes_max: usize) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     source.take(bytes_max as u64 + 1).read_to_end(&mut bytes)?;
-    match bytes.len() > bytes_max {
-        true => Err(io::Error::other(too_large(bytes_max))),
-        false => Ok(bytes),
+    if bytes.len() > bytes_max {
+        Err(io::Error::other(too_large(bytes_max)))
+    } else {
+        Ok(bytes)
     }
 }
 
@@ -268,7 +268,9 @@ fn http_client(client: &Client, timeout: Duration) -> Result<reqwest::Client, St
 async fn fetch(request: reqwest::RequestBuilder, bytes_max: usize) -> Result<Vec<u8>, String> {
     let mut response = request.send().await.map_err(error_chain)?;
     let status = response.status().as_u16();
-    let headers: Vec<(&str, &[u8])> = (response.headers().iter())
+    let headers: Vec<(&str, &[u8])> = response
+        .headers()
+        .iter()
         .map(|(name, value)| (name.as_str(), value.as_bytes()))
         .collect();
     if status != 200 {

@@ -162,13 +162,14 @@ mod tests {
     use super::*;
 
     fn forecast(arrival: &str, document: bool) -> Forecast {
-        let document = match document {
-            true => include_str!("../../../../scenarios/two-servers.toml")
+        let document = if document {
+            include_str!("../../../../scenarios/two-servers.toml")
                 .split_once("[portal.document]")
                 .and_then(|(_, rest)| rest.split_once("[[timeline]]"))
                 .map(|(document, _)| format!("[portal.document]{document}"))
-                .unwrap(),
-            false => String::new(),
+                .unwrap()
+        } else {
+            String::new()
         };
         let text = format!(
             "name = \"some\"\nduration = \"60s\"\n\

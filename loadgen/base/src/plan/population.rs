@@ -204,9 +204,10 @@ impl AgentSpec {
     pub fn new(seed: u64, population: &Population, index: u64, token: TokenLine) -> Self {
         let agent_seed = AgentSeed::new(seed, &population.name, index);
         let other_image = agent_seed.derive(Purpose::BootImage).hash();
-        let boot_image = match population.wrong_images.selects(index) {
-            true => None,
-            false => token.boot_image_sha256,
+        let boot_image = if population.wrong_images.selects(index) {
+            None
+        } else {
+            token.boot_image_sha256
         };
         Self {
             index,
@@ -293,7 +294,8 @@ impl PopulationConfig {
     /// The time at which an agent starts.
     #[doc(hidden)]
     pub fn start_of(&self, index: u64) -> Duration {
-        (self.population).start_of(arrival_rank(&self.population, self.range, index))
+        self.population
+            .start_of(arrival_rank(&self.population, self.range, index))
     }
 
     /// The simulated server of an agent.
@@ -441,7 +443,8 @@ pub fn artifact_hash(artifact: &str, release: &ReleaseVersion) -> Sha256Hex {
 
 /// The durations of a population's node tasks, scaled by its `tempo`.
 fn costs(population: &Population) -> Costs {
-    let (real, model) = (Costs::default(), &population.node);
+    let real = Costs::default();
+    let model = &population.node;
     let scaled = |ms: u64| (ms as f64 * population.tempo).round() as u64;
     Costs {
         restart_ms: scaled(real.restart_ms),
@@ -469,10 +472,15 @@ fn costs(population: &Population) -> Costs {
         stage_ms: scaled(real.stage_ms),
         rollout_ms: scaled(real.rollout_ms),
         said: TaskOverrides {
-            steps: (model.step_cost.iter())
+            steps: model
+                .step_cost
+                .iter()
                 .map(|(step, cost)| (*step, cost.scaled(population.tempo)))
                 .collect(),
-            tasks: (model.task_cost.as_ref()).map(|cost| cost.scaled(population.tempo)),
+            tasks: model
+                .task_cost
+                .as_ref()
+                .map(|cost| cost.scaled(population.tempo)),
             failing: model.failure_share.clone(),
         },
     }
@@ -508,7 +516,8 @@ pub fn split(populations: &[Population], part: u64, parts: u64) -> Vec<IndexRang
             let cluster = boundary.saturating_sub(before).min(clusters);
             (cluster * population.servers_per_cluster).min(population.count)
         };
-        let (first, end) = (index(boundary(part)), index(boundary(part + 1)));
+        let first = index(boundary(part));
+        let end = index(boundary(part + 1));
         ranges.push(IndexRange {
             first,
             count: end - first,
@@ -522,7 +531,8 @@ pub fn split(populations: &[Population], part: u64, parts: u64) -> Vec<IndexRang
 /// would do all enrollments.
 fn arrival_rank(population: &Population, range: IndexRange, index: u64) -> u64 {
     let servers = population.servers_per_cluster;
-    let (first, own) = (range.first / servers, range.count.div_ceil(servers).max(1));
+    let first = range.first / servers;
+    let own = range.count.div_ceil(servers).max(1);
     let cluster = ((index / servers - first) * population.clusters() + first) / own;
     (cluster * servers + index % servers).min(population.count - 1)
 }
@@ -612,9 +622,11 @@ mod tests {
         let ranks = |part, parts| {
             let range = split(&populations, part, parts)[0];
             let indices = range.first..range.first + range.count;
-            Vec::from_iter(indices.map(|index| arrival_rank(&populations[0], range, index)))
+            indices
+                .map(|index| arrival_rank(&populations[0], range, index))
+                .collect::<Vec<_>>()
         };
-        assert_eq!(ranks(0, 1), Vec::from_iter(0..12));
+        assert_eq!(ranks(0, 1), (0..12).collect::<Vec<_>>());
         assert_eq!(ranks(0, 3), [0, 1, 6, 7]);
         assert_eq!(ranks(1, 3), [2, 3, 8, 9]);
         assert_eq!(ranks(2, 3), [4, 5, 10, 11]);

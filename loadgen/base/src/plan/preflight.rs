@@ -320,9 +320,10 @@ pub fn describe_cores(cores: f64) -> String {
 }
 
 fn describe_processes(shards: u64, embedded: bool) -> String {
-    match embedded {
-        true => format!("{shards} for agents, {shards} for their portals"),
-        false => format!("{shards} for agents"),
+    if embedded {
+        format!("{shards} for agents, {shards} for their portals")
+    } else {
+        format!("{shards} for agents")
     }
 }
 

@@ -134,12 +134,14 @@ impl NodeRestorer<'_> {
     ) -> Result<(), String> {
         let is_target = |handle: KeyHandle| handle == target || Some(handle) == second_target;
         let mut missing = 1 + usize::from(second_target.is_some());
-        let (mut last, mut promoted) = (first, None);
+        let mut last = first;
+        let mut promoted = None;
         for _ in 0..KEYS_MAX {
             if is_target(last) {
                 missing -= 1;
                 if promoted.is_none() {
-                    let (new, taken) = (last, Vec::new());
+                    let new = last;
+                    let taken = Vec::new();
                     self.run_task(Task::PromoteKeys { new, taken })?;
                     promoted = Some(last);
                 }

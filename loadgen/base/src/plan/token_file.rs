@@ -66,9 +66,10 @@ impl Tokens {
         self.tokens.push(token);
         self.positions.push(position);
         // Checking at every doubling stops a file of duplicates early, and at most doubles the work.
-        match self.tokens.len().is_power_of_two() {
-            true => self.reject_duplicates(),
-            false => Ok(()),
+        if self.tokens.len().is_power_of_two() {
+            self.reject_duplicates()
+        } else {
+            Ok(())
         }
     }
 
@@ -165,7 +166,8 @@ pub(crate) fn reject_duplicates(
     tokens: &[TokenLine],
     position: impl Fn(usize) -> String,
 ) -> Result<(), String> {
-    let (mut secrets, mut nodes) = (BTreeMap::new(), BTreeMap::new());
+    let mut secrets = BTreeMap::new();
+    let mut nodes = BTreeMap::new();
     for (at, token) in tokens.iter().enumerate() {
         let earlier = [
             ("token", secrets.insert(token.token.expose(), at)),
@@ -196,7 +198,8 @@ fn read_json(text: &str, tokens: &mut Tokens) -> Result<(), String> {
     }
 
     let mut stream = serde_json::Deserializer::from_str(text).into_iter::<&RawValue>();
-    let (mut line, mut offset) = (1, 0);
+    let mut line = 1;
+    let mut offset = 0;
     while let Some(value) = stream.next() {
         let mut value = value.map_err(|error| {
             let source = text.lines().nth(error.line().saturating_sub(1));
@@ -420,7 +423,8 @@ mod tests {
 
     #[test]
     fn oversized_records_are_rejected() {
-        let (commas, zeros) = (",".repeat(2 << 20), "0,".repeat(1 << 20));
+        let commas = ",".repeat(2 << 20);
+        let zeros = "0,".repeat(1 << 20);
         for (text, expected) in [
             (commas.clone(), "line 1: the record is longer than 1024 KiB"),
             (format!("token\n{commas}"), "line 2: the record is longer"),

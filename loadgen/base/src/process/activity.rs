@@ -12,7 +12,8 @@ pub struct Activity(BTreeMap<PathBuf, [u64; 2]>);
 impl Activity {
     /// Reads a process and its descendants. Any of them may end meanwhile.
     pub(super) fn of(process: u32) -> Self {
-        let (mut threads, mut pending) = (BTreeMap::new(), vec![u64::from(process)]);
+        let mut threads = BTreeMap::new();
+        let mut pending = vec![u64::from(process)];
         while let Some(process) = pending.pop() {
             for thread in fs::read_dir(format!("/proc/{process}/task"))
                 .into_iter()
@@ -21,7 +22,9 @@ impl Activity {
             {
                 let numbers = |name| {
                     let text = fs::read_to_string(thread.path().join(name)).unwrap_or_default();
-                    Vec::from_iter(text.split_whitespace().flat_map(str::parse::<u64>))
+                    text.split_whitespace()
+                        .flat_map(str::parse::<u64>)
+                        .collect::<Vec<_>>()
                 };
                 if let Some(times) = numbers("schedstat").first_chunk() {
                     threads.insert(thread.path(), *times);
@@ -34,14 +37,18 @@ impl Activity {
 
     /// The sockets that these threads' processes have open now.
     pub fn open_sockets(&self) -> u64 {
-        let processes = BTreeSet::from_iter(self.0.keys().filter_map(|it| it.ancestors().nth(2)));
+        let processes: BTreeSet<_> = self
+            .0
+            .keys()
+            .filter_map(|it| it.ancestors().nth(2))
+            .collect();
         let directories = processes.iter().flat_map(|it| fs::read_dir(it.join("fd")));
         let files = directories
             .flatten()
             .flatten()
             .flat_map(|it| fs::read_link(it.path()));
         let sockets = files.filter(|it| it.to_string_lossy().starts_with("socket:"));
-        BTreeSet::from_iter(sockets).len() as u64
+        sockets.into_iter().collect::<BTreeSet<_>>().len() as u64
     }
 
     /// The longest time that one thread, which existed `earlier` too, has waited for a processor since then.
@@ -95,7 +102,8 @@ mod tests {
 
     #[test]
     fn only_running_is_limited() {
-        let (later, limit) = (activity([("busy", [50, 700])]), Duration::from_nanos(3));
+        let later = activity([("busy", [50, 700])]);
+        let limit = Duration::from_nanos(3);
         assert_eq!(later.since(&Activity::default(), limit).as_nanos(), 703);
     }
 }

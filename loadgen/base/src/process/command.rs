@@ -66,7 +66,8 @@ impl BuildOptions {
                 directory.display()
             )])
         };
-        let (first, key) = (directory.join("pbx-agent"), directory.join("release.key"));
+        let first = directory.join("pbx-agent");
+        let key = directory.join("release.key");
         first.metadata().and(key.metadata()).map_err(unusable)?;
         for file in fs::read_dir(&directory).map_err(unusable)? {
             let file = file.map_err(unusable)?;
@@ -178,8 +179,9 @@ pub(super) fn variable(setting: &str) -> String {
 
 /// Quotes an argument for the shell, if necessary.
 pub fn quoted(argument: &str) -> String {
-    match is_plain(argument) {
-        true => argument.to_owned(),
-        false => format!("'{}'", argument.replace('\'', r"'\''")),
+    if is_plain(argument) {
+        argument.to_owned()
+    } else {
+        format!("'{}'", argument.replace('\'', r"'\''"))
     }
 }

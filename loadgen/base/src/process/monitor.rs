@@ -39,7 +39,9 @@ pub struct Checks(pub Vec<(Invariant, Option<Violation>)>);
 
 impl Checks {
     pub(super) fn has_flood(&self) -> bool {
-        (self.0.iter()).any(|it| matches!(it, (Invariant::NoFlood, Some(_))))
+        self.0
+            .iter()
+            .any(|it| matches!(it, (Invariant::NoFlood, Some(_))))
     }
 
     fn ensure(

@@ -126,10 +126,8 @@ impl Node {
         let services = portal
             .serve_router(address.ip(), services, false)
             .map_err(io::Error::other)?;
-        let (dialect, key) = (
-            portal.portal.settings().dialect.clone(),
-            portal.release_keys[0].public,
-        );
+        let dialect = portal.portal.settings().dialect.clone();
+        let key = portal.release_keys[0].public;
         let release_keys = ReleaseKeys::new([VerifyingKey::parse(&key).map_err(io::Error::other)?])
             .map_err(io::Error::other)?;
 
@@ -154,23 +152,26 @@ impl Node {
         let value = |name: &str| {
             let value = &settings[name];
             let value = match (&alias, directory.path().parent()) {
-                (Some(alias), Some(parent)) => (Path::new(value).strip_prefix(parent)).map_or_else(
+                (Some(alias), Some(parent)) => Path::new(value).strip_prefix(parent).map_or_else(
                     |_| value.clone(),
                     |it| alias.path().join(ALIAS).join(it).display().to_string(),
                 ),
                 _ => value.clone(),
             };
             // The brackets of an IPv6 address are at most a pattern that matches no file.
-            match is_plain(&value) || name.ends_with("url") {
-                true => Ok(value),
-                false => Err(format!(
+            if is_plain(&value) || name.ends_with("url") {
+                Ok(value)
+            } else {
+                Err(format!(
                     "--command: the value of {{{name}}} has characters that a shell interprets; write \"${}\" instead",
                     variable(name)
-                )),
+                ))
             }
         };
-        let script =
-            (build.command.as_ref()).map(|it| expand(it, setting_names(spec.protocol), value));
+        let script = build
+            .command
+            .as_ref()
+            .map(|it| expand(it, setting_names(spec.protocol), value));
         let node = Self {
             script: script.transpose().map_err(io::Error::other)?,
             output: Output::create(directory.path().join("agent.log"))?,

@@ -80,7 +80,7 @@ impl Output {
     /// Quotes the last line, or for a process that has failed, the cause. `redact` sees the text before it is shortened.
     pub(super) fn quote(&self, has_failed: bool, redact: impl Fn(&str) -> String) -> String {
         let text = String::from_utf8_lossy(&self.tail);
-        let lines = Vec::from_iter(text.lines().filter(|it| !it.trim().is_empty()));
+        let lines: Vec<_> = text.lines().filter(|it| !it.trim().is_empty()).collect();
         let (label, quote) = match (cause(&lines).filter(|_| has_failed), lines.last()) {
             (Some(cause), _) => ("its error", cause),
             (None, Some(last)) => ("its last output", last.trim().to_owned()),
@@ -135,7 +135,7 @@ mod tests {
             ("level=fatal no key\nbye", Some("level=fatal no key")),
             ("started\nbye", None),
         ] {
-            let lines = Vec::from_iter(output.lines());
+            let lines: Vec<_> = output.lines().collect();
             assert_eq!(cause(&lines).as_deref(), expected);
         }
     }
@@ -150,7 +150,9 @@ mod tests {
             assert_eq!(output.receive().await.unwrap(), line.len());
         }
         let sizes = fs::read_dir(directory.path()).unwrap();
-        let sizes = Vec::from_iter(sizes.map(|it| it.unwrap().metadata().unwrap().len()));
+        let sizes: Vec<_> = sizes
+            .map(|it| it.unwrap().metadata().unwrap().len())
+            .collect();
         assert_eq!(sizes.len(), 2);
         assert!(sizes.iter().all(|it| *it <= FILE_BYTES_MAX as u64));
         assert_eq!(output.quote(true, str::to_owned), "its last output: 2999");

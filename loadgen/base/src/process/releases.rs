@@ -65,7 +65,8 @@ impl Downloads {
 
     /// A script stands in for a defective binary.
     fn binary(&self, manifest: &Manifest) -> Option<Arc<[u8]>> {
-        let (version, key) = (&manifest.agent.version, &self.key);
+        let version = &manifest.agent.version;
+        let key = &self.key;
         let identify = format!(
             r#"[ "$1" != version ] || exec printf 'pbx-agent {version}\nrelease keys: {key}\n'"#
         );

@@ -136,7 +136,8 @@ mod tests {
 
     #[test]
     fn only_later_stalls_count() {
-        let (stalls, start) = (Stalls::default(), Instant::now());
+        let stalls = Stalls::default();
+        let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
         for (end, ms) in [(1, 900), (2, 5), (3, 40), (4, 7)] {
             stalls.add(at(end), Duration::from_millis(ms));

@@ -22,8 +22,8 @@ impl Storage {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
         listener.set_nonblocking(true)?;
         let url = format!("http://{}", listener.local_addr()?);
-        let (mut documents, mut folders) =
-            (Vec::from_iter(&mut scenario.portal.document), Vec::new());
+        let mut documents = Vec::from_iter(&mut scenario.portal.document);
+        let mut folders = Vec::new();
         for step in &mut scenario.timeline {
             match &mut step.action {
                 Action::SetDocument { document, .. } => documents.push(document),
@@ -63,7 +63,7 @@ impl Storage {
         portal: &mut RunningServer,
         roots: &BTreeMap<ClusterId, Vec<PathBuf>>,
     ) -> io::Result<()> {
-        let all_roots = Vec::from_iter(roots.values().flatten().cloned());
+        let all_roots: Vec<_> = roots.values().flatten().cloned().collect();
         let mut folders = Vec::new();
         for folder in &self.folders {
             folders.push((folder.clone(), all_roots.clone()));

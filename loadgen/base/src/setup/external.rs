@@ -130,17 +130,18 @@ impl ValidatedTarget {
         let agents = scenario.agents();
         let mut client = external.client.load().map_err(usage)?;
         let control_headers = ControlHeaders::read(&external.control_headers).map_err(usage)?;
-        let (option, protocol, base) = match portal.is_manager {
-            true => (
+        let (option, protocol, base) = if portal.is_manager {
+            (
                 "--manager",
                 Protocol::CheckIn,
                 BaseUrl::parse_manager(&portal.url),
-            ),
-            false => (
+            )
+        } else {
+            (
                 "--portal",
                 Protocol::Pbx,
                 BaseUrl::parse(&portal.url, client.dialect()),
-            ),
+            )
         };
         let base = base.map_err(|error| usage(format!("{option}: {error}")))?;
         client.locate_dialect(&base);
@@ -413,13 +414,14 @@ async fn wait_until_reachable(transport: &Transport, within: Duration) -> Result
         () = attempts => true,
         () = clock.sleep_until(deadline) => false,
     };
-    match reached {
-        true => Ok(()),
-        false => Err(preflight_failed(format!(
+    if reached {
+        Ok(())
+    } else {
+        Err(preflight_failed(format!(
             "the portal at {} did not respond within {} s: {last_error}",
             transport.base(),
             within.as_secs()
-        ))),
+        )))
     }
 }
 
@@ -478,7 +480,8 @@ async fn assign_tokens(
         |token: &TokenLine| !stored_nodes.contains(&(&token.cluster_id, &token.node_name));
     let tokens: Vec<TokenLine> = tokens.into_iter().filter(is_unused).collect();
     let available = tokens.len();
-    let (mut tokens, mut shortfall) = (tokens.into_iter(), 0);
+    let mut tokens = tokens.into_iter();
+    let mut shortfall = 0;
     let mut populations = Vec::new();
     for ((population, range), stored_agents) in
         scenario.populations.iter().zip(ranges).zip(&stored_agents)

@@ -62,9 +62,10 @@ impl TargetAddress {
             Some(pem) => Trust::only_pem(pem.as_bytes())?,
             None => Trust::Platform,
         };
-        let base = match self.is_manager {
-            true => BaseUrl::parse_manager(&self.url),
-            false => BaseUrl::parse(&self.url, &Dialect::default()),
+        let base = if self.is_manager {
+            BaseUrl::parse_manager(&self.url)
+        } else {
+            BaseUrl::parse(&self.url, &Dialect::default())
         }?;
         let tls = fleet_client_config(&trust)?;
         let settings = Settings {
@@ -78,9 +79,10 @@ impl TargetAddress {
     /// The transport to an external target, with the user's client options.
     #[doc(hidden)]
     pub fn transport_with(&self, client: &Client) -> Result<Transport, String> {
-        let base = match self.is_manager {
-            true => BaseUrl::parse_manager(&self.url),
-            false => BaseUrl::parse(&self.url, client.dialect()),
+        let base = if self.is_manager {
+            BaseUrl::parse_manager(&self.url)
+        } else {
+            BaseUrl::parse(&self.url, client.dialect())
         };
         client.transport(
             base.map_err(|error| error.to_string())?,
@@ -89,9 +91,10 @@ impl TargetAddress {
     }
 
     fn response_bytes_max(&self) -> usize {
-        match self.is_manager {
-            true => checkin::RESPONSE_BYTES_MAX,
-            false => Settings::default().answer_bytes_max,
+        if self.is_manager {
+            checkin::RESPONSE_BYTES_MAX
+        } else {
+            Settings::default().answer_bytes_max
         }
     }
 

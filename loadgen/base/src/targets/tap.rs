@@ -59,7 +59,8 @@ impl Tap {
         (endpoint, request_id): (Option<Endpoint>, Option<String>),
     ) -> Result<RawResponse, NoResponse> {
         let at = Timestamp::from_unix_ms(self.clock.now().wall.unix_ms());
-        let (mut capture, started) = (Capture::of_request(&exchange, at), Instant::now());
+        let mut capture = Capture::of_request(&exchange, at);
+        let started = Instant::now();
         capture.request_id = request_id;
         let response = connection.exchange(exchange, observer).await;
         if let (Err(failure), Some(_)) = (&response, endpoint)
@@ -79,7 +80,9 @@ impl Tap {
                 self.recording.checks.run(&CheckedResponse {
                     endpoint,
                     status: raw.status,
-                    headers: (raw.headers.iter())
+                    headers: raw
+                        .headers
+                        .iter()
                         .map(|(name, value)| (name.as_str(), value.as_bytes()))
                         .collect(),
                     body: &raw.body,

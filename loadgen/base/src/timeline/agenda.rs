@@ -126,7 +126,8 @@ mod tests {
         "#;
         let scenario = Scenario::parse("agenda.toml", text).unwrap();
         let seconds = Duration::from_secs;
-        let (mut gauges, mut counters) = (ByLabel::default(), RequestCounters::default());
+        let mut gauges = ByLabel::default();
+        let mut counters = RequestCounters::default();
         let mut agenda = Agenda::new(&scenario);
         let numbers =
             |due: Vec<DueStep<'_>>| due.iter().map(|(number, _)| *number).collect::<Vec<_>>();

@@ -387,13 +387,12 @@ impl Interpreter {
         wait_for_replicas: impl AsyncFn(Micros) -> bool,
     ) -> Result<OperationSummary, WorkerLost> {
         let id = |index: usize| self.ledger.queued[index].id.clone();
-        let mut at_portal = match self.has_queued_operations() {
-            true => {
-                portal
-                    .look_up_operations((0..self.ledger.queued.len()).map(id).collect())
-                    .await?
-            }
-            false => Vec::new(),
+        let mut at_portal = if self.has_queued_operations() {
+            portal
+                .look_up_operations((0..self.ledger.queued.len()).map(id).collect())
+                .await?
+        } else {
+            Vec::new()
         };
         let acknowledged = agents.content.acknowledged_operations();
         loop {

@@ -233,7 +233,8 @@ mod tests {
         let whole = select((0, 7), (0, 8));
         assert_eq!(whole[0], [vec![0, 2, 4], vec![1, 5]]);
         assert_eq!(whole[1], [vec![1, 6], vec![2, 3, 7]]);
-        let (left, right) = (select((0, 5), (0, 0)), select((5, 2), (0, 8)));
+        let left = select((0, 5), (0, 0));
+        let right = select((5, 2), (0, 8));
         for ((whole, left), right) in whole.iter().zip(left).zip(right) {
             assert_eq!([left[0].clone(), right[0].clone()].concat(), whole[0]);
             assert_eq!(right[1], whole[1]);

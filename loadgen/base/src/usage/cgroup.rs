@@ -10,7 +10,7 @@ pub(super) fn directories(controller: &str, read: &impl Fn(&str) -> Option<Strin
     let mounts = read("/proc/self/mountinfo").unwrap_or_default();
     let mut directories = Vec::new();
     for line in read("/proc/self/cgroup").unwrap_or_default().lines() {
-        let [_, controllers, group] = Vec::from_iter(line.splitn(3, ':'))[..] else {
+        let [_, controllers, group] = line.splitn(3, ':').collect::<Vec<_>>()[..] else {
             continue;
         };
         let mount = if controllers.is_empty() {

@@ -95,9 +95,10 @@ mod tests {
 
     #[test]
     fn counts_only_the_allowed_cores() {
-        let stat = String::from_iter(
-            [" ", "0", "1", "2", "3", "4"].map(|it| format!("cpu{it} 70 10 20 900 5 6 7 50 0 0\n")),
-        );
+        let stat: String = [" ", "0", "1", "2", "3", "4"]
+            .map(|it| format!("cpu{it} 70 10 20 900 5 6 7 50 0 0\n"))
+            .into_iter()
+            .collect();
         let sum = with(&[
             ("/proc/stat", &stat),
             ("/proc/self/status", "Cpus_allowed_list:\t0,2-3\n"),

@@ -35,9 +35,10 @@ pub(super) fn memory_bytes() -> u64 {
 pub(super) fn search_limit(mut current: u64, mut maximum: u64, mut set: impl FnMut(u64) -> bool) {
     while current < maximum {
         let middle = current + (maximum - current).div_ceil(2);
-        match set(middle) {
-            true => current = middle,
-            false => maximum = middle - 1,
+        if set(middle) {
+            current = middle;
+        } else {
+            maximum = middle - 1;
         }
     }
 }

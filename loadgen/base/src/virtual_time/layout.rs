@@ -35,7 +35,10 @@ pub(super) fn ranges(scenario: &Scenario, number: usize, count: usize) -> Vec<In
 }
 
 fn populations(scenario: &Scenario, protocol: Protocol) -> impl Iterator<Item = &Population> {
-    (scenario.populations.iter()).filter(move |it| it.protocol == protocol)
+    scenario
+        .populations
+        .iter()
+        .filter(move |it| it.protocol == protocol)
 }
 
 /// The number of partitions with agents of one protocol.
@@ -43,9 +46,10 @@ fn count_of(scenario: &Scenario, protocol: Protocol) -> u64 {
     let agents: u64 = populations(scenario, protocol).map(|it| it.count).sum();
     let clusters = populations(scenario, protocol).map(Population::clusters);
     let count = agents.div_ceil(PARTITION_AGENTS).min(clusters.sum());
-    match protocol == Protocol::CheckIn && hosts_share_state(scenario) {
-        true => count.min(1),
-        false => count,
+    if protocol == Protocol::CheckIn && hosts_share_state(scenario) {
+        count.min(1)
+    } else {
+        count
     }
 }
 
@@ -59,8 +63,14 @@ fn hosts_share_state(scenario: &Scenario) -> bool {
     };
     let portal = &scenario.portal;
     portal.check_in_keys
-        || (portal.profile.initial_rules(portal.chance).iter()).any(counts_connections)
-        || (scenario.timeline.iter())
+        || portal
+            .profile
+            .initial_rules(portal.chance)
+            .iter()
+            .any(counts_connections)
+        || scenario
+            .timeline
+            .iter()
             .any(|entry| matches!(&entry.action, Action::Inject(it) if counts_connections(it)))
 }
 

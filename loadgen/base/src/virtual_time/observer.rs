@@ -151,7 +151,8 @@ impl Observer for PartitionObserver {
     fn on_action(&mut self, agent: usize, now: Now, action: &Action<Agent>) {
         self.trace_event(agent, now.monotonic, || Entry::action(action));
         if let Action::Note(event) = action {
-            let (node, at_ms) = (&self.names[agent], now.monotonic.as_ms());
+            let node = &self.names[agent];
+            let at_ms = now.monotonic.as_ms();
             error_span!(target: "agent_drive", "agent", %node, at_ms).in_scope(|| log_event(event));
         }
         let (collector, index) = self.collector(agent);

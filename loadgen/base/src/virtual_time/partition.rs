@@ -165,8 +165,10 @@ impl<'a> Partition<'a> {
 
     /// Adds all agents to the simulation, and returns their clusters by population.
     fn add_agents(&mut self, context: &Context) -> Result<Vec<Vec<ClusterServers>>, ControlError> {
-        let (mut clusters, mut cluster_offset) = (Vec::new(), 0);
-        let (seed, populations) = (self.scenario.seed, &self.scenario.populations);
+        let mut clusters = Vec::new();
+        let mut cluster_offset = 0;
+        let seed = self.scenario.seed;
+        let populations = &self.scenario.populations;
         let api_key = self.start_manager();
         for (position, (population, range)) in
             populations.iter().zip(self.ranges.clone()).enumerate()
@@ -239,7 +241,8 @@ impl<'a> Partition<'a> {
         cluster: usize,
     ) {
         let observer = self.simulation.observer_mut();
-        let (cluster_id, node) = (spec.cluster.clone(), spec.node.clone());
+        let cluster_id = spec.cluster.clone();
+        let node = spec.node.clone();
         let index =
             observer.collectors[collector].register(cluster_id, node, cluster, &config.limits);
         observer.collectors[collector].set_population(index, &config.population.name);
@@ -345,10 +348,8 @@ impl<'a> Partition<'a> {
         for collector in self.collectors_mut() {
             collector.content.finish(&mut content);
         }
-        let (at, collectors) = (
-            run_time(self.simulation.now()),
-            &self.simulation.observer().collectors,
-        );
+        let at = run_time(self.simulation.now());
+        let collectors = &self.simulation.observer().collectors;
         let view = AgentView {
             accepted: collectors
                 .iter()
@@ -400,7 +401,8 @@ impl<'a> Partition<'a> {
         counters.add(self.simulation.manager_counters());
 
         let injection_counts = self.simulation.settings().node_faults.injection_counts();
-        let (digest, ended_at) = (self.simulation.digest(), self.simulation.wall());
+        let digest = self.simulation.digest();
+        let ended_at = self.simulation.wall();
         let collectors = self.simulation.into_observer().collectors;
         let mut details = Details::default();
         for collector in &collectors {
@@ -450,10 +452,8 @@ impl<'a> Partition<'a> {
     fn wind_down(&mut self) {
         let deadline = self.simulation.now().plus_ms(ms(GRACE));
         loop {
-            let (now, in_flight) = (
-                self.simulation.now(),
-                self.simulation.observer().in_flight(),
-            );
+            let now = self.simulation.now();
+            let in_flight = self.simulation.observer().in_flight();
             if in_flight == 0 {
                 return;
             }
@@ -497,7 +497,8 @@ impl<'a> Partition<'a> {
             }
             let last_fault = self.simulation.last_fault(number).unwrap_or_default();
             let period = ConvergenceTarget {
-                since: (last_fault.max(last_node_fault))
+                since: last_fault
+                    .max(last_node_fault)
                     .max(self.stepped_at)
                     .max(agent.arrives_at),
                 wanted: expected_generation,

@@ -71,7 +71,8 @@ impl Trace {
         let number = node.rsplit('-').next().and_then(|it| it.parse().ok());
         let mut ranges = Vec::new();
         for population in scenario.populations.iter().filter(|it| it.count > 0) {
-            let (prefix, count) = (name_prefix(&population.name), population.count);
+            let prefix = name_prefix(&population.name);
+            let count = population.count;
             let number = number.filter(|number| (1..=count).contains(number));
             if number.is_some_and(|number| scenario_names(population, number - 1).1 == node) {
                 return Ok(Self {
@@ -96,7 +97,8 @@ impl Trace {
         if self.agent.as_deref().is_some_and(|it| it != agent.as_str()) {
             return;
         }
-        let (at_ms, entry) = (at.as_ms(), &entry());
+        let at_ms = at.as_ms();
+        let entry = &entry();
         let line = match self.agent {
             Some(_) if entry.is_routine => return,
             // The text can quote the portal.
@@ -136,7 +138,8 @@ impl Debug for Trace {
 /// Formats a time since the start of the run as `H:MM:SS.mmm`.
 fn clock(ms: u64) -> String {
     let seconds = ms / 1_000;
-    let (hours, minutes) = (seconds / 3_600, seconds / 60 % 60);
+    let hours = seconds / 3_600;
+    let minutes = seconds / 60 % 60;
     format!("{hours}:{minutes:02}:{:02}.{:03}", seconds % 60, ms % 1_000)
 }
 

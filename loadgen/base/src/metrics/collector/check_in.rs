@@ -17,9 +17,10 @@ impl MetricsCollector {
     #[doc(hidden)]
     pub fn process_started(&mut self, index: usize, at: Micros) {
         if matches!(self.agents[index].state, Gauge::Waiting | Gauge::Down) {
-            let to = match self.agents[index].set_up {
-                true => Gauge::Healthy,
-                false => Gauge::Enrolling,
+            let to = if self.agents[index].set_up {
+                Gauge::Healthy
+            } else {
+                Gauge::Enrolling
             };
             self.set_state(index, to, at);
         }
@@ -77,9 +78,10 @@ impl MetricsCollector {
         else {
             return;
         };
-        let code = match self.agents[index].site_is_unknown {
-            true => "unknown_site",
-            false => "other_site",
+        let code = if self.agents[index].site_is_unknown {
+            "unknown_site"
+        } else {
+            "other_site"
         };
         let kind = ErrorKind {
             injected: self.agents[index]
@@ -90,7 +92,9 @@ impl MetricsCollector {
             status: Some(rejection.status),
             code: Some(code.to_owned()),
         };
-        (self.fleet.responses).error(kind, &Occurrences::one(Some(message)));
+        self.fleet
+            .responses
+            .error(kind, &Occurrences::one(Some(message)));
     }
 
     /// Records that a snapshot is fully applied. Only the end of the tag is compared, because a

@@ -89,13 +89,12 @@ impl MetricsCollector {
             // Enrollments during the grace period do not count, because stopping agents free
             // capacity for others.
             let in_time = |at: Micros| at <= self.window.until;
-            match agent.enrolled && agent.enrolled_at.is_some_and(in_time) {
-                true => {
-                    self.fleet.enrolled += 1;
-                    let enrolled = self.fleet.not_enrolled.complement_mut();
-                    enrolled.record(agent.longest_gap, name);
-                }
-                false => self.fleet.not_enrolled.record(Micros::ZERO, name),
+            if agent.enrolled && agent.enrolled_at.is_some_and(in_time) {
+                self.fleet.enrolled += 1;
+                let enrolled = self.fleet.not_enrolled.complement_mut();
+                enrolled.record(agent.longest_gap, name);
+            } else {
+                self.fleet.not_enrolled.record(Micros::ZERO, name);
             }
             for violation in &agent.violations.0 {
                 let violators = &mut self.fleet.unwanted[violation.number].agents;

@@ -193,12 +193,11 @@ impl MetricsCollector {
             .iter_mut()
             .filter(|cohort| cohort.counts_states)
         {
-            let violating = Vec::from_iter(
-                cohort
-                    .criteria
-                    .iter()
-                    .map(|rule| rule.state(at, self.window)),
-            );
+            let violating: Vec<_> = cohort
+                .criteria
+                .iter()
+                .map(|rule| rule.state(at, self.window))
+                .collect();
             let mut counts = record::label::ByLabel::<Gauge, u64>::default();
             for (index, agent) in self.agents.iter().enumerate() {
                 let is_member = cohort.has(index);
@@ -234,7 +233,8 @@ impl MetricsCollector {
     /// The metrics of each cohort so far, by its number.
     pub(super) fn cohort_metrics(&self) -> BTreeMap<usize, PopulationMetrics> {
         let metrics = |cohort: &Cohort| {
-            let mut offenders = Vec::from_iter(cohort.criteria.iter().copied().map(Offenders::of));
+            let mut offenders: Vec<_> =
+                cohort.criteria.iter().copied().map(Offenders::of).collect();
             for (index, violations) in &cohort.violations {
                 for violation in &violations.0 {
                     let agents = &mut offenders[violation.number].agents;

@@ -55,7 +55,8 @@ impl MetricsCollector {
     pub(super) fn remember_request(&mut self, index: usize) {
         let agent = &self.agents[index];
         if let Some(request) = agent.last_call {
-            let (at, duration) = (agent.request_ended, agent.request_duration());
+            let at = agent.request_ended;
+            let duration = agent.request_duration();
             Arc::make_mut(&mut self.histories).request(index, at, request, duration);
             self.refresh_followed(index);
         }
@@ -76,9 +77,10 @@ impl MetricsCollector {
         };
         let status = status.map_or_else(String::new, |status| format!("HTTP {status} "));
         let code = code.map_or_else(|| outcome.to_string(), str::to_owned);
-        let injected = match agent.interference.caused(outcome) {
-            true => " (injected)",
-            false => "",
+        let injected = if agent.interference.caused(outcome) {
+            " (injected)"
+        } else {
+            ""
         };
         let detail = detail.filter(|it| *it != code);
         let detail = detail.map_or_else(String::new, |detail| format!(": {detail}"));

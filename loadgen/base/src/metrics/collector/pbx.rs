@@ -138,9 +138,10 @@ impl MetricsCollector {
     pub(super) fn handle_response(&mut self, index: usize, response: &ResponseBody, at: Micros) {
         let agent = &mut self.agents[index];
         if matches!(agent.state, Gauge::BackingOff | Gauge::ToldToWait) {
-            let to = match agent.set_up {
-                true => Gauge::Healthy,
-                false => Gauge::Enrolling,
+            let to = if agent.set_up {
+                Gauge::Healthy
+            } else {
+                Gauge::Enrolling
             };
             self.set_state(index, to, at);
         }

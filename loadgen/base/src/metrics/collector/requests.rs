@@ -34,9 +34,10 @@ impl MetricsCollector {
         // end of the run cannot hide a slow or silent target.
         let exceeded_grace = call.outcome == Outcome::Aborted
             && call.ended.since(self.window.until) >= Micros::from(GRACE);
-        let outcome = match exceeded_grace {
-            true => Outcome::TimedOutAnswer,
-            false => call.outcome,
+        let outcome = if exceeded_grace {
+            Outcome::TimedOutAnswer
+        } else {
+            call.outcome
         };
         self.record_sent(index, &Sample { outcome, ..*call });
         let agent = &mut self.agents[index];

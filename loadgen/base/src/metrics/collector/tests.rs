@@ -196,7 +196,8 @@ fn evaluates_syncs_per_window() {
     collector.recorder = Recorder::new(collector.window).with_windows(parts);
     collector.fleet.unwanted = parts.map(|part| silent(30, Period::Part(part))).into();
     for node in ["n-0", "n-1"] {
-        let (node, limits) = (node.parse().unwrap(), Arc::new(Limits::REAL));
+        let node = node.parse().unwrap();
+        let limits = Arc::new(Limits::REAL);
         let index = collector.register("c".parse().unwrap(), node, 0, &limits);
         collector.set_state(index, Gauge::Healthy, seconds(0));
     }
@@ -423,7 +424,7 @@ fn followed_history_starts_before_selection_and_has_no_secrets() {
     collector.set_state(0, Gauge::Down, seconds(2));
     let events = &collector.followed().unwrap().events;
     assert_eq!(
-        Vec::from_iter(events.iter().map(|it| it.what.as_str())),
+        events.iter().map(|it| it.what.as_str()).collect::<Vec<_>>(),
         [
             r"sync: HTTP 502 other_5xx: bad [redacted]\n\u001b[2J",
             "state: down"

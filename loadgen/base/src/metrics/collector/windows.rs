@@ -15,7 +15,10 @@ impl MetricsCollector {
         self.window = window;
         self.recorder.restart_window(window);
         self.fleet.syncs = Syncs::default();
-        self.fleet.recoveries = Vec::from_iter(after_outage.then(|| Recovery::after(window.from)));
+        self.fleet.recoveries = after_outage
+            .then(|| Recovery::after(window.from))
+            .into_iter()
+            .collect::<Vec<_>>();
         for agent in self.agents.iter_mut() {
             agent.syncs[0] = SyncCoverage::default();
             agent.recoveries_passed = 0;

@@ -9,13 +9,15 @@ pub(crate) const PAGE_BYTES: usize = 4096;
 
 /// The key and the value under which k3s stores `files`.
 pub(crate) fn bootstrap(password: &str, files: &serde_json::Value) -> (String, Option<Vec<u8>>) {
-    let (mut key, rounds) = ([0; 32], 4096.try_into().expect("it is not zero"));
+    let mut key = [0; 32];
+    let rounds = 4096.try_into().expect("it is not zero");
     let kind = pbkdf2::PBKDF2_HMAC_SHA1;
     pbkdf2::derive(kind, rounds, b"salt", password.as_bytes(), &mut key);
     let key = aead::LessSafeKey::new(
         aead::UnboundKey::new(&aead::AES_256_GCM, &key).expect("the key has 32 bytes"),
     );
-    let (mut data, nonce) = (files.to_string().into_bytes(), [1; 12]);
+    let mut data = files.to_string().into_bytes();
+    let nonce = [1; 12];
     let unique = aead::Nonce::assume_unique_for_key(nonce);
     key.seal_in_place_append_tag(unique, aead::Aad::empty(), &mut data)
         .expect("the data is short");
@@ -40,8 +42,11 @@ pub(crate) fn with_members(
         .take(history.len())
         .map(|id| [0, id].map(u64::to_le_bytes));
     let children: Vec<u8> = children.flatten().flatten().collect();
-    let members = Vec::from_iter(members.iter().map(ToString::to_string));
-    let members = Vec::from_iter(members.iter().map(|it| (&b"id"[..], it.as_bytes())));
+    let members: Vec<_> = members.iter().map(ToString::to_string).collect();
+    let members: Vec<_> = members
+        .iter()
+        .map(|it| (&b"id"[..], it.as_bytes()))
+        .collect();
     // A small bucket's only page follows its header.
     let members = [&[0; 16], &leaf(&members)[..PAGE_BYTES / 2]].concat();
     let bucket = leaf(&[
@@ -74,7 +79,8 @@ fn field(number: u8, bytes: &[u8]) -> Vec<u8> {
 }
 
 fn leaf(entries: &[(&[u8], &[u8])]) -> Vec<u8> {
-    let (mut elements, mut data) = (Vec::new(), Vec::new());
+    let mut elements = Vec::new();
+    let mut data = Vec::new();
     for (key, value) in entries {
         let offset = 16 * entries.len() - elements.len() + data.len();
         elements.extend(

@@ -16,9 +16,10 @@ fn lower_quantile(widths: impl Iterator<Item = f64>, probability: f64) -> f64 {
     let (count, log) = widths.fold((0.0, probability.ln()), |(count, log), width| {
         (count + 1.0, log + ((count + 1.0_f64) * width).ln())
     });
-    match count > 0.0 {
-        true => (log / count).exp(),
-        false => 0.0,
+    if count > 0.0 {
+        (log / count).exp()
+    } else {
+        0.0
     }
 }
 

@@ -82,8 +82,11 @@ impl CheckIns {
 
         self.must_report = false;
         if exchange.entry.status == 200 {
-            let is_flipped =
-                (exchange.messages.faults.iter()).any(|it| matches!(it, Fault::FlipBit(_)));
+            let is_flipped = exchange
+                .messages
+                .faults
+                .iter()
+                .any(|it| matches!(it, Fault::FlipBit(_)));
             self.is_tag_garbled = is_flipped || (self.is_tag_garbled && exchange.is_injected());
             self.current = None;
         }
@@ -121,7 +124,7 @@ impl CheckIns {
             Err(error) => {
                 // The Manager ignores unknown fields, but one may be the missing field.
                 let unknown = exchange.entry.unknown_members.iter();
-                let unknown = String::from_iter(unknown.map(|it| format!("; {it} is unknown")));
+                let unknown: String = unknown.map(|it| format!("; {it} is unknown")).collect();
                 return ensure(
                     false,
                     "the fields and types of a check-in (CHK-2)",

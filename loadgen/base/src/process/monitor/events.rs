@@ -59,7 +59,8 @@ impl Operation {
         let mut ensure = |holds, expected: &str, received: String| {
             checks.ensure(Invariant::ResultsDelivered, holds, expected, received);
         };
-        let (sequence, content) = (event.sequence, (event.step, event.state, event.at));
+        let sequence = event.sequence;
+        let content = (event.step, event.state, event.at);
         let first = *self.first_content.entry(sequence).get_or_insert(content);
         let once = "an operation runs once, and a repeated event is unchanged (OPS-7, OPS-8)";
         ensure(

@@ -54,7 +54,8 @@ impl Flood {
     }
 
     pub(super) fn observe(&mut self, exchange: &Exchange, checks: &mut Checks) {
-        let (bytes, at) = (exchange.messages.body.len(), exchange.ended);
+        let bytes = exchange.messages.body.len();
+        let at = exchange.ended;
         let weight = 1 + (bytes / REQUEST_BYTES) as u32;
         checks.ensure(
             Invariant::NoFlood,

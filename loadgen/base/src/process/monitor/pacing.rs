@@ -144,7 +144,8 @@ impl Pacing {
 
     /// Returns the waits of the outage, including this one.
     fn check_retry(&self, failure: &Failure, exchange: &Exchange, checks: &mut Checks) -> Waits {
-        let (name, waited) = (exchange.name(), exchange.began.saturating_sub(failure.at));
+        let name = exchange.name();
+        let waited = exchange.began.saturating_sub(failure.at);
         match failure.duty {
             Duty::BackOff if failure.digest.is_none_or(|it| it == exchange.digest) => {
                 let waits = failure.backoff.with(waited);

@@ -79,7 +79,9 @@ impl InspectOperations {
 }
 
 fn to_lookup(view: OperationView) -> Lookup {
-    let result: Option<Value> = (view.result).and_then(|raw| serde_json::from_str(raw.get()).ok());
+    let result: Option<Value> = view
+        .result
+        .and_then(|raw| serde_json::from_str(raw.get()).ok());
     let event =
         |it: &OperationEvent| json!({"sequence": it.sequence, "step": it.step, "state": it.state});
     let events: Value = view.events.iter().map(event).collect();

@@ -281,7 +281,8 @@ mod tests {
         .map(|(old, new)| ROUTINE.replace(old, new));
         let routine = (ROUTINE, false);
         for changed in bodies.iter().flat_map(|it| [(&**it, false), (&**it, true)]) {
-            let (mut skipping, mut reference) = (Inspector::default(), Inspector::default());
+            let mut skipping = Inspector::default();
+            let mut reference = Inspector::default();
             for response in [
                 [routine; 3],
                 [changed; 3],

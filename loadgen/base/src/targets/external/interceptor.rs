@@ -75,7 +75,9 @@ fn canonical_response<'a>(
     endpoint: Endpoint,
     response: &'a RawResponse,
 ) -> Option<(Cow<'a, RawResponse>, InvalidParts)> {
-    let is_success = (dialect.success_statuses(endpoint)).contains(&response.status);
+    let is_success = dialect
+        .success_statuses(endpoint)
+        .contains(&response.status);
     if !is_success && response.status != 200 {
         return Some((Cow::Borrowed(response), InvalidParts::default()));
     }
@@ -181,7 +183,8 @@ impl<S: Signer> AgentInterceptor<S> {
             stamp,
             observer,
         } = call;
-        let (started_at, clock) = (Instant::now(), self.clock);
+        let started_at = Instant::now();
+        let clock = self.clock;
         let now = || relay_time(clock);
         let time_left = || {
             Timeouts::default()
@@ -327,7 +330,10 @@ impl<S: Signer> AgentInterceptor<S> {
             exchange.method.as_str(),
             exchange.path,
         );
-        let request_id = (self.shared.request_ids.as_ref())
+        let request_id = self
+            .shared
+            .request_ids
+            .as_ref()
             .map(|ids| ids.add(&mut exchange.headers, self.spec.cluster.as_str()));
         let endpoint = route.as_ref().ok().map(|it| it.endpoint);
         let started = Instant::now();
@@ -381,7 +387,7 @@ impl<S: Signer> AgentInterceptor<S> {
         }
         let address = connection.peer().map(|address| address.to_string());
         let server_timing = response.headers.get_all("server-timing").iter();
-        let server_timing = Vec::from_iter(server_timing.map(HeaderValue::as_bytes));
+        let server_timing: Vec<_> = server_timing.map(HeaderValue::as_bytes).collect();
         let source = ResponseSource {
             endpoint,
             address: address.as_deref(),

@@ -31,7 +31,8 @@ impl RequestIds {
             self.count.fetch_add(1, Ordering::Relaxed)
         );
         let hash = Sha256Hex::of(unique.as_bytes()).to_string();
-        let (id, span) = (&hash[..32], &hash[32..48]);
+        let id = &hash[..32];
+        let span = &hash[32..48];
         for (name, _) in &self.templates {
             headers.remove(name);
         }

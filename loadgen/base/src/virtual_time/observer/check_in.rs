@@ -34,7 +34,8 @@ impl PartitionObserver {
             CheckInEvent::Action(action) => self.trace_event(agent, at, || Entry::action(action)),
         }
         if let CheckInEvent::Action(Action::Note(event)) = event {
-            let (node, at_ms) = (self.name(agent), at.as_ms());
+            let node = self.name(agent);
+            let at_ms = at.as_ms();
             error_span!(target: "agent_drive", "agent", %node, at_ms).in_scope(|| log_event(event));
         }
     }

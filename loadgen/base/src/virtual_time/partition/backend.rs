@@ -38,7 +38,8 @@ pub(super) fn immediately<T>(call: impl Future<Output = Result<T, WorkerLost>>) 
 impl Partition<'_> {
     /// Converts indices by population into the simulation's agent numbers.
     fn agent_numbers(&self, agents: &[Vec<u64>]) -> Vec<usize> {
-        let (mut numbers, mut offset) = (Vec::new(), 0);
+        let mut numbers = Vec::new();
+        let mut offset = 0;
         for (range, indices) in self.ranges.iter().zip(agents) {
             numbers.extend(
                 indices
@@ -133,7 +134,8 @@ impl FleetControl for Partition<'_> {
     }
 
     async fn confirm_revocation(&mut self, identities: Vec<AgentId>) -> Result<(), WorkerLost> {
-        let (identities, (at, _)) = (identities.into_iter().collect(), self.now());
+        let identities = identities.into_iter().collect();
+        let (at, _) = self.now();
         for collector in self.collectors_mut() {
             collector.revoked(&identities, at);
         }
@@ -252,10 +254,8 @@ impl PortalControl for Partition<'_> {
     }
 
     async fn injection_count(&mut self, name: &str) -> Result<u64, WorkerLost> {
-        let (at_portal, at_nodes) = (
-            self.simulation.control().injection_counts(),
-            self.simulation.settings().node_faults.injection_counts(),
-        );
+        let at_portal = self.simulation.control().injection_counts();
+        let at_nodes = self.simulation.settings().node_faults.injection_counts();
         Ok([&self.counters_before_reset.struck, &at_portal, &at_nodes]
             .iter()
             .filter_map(|it| it.get(name))

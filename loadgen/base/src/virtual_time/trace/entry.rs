@@ -139,7 +139,7 @@ impl Entry {
                 Self::result("decrypted", "decrypting secrets", ticket.0, error(result))
             }
             Input::Progress(ticket, lines) => {
-                let lines = Vec::from_iter(lines.iter().map(|line| line.as_str()));
+                let lines: Vec<_> = lines.iter().map(|line| line.as_str()).collect();
                 let fields = json!({"ticket": ticket.0, "lines": lines});
                 entry("task_output", "task produced output", fields).routine()
             }
@@ -186,7 +186,8 @@ impl Entry {
             }
             Action::Open(ticket, _) => routine("decrypt", "decrypting secrets", ticket.0),
             Action::Perform(ticket, task, _) | Action::Probe(ticket, task) => {
-                let (step, attempt) = (M::step(&task.record().work), task.record().attempt);
+                let step = M::step(&task.record().work);
+                let attempt = task.record().attempt;
                 let fields = json!({"ticket": ticket.0, "step": step, "attempt": attempt});
                 match (action, step) {
                     (_, None) => entry("task", "task", fields).routine(),

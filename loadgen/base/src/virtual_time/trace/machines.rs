@@ -48,8 +48,11 @@ impl Traced for internal::pbx::Agent {
                 let events = events
                     .map(|it| json!({"sequence": it.sequence, "step": it.step, "state": it.state}));
                 (
-                    format!(" of {operation}: {}", Vec::from_iter(texts).join(", ")),
-                    json!({"operation_id": operation, "events": Value::from_iter(events)}),
+                    format!(
+                        " of {operation}: {}",
+                        texts.into_iter().collect::<Vec<_>>().join(", ")
+                    ),
+                    json!({"operation_id": operation, "events": events.into_iter().collect::<Value>()}),
                 )
             }
             Request::Manifest(release) => (
