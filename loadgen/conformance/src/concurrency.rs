@@ -24,7 +24,8 @@ pub(super) const CASES: &[Case] = &[
         check: |portal| {
             for _ in 0..ROUNDS {
                 let next = |node: &Node| {
-                    let (token, keys) = (node.token.clone(), node.keys.other());
+                    let token = node.token.clone();
+                    let keys = node.keys.other();
                     Some(Node { token, keys })
                 };
                 let nodes = std::iter::successors(Some(portal.node()?), next).take(AT_ONCE);

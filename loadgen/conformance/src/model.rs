@@ -249,7 +249,8 @@ fn search(portal: &mut Session) {
 }
 
 fn cover_plan(context: &Context<'_>, limits: Limits<'_>) -> (Vec<Results>, Coverage) {
-    let (portal, started) = (context.session, Instant::now());
+    let portal = context.session;
+    let started = Instant::now();
     let options = &portal.model.options;
     let available: BTreeSet<_> = ACTIONS
         .iter()
@@ -262,9 +263,10 @@ fn cover_plan(context: &Context<'_>, limits: Limits<'_>) -> (Vec<Results>, Cover
     if let Some(groups) = &context.token_groups {
         sequences.truncate(groups.borrow().len().div_ceil(2));
     }
-    let warning = match available.contains(&Action::Restart) {
-        true => "; they restart the portal, unless you pass --no-restart",
-        false => "",
+    let warning = if available.contains(&Action::Restart) {
+        "; they restart the portal, unless you pass --no-restart"
+    } else {
+        ""
     };
     let print = options.print_progress;
     print(&format!(
@@ -273,11 +275,9 @@ fn cover_plan(context: &Context<'_>, limits: Limits<'_>) -> (Vec<Results>, Cover
         options.seed
     ));
     let progress = || {
-        let (covered, steps, differences) = (
-            context.covered.get(),
-            context.steps.get(),
-            context.found.borrow().len(),
-        );
+        let covered = context.covered.get();
+        let steps = context.steps.get();
+        let differences = context.found.borrow().len();
         format!("model: {covered} of {goals} goals, {steps} steps, {differences} differences")
     };
     let trials = join_all(
@@ -381,7 +381,8 @@ async fn with_progress<T>(
 
 /// The published releases, and why the sample release is not among them. A portal may reject the old release.
 fn publish_releases(portal: &Session) -> (Vec<Manifest>, Check) {
-    let (mut releases, mut outcome) = (Vec::new(), Ok(()));
+    let mut releases = Vec::new();
+    let mut outcome = Ok(());
     if portal.needs(Capability::Release).is_ok() {
         // The sample release comes last, because a portal may take the last one for its latest.
         for release in [
@@ -399,7 +400,8 @@ fn publish_releases(portal: &Session) -> (Vec<Manifest>, Check) {
 
 /// Takes whole clusters from the end of `--tokens`, so that no other case uses them.
 fn take_token_groups(portal: &mut Session) -> Option<Vec<Vec<TokenLine>>> {
-    let (used, tokens) = (portal.used_tokens, portal.tokens.as_mut()?);
+    let used = portal.used_tokens;
+    let tokens = portal.tokens.as_mut()?;
     let mut groups: Vec<Vec<TokenLine>> = Vec::new();
     while groups.iter().map(Vec::len).sum::<usize>() < TOKENS_MAX {
         let Some(cluster) = tokens.last().map(|it| it.cluster_id.clone()) else {

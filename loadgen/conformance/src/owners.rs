@@ -63,7 +63,8 @@ fn secret_owners(portal: &mut Session) -> Check {
         })?,
         put_edited_document(portal, &second, 7, |it| it.addons.clear())?,
     ];
-    let (owners, mut messages) = (Owners::default(), Vec::new());
+    let owners = Owners::default();
+    let mut messages = Vec::new();
     let mut first_owners = BTreeMap::new();
     for (agent, sent) in [&first, &second].into_iter().zip(&documents) {
         let cluster = &agent.node.token.cluster_id;

@@ -141,7 +141,7 @@ impl Probe {
 
     /// The outer result is that of the request, and the inner one that of the response and its document.
     fn sync(&mut self, agent: &Agent) -> Check<Check> {
-        let is_set = (self.session.needs(Capability::Document)).map(|()| {
+        let is_set = self.session.needs(Capability::Document).map(|()| {
             precondition(
                 "setting a document",
                 state::put_document(&self.session, agent, 7),

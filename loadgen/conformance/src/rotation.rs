@@ -118,7 +118,8 @@ pub(super) const CASES: &[Case] = &[
         summary: "a rotation to a weak or registered key is rejected",
         check: |portal| {
             let agent = portal.new_agent()?;
-            let (new, other) = (agent.with_other_keys(), portal.enrolled()?);
+            let new = agent.with_other_keys();
+            let other = portal.enrolled()?;
             let mut weak = rotation(&agent, &new);
             weak.body = weak.body.replace(
                 &new.node.keys.sealing().public().to_string(),

@@ -195,7 +195,10 @@ impl Session {
         let run_id = run_id();
         Ok(Self {
             dialect: target.client.dialect().clone(),
-            release_keys: (target.address.release_keys().map_err(preflight_failed)?)
+            release_keys: target
+                .address
+                .release_keys()
+                .map_err(preflight_failed)?
                 .with_dialect(target.client.dialect()),
             transport: target
                 .address
@@ -283,7 +286,8 @@ impl Session {
         if ModelState::decides(case) {
             return (case.check)(self);
         }
-        let (mut attempts, mut has_failed) = (0, false);
+        let mut attempts = 0;
+        let mut has_failed = false;
         loop {
             self.ensure_running()?;
             attempts += 1;
@@ -311,9 +315,10 @@ impl Session {
     }
 
     pub(super) fn ensure_running(&self) -> Check {
-        match *self.interrupt.borrow() {
-            true => Err(untested("interrupted")),
-            false => Ok(()),
+        if *self.interrupt.borrow() {
+            Err(untested("interrupted"))
+        } else {
+            Ok(())
         }
     }
 
@@ -422,7 +427,9 @@ impl Session {
     }
 
     pub(super) fn adapter(&self) -> Check<&ControlClient> {
-        (self.control.as_ref()).ok_or_else(|| untested("needs --control"))
+        self.control
+            .as_ref()
+            .ok_or_else(|| untested("needs --control"))
     }
 
     /// A node with an unused token. The adapter puts it into a new cluster.
@@ -502,7 +509,8 @@ impl Session {
         if let Ok(time) = Timestamp::deserialize(&response["portal_time"])
             && !self.is_clock_corrected.get()
         {
-            (self.offset_ms).set(time.unix_ms() - self.clock.now().wall.unix_ms());
+            self.offset_ms
+                .set(time.unix_ms() - self.clock.now().wall.unix_ms());
         }
     }
 
@@ -564,7 +572,7 @@ impl Session {
     pub(super) fn sign_as(&self, id: &str, keys: Keys, request: Request, skew: i64) -> Request {
         let at = UnixSeconds((self.now().unix_seconds() + skew).unsigned_abs());
         let signed = wire::sign(&self.dialect, request, id, keys, at);
-        if (self.signatures.lock()).insert(signed.signatures.concat()) {
+        if self.signatures.lock().insert(signed.signatures.concat()) {
             return signed;
         }
         self.sign_as(id, keys, signed, skew + 1)

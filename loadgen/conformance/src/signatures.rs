@@ -299,9 +299,10 @@ fn probe_skew(portal: &mut Session, skew: i64) -> Check<Option<Check>> {
     let latest = before + started.elapsed().as_secs() as i64 + 1;
     let delay = time(&response).map_or(latest, |it| it.clamp(before, latest)) - before;
     let is_allowed = |skew: i64| skew.unsigned_abs() <= CLOCK_SKEW_SECONDS_MAX;
-    let outcome = match is_allowed(skew) {
-        true => response.accepted(),
-        false => response.error(409, "clock_skew"),
+    let outcome = if is_allowed(skew) {
+        response.accepted()
+    } else {
+        response.error(409, "clock_skew")
     };
     // A portal that counts fractions of a second sees up to one more. Only the boundary excludes that.
     let delay = delay + i64::from(skew.abs() < 60);
@@ -328,7 +329,8 @@ fn ensure_skew(portal: &mut Session, skew: i64) -> Check {
 /// Sends a sync with a timestamp `skew` seconds ahead, which passes the clock check for that much longer.
 fn accepted_sync(portal: &mut Session, skew: i64) -> Check<(Request, Instant)> {
     let agent = portal.agent()?;
-    let (request, signed) = (portal.signed_sync(&agent, skew), Instant::now());
+    let request = portal.signed_sync(&agent, skew);
+    let signed = Instant::now();
     precondition("the first request", portal.send(&request)?.accepted()).map(|()| (request, signed))
 }
 
@@ -369,7 +371,8 @@ pub(super) fn add_group_order(request: &mut Request) {
 }
 
 fn ensure_portal_time(portal: &Session, response: &Value) -> Check {
-    let (time, now) = (&response["portal_time"], portal.now());
+    let time = &response["portal_time"];
+    let now = portal.now();
     // Requests that take their whole timeout put up to 60 s between the two.
     let is_close = Timestamp::deserialize(time)
         .is_ok_and(|it| it.unix_seconds().abs_diff(now.unix_seconds()) <= 62);

@@ -171,8 +171,12 @@ pub(super) fn put_edited_document(
     retention: u32,
     edit: impl FnOnce(&mut DocumentSpec),
 ) -> Check<Value> {
-    let mut document =
-        (portal.scenario.portal.document.clone()).expect("the conformance scenario has a document");
+    let mut document = portal
+        .scenario
+        .portal
+        .document
+        .clone()
+        .expect("the conformance scenario has a document");
     document.release = manifest_request(portal, agent)?.0;
     document.host.snapshot_retention = retention;
     edit(&mut document);

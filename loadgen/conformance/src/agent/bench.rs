@@ -220,20 +220,22 @@ impl Bench {
 
     /// Marks a case after which the agent is of no use to others.
     pub(super) fn needs_own_agent(&self) -> Check {
-        match self.is_shared {
-            true => Err(untested(
+        if self.is_shared {
+            Err(untested(
                 "it needs an agent of its own: pass --command, or select only this case",
-            )),
-            false => Ok(()),
+            ))
+        } else {
+            Ok(())
         }
     }
 
     pub(super) fn needs_command(&self) -> Check {
-        match self.agent.node.has_command() {
-            true => Ok(()),
-            false => Err(untested(
+        if self.agent.node.has_command() {
+            Ok(())
+        } else {
+            Err(untested(
                 "it has to restart the agent itself: pass --command",
-            )),
+            ))
         }
     }
 
@@ -351,9 +353,10 @@ impl Bench {
     }
 
     fn output(&self) -> String {
-        match self.agent.node.has_command() {
-            true => format!("; {}", self.agent.quote_output(false)),
-            false => String::new(),
+        if self.agent.node.has_command() {
+            format!("; {}", self.agent.quote_output(false))
+        } else {
+            String::new()
         }
     }
 

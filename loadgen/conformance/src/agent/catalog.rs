@@ -53,21 +53,25 @@ fn parameters(key: &str) -> Option<Vec<(String, Value)>> {
             named("body", json!({"share": 0.9})),
         ],
         "slow" => vec![named("", json!({"bytes": 100, "every": "2ms"}))],
-        "page" => {
-            Vec::from_iter([200, 401, 404, 500, 502, 504].map(|it| (it.to_string(), json!(it))))
-        }
+        "page" => [200, 401, 404, 500, 502, 504]
+            .map(|it| (it.to_string(), json!(it)))
+            .into_iter()
+            .collect::<Vec<_>>(),
         "redirect" => vec![named("", json!({"status": 307}))],
         "content_type" => vec![named("none", json!("")), named("html", json!("text/html"))],
         // Within the skew that a portal accepts.
         "clock" => vec![named("", json!({"offset_ms": 30_000}))],
         "date_offset_ms" => vec![named("", json!(3_600_000))],
-        "problem" => Vec::from_iter(ProblemCode::ALL.iter().map(|code| {
-            let retry_after = (*code == ProblemCode::TooManyRequests).then_some("2");
-            (
-                code.to_string(),
-                json!({"code": code, "retry_after": retry_after}),
-            )
-        })),
+        "problem" => ProblemCode::ALL
+            .iter()
+            .map(|code| {
+                let retry_after = (*code == ProblemCode::TooManyRequests).then_some("2");
+                (
+                    code.to_string(),
+                    json!({"code": code, "retry_after": retry_after}),
+                )
+            })
+            .collect::<Vec<_>>(),
         _ => return None,
     })
 }
@@ -92,15 +96,13 @@ fn boundaries(key: &str, schema: &Value) -> Vec<(String, Value)> {
             json!({"bytes": 1, "every": "1ms", "part": "head"}),
         )],
         "flip_bit" => vec![named("first-byte", json!(0))],
-        "page" => Vec::from_iter(
-            statuses(schema)
-                .filter(|it| it / 100 != 3)
-                .map(|it| (it.to_string(), json!(it))),
-        ),
-        "redirect" => Vec::from_iter(
-            statuses(&schema["properties"]["status"])
-                .map(|it| (it.to_string(), json!({"status": it}))),
-        ),
+        "page" => statuses(schema)
+            .filter(|it| it / 100 != 3)
+            .map(|it| (it.to_string(), json!(it)))
+            .collect::<Vec<_>>(),
+        "redirect" => statuses(&schema["properties"]["status"])
+            .map(|it| (it.to_string(), json!({"status": it})))
+            .collect::<Vec<_>>(),
         "clock" => vec![
             named("behind", json!({"offset_ms": -58_000})),
             named("ahead", json!({"offset_ms": 58_000})),
@@ -156,7 +158,9 @@ fn entries() -> Vec<(String, Vec<Sample>)> {
                 let usual = parameters(key).unwrap_or_else(|| keywords(schema));
                 let mut edges = boundaries(key, schema);
                 edges.retain(|it| !usual.contains(it));
-                let forms = (usual.iter().chain(&edges))
+                let forms = usual
+                    .iter()
+                    .chain(&edges)
                     .map(|it| (it.0.clone(), json!({key: it.1}), edges.contains(it)));
                 (key, forms.collect())
             }
@@ -316,9 +320,18 @@ pub(super) fn cases(protocol: Protocol) -> Vec<AgentCase> {
     for (key, samples) in entries() {
         let samples: &'static [Sample] = samples.leak();
         for sample in samples {
-            let endpoints = Vec::from_iter(all.iter().copied().filter(|it| sample.applies_to(*it)));
-            let (id, source) = (format!("fault-{}", sample.name), source(sample));
-            let labels = Vec::from_iter(endpoints.iter().map(|it| it.label())).join(", ");
+            let endpoints: Vec<_> = all
+                .iter()
+                .copied()
+                .filter(|it| sample.applies_to(*it))
+                .collect();
+            let id = format!("fault-{}", sample.name);
+            let source = source(sample);
+            let labels = endpoints
+                .iter()
+                .map(|it| it.label())
+                .collect::<Vec<_>>()
+                .join(", ");
             match sample.demand {
                 _ if endpoints.is_empty() => {}
                 Demand::Stop => brief.extend(endpoints.iter().map(|&endpoint| {
@@ -347,11 +360,10 @@ pub(super) fn cases(protocol: Protocol) -> Vec<AgentCase> {
         }
         for &endpoint in all {
             // A response that an agent can use would end the outage, so only the most severe samples take part.
-            let mut samples = Vec::from_iter(
-                samples
-                    .iter()
-                    .filter(|it| !it.is_boundary && it.applies_to(endpoint)),
-            );
+            let mut samples: Vec<_> = samples
+                .iter()
+                .filter(|it| !it.is_boundary && it.applies_to(endpoint))
+                .collect();
             let severest = samples.iter().map(|it| it.demand).min();
             samples.retain(|it| Some(it.demand) == severest && it.demand <= Demand::Tolerate);
             // An agent counts the failures under each rule separately.
@@ -363,7 +375,8 @@ pub(super) fn cases(protocol: Protocol) -> Vec<AgentCase> {
                 } else {
                     &key
                 };
-                let (id, source) = (format!("outage-{name}-{}", endpoint.label()), source(last));
+                let id = format!("outage-{name}-{}", endpoint.label());
+                let source = source(last);
                 let summary = format!(
                     "{recovers} after up to {} in a row",
                     faults::OUTAGE_FAILURES
@@ -440,7 +453,7 @@ mod tests {
         let entries = entries();
         let without_samples = entries.iter().filter(|(_, samples)| samples.is_empty());
         assert_eq!(
-            Vec::from_iter(without_samples.map(|(key, _)| key)),
+            without_samples.map(|(key, _)| key).collect::<Vec<_>>(),
             [
                 "partition",
                 "api-down",
@@ -455,11 +468,10 @@ mod tests {
             ],
             "only node faults have no sample; give a new fault keywords, or add it to `parameters`"
         );
-        let cases = Vec::from_iter(
-            [Protocol::Pbx, Protocol::CheckIn]
-                .into_iter()
-                .flat_map(cases),
-        );
+        let cases: Vec<_> = [Protocol::Pbx, Protocol::CheckIn]
+            .into_iter()
+            .flat_map(cases)
+            .collect();
         for sample in entries.iter().flat_map(|(_, samples)| samples) {
             let id = format!("fault-{}", sample.name);
             assert!(cases.iter().any(|it| it.id.starts_with(&id)), "{id}");

@@ -43,7 +43,8 @@ pub(super) fn first_run_cases() -> Vec<AgentCase> {
 
 impl Bench {
     pub(super) fn change_site(&mut self) -> Check {
-        let (id, site) = (self.agent.node.spec.site, &mut self.scenario.portal.site);
+        let id = self.agent.node.spec.site;
+        let site = &mut self.scenario.portal.site;
         site.services += 1;
         let input = serde_json::from_value(site.to_json(id.0)).map_err(untested)?;
         self.portal.manager.put_site(id, input).map_err(untested)?;
@@ -134,7 +135,8 @@ async fn reports_apply(bench: &mut Bench) -> Check {
 async fn unchanged(bench: &mut Bench) -> Check {
     bench.settled().await?;
     let first = bench.not_modified().await?.began;
-    let (mut last, starts) = (first, bench.starts);
+    let mut last = first;
+    let starts = bench.starts;
     for _ in 0..6 {
         last = bench.not_modified().await?.began;
     }

@@ -73,7 +73,8 @@ async fn fail_handshakes(
     deadline: Instant,
 ) -> Check {
     bench.add_rule(json!({"fault": samples[0].written}))?;
-    let (since, mut attempts) = (bench.agent.elapsed(), 0);
+    let since = bench.agent.elapsed();
+    let mut attempts = 0;
     let mut timeout = Instant::now() + bench.timeout();
     while attempts < failures
         && (attempts == 0 || Instant::now() < deadline)
@@ -96,10 +97,8 @@ async fn fail_handshakes(
             bench.silence()
         )));
     }
-    let (least, total) = (
-        bench.scaled(least_total(attempts - 1)),
-        bench.agent.elapsed() - since,
-    );
+    let least = bench.scaled(least_total(attempts - 1));
+    let total = bench.agent.elapsed() - since;
     ensure(
         endpoint == CheckIn || total >= least,
         format!(

@@ -223,11 +223,10 @@ fn check(cycles: &[Cycle], tempo: f64) -> Check {
     let is_rare = |is_unusual: &dyn Fn(&Cycle) -> bool| {
         quiet().filter(|cycle| is_unusual(cycle)).count() < UNUSUAL_MIN
     };
-    let lengths = Vec::from_iter(
-        cycles
-            .iter()
-            .map(|cycle| Micros::from(cycle.length).to_string()),
-    );
+    let lengths: Vec<_> = cycles
+        .iter()
+        .map(|cycle| Micros::from(cycle.length).to_string())
+        .collect();
     ensure(
         is_rare(&|cycle| cycle.length + cycle.error < scaled(SHORT_SECONDS))
             && is_rare(&|cycle| cycle.length > scaled(LONG_SECONDS) + cycle.error),

@@ -100,10 +100,8 @@ impl Bench {
     }
 
     pub(super) fn ensure_result(&self, report: &SyncReport, expected: DocumentResult) -> Check {
-        let (result, message) = (
-            &report.document.result,
-            report.document.message.as_deref().unwrap_or_default(),
-        );
+        let result = &report.document.result;
+        let message = report.document.message.as_deref().unwrap_or_default();
         let message = self.agent.monitor.redact(message);
         let received = format!("`{result}` {message:.300}").trim_end().to_owned();
         ensure(

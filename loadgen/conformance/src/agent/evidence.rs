@@ -36,7 +36,8 @@ impl Evidence {
     }
 
     pub(super) fn push(&mut self, exchange: &Exchange) {
-        let (entry, messages) = (&exchange.entry, &exchange.messages);
+        let entry = &exchange.entry;
+        let messages = &exchange.messages;
         let request = agent_drive::Exchange {
             method: entry.method.clone(),
             path: &entry.target,
@@ -44,7 +45,9 @@ impl Evidence {
             body: messages.body.clone(),
             patience: TimeoutMode::Whole,
         };
-        let response = (messages.response.as_ref())
+        let response = messages
+            .response
+            .as_ref()
             .filter(|_| !exchange.is_lost())
             .map(|it| {
                 let mut headers = HeaderMap::new();

@@ -151,9 +151,10 @@ impl Bench {
 
     /// Waits until the agent works as before the fault.
     async fn recovered(&mut self, trial: &Trial, sample: &Sample, last: &Exchange) -> Check {
-        let cause = match sample.stalls() {
-            true => "a timeout or size limit that ends the stalled",
-            false => "the fault at the",
+        let cause = if sample.stalls() {
+            "a timeout or size limit that ends the stalled"
+        } else {
+            "the fault at the"
         };
         let after = format!("after {cause} {} request", trial.endpoint.label());
         match (trial.endpoint, &trial.operation, sample.demand) {

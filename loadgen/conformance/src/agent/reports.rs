@@ -22,7 +22,8 @@ super::cases! {
 const ERROR_MS: u64 = 5000;
 
 fn ensure_field<T: Serialize>(name: &str, received: T, expected: T) -> Check {
-    let (received, expected) = (json!(received), json!(expected));
+    let received = json!(received);
+    let expected = json!(expected);
     ensure(
         received == expected,
         format!("`{name}` to be {expected}"),
@@ -89,9 +90,10 @@ async fn sequence(bench: &mut Bench) -> Check {
             next.report().map(|it| it.sequence),
             previous.checked_add(1),
         )?;
-        previous = match next.outcome.is_success() {
-            true => previous + 1,
-            false => bench.running().await?.sequence,
+        previous = if next.outcome.is_success() {
+            previous + 1
+        } else {
+            bench.running().await?.sequence
         };
     }
     if !bench.agent.node.has_command() {
@@ -110,9 +112,10 @@ async fn sequence(bench: &mut Bench) -> Check {
 async fn clock(bench: &mut Bench) -> Check {
     let first = bench.running().await?.clock_offset_ms;
     // The clock of another machine may be wrong, and an agent need not notice what a portal accepts.
-    let (own_offset, error_max) = match bench.agent.node.has_command() {
-        true => (0, ERROR_MS),
-        false => (first, 60_000 + ERROR_MS),
+    let (own_offset, error_max) = if bench.agent.node.has_command() {
+        (0, ERROR_MS)
+    } else {
+        (first, 60_000 + ERROR_MS)
     };
     ensure_near("clock_offset_ms", first, own_offset, error_max)?;
     // An offset of days makes an error in the unit larger than any delay.
@@ -160,10 +163,8 @@ async fn keys(bench: &mut Bench) -> Check {
     )?;
     let before = bench.synced().await?.entry.at;
     precondition("a rotation", rotates(bench, None).await)?;
-    let (renewed, after) = (
-        bench.running().await?.keys_created_at,
-        bench.synced().await?.entry.at,
-    );
+    let renewed = bench.running().await?.keys_created_at;
+    let after = bench.synced().await?.entry.at;
     // A portal accepts a clock that is a minute off.
     let rotation = before.unix_ms() - 60_000..=after.unix_ms() + 60_000;
     ensure(

@@ -89,7 +89,10 @@ impl Routine {
             .intervals
             .iter()
             .map(|it| format!("{:.2}", it.measured * tempo));
-        let received = format!("intervals of {} s", Vec::from_iter(lengths).join(", "));
+        let received = format!(
+            "intervals of {} s",
+            lengths.into_iter().collect::<Vec<_>>().join(", ")
+        );
         let range = usual.range();
         ensure(
             !self.leaves(&range),
@@ -124,7 +127,7 @@ impl Routine {
     }
 
     fn looks_constant(&self) -> bool {
-        let mut sorted = Vec::from_iter(self.intervals.iter().map(|it| it.measured));
+        let mut sorted: Vec<_> = self.intervals.iter().map(|it| it.measured).collect();
         sorted.sort_by(f64::total_cmp);
         let most = (2 * sorted.len()).div_ceil(3).max(4);
         sorted

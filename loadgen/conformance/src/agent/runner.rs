@@ -68,10 +68,8 @@ impl Runner {
     }
 
     pub(super) async fn bench(&self, only_case: Option<&AgentCase>) -> Result<Bench, NotStarted> {
-        let (name, may_update) = (
-            only_case.map(|it| it.id),
-            only_case.is_none_or(|it| it.may_update),
-        );
+        let name = only_case.map(|it| it.id);
+        let may_update = only_case.is_none_or(|it| it.may_update);
         let build = Arc::clone(&self.build);
         let mut bench =
             Bench::new(name, may_update, build, &self.options, self.events.clone()).await?;

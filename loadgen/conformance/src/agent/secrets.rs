@@ -44,10 +44,8 @@ pub(super) fn cases() -> Vec<AgentCase> {
     for &kind in Kind::ALL {
         for field in kind.secrets() {
             let field = field.join(".");
-            let (id, summary) = (
-                id("clear", &format!("{kind}.{field}")),
-                format!("does not run {kind} with {field} in clear"),
-            );
+            let id = id("clear", &format!("{kind}.{field}"));
+            let summary = format!("does not run {kind} with {field} in clear");
             let path: &str = format!("operation.params.{field}").leak();
             cases.push(AgentCase::generated(
                 id,
@@ -177,7 +175,7 @@ mod tests {
 
     #[test]
     fn every_secret_of_a_response_has_a_case() {
-        let summaries = Vec::from_iter(cases().iter().map(|it| it.summary));
+        let summaries: Vec<_> = cases().iter().map(|it| it.summary).collect();
         for path in Message::ALL
             .iter()
             .filter(|it| it.name().ends_with("response"))

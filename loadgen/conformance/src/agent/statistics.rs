@@ -48,9 +48,10 @@ pub(super) fn has_jitter(waits: &[Wait], width: f64) -> Option<bool> {
     if !could_be_constant {
         return Some(true);
     }
-    let mut sorted = Vec::from_iter(waits.iter().map(|it| it.measured));
+    let mut sorted: Vec<_> = waits.iter().map(|it| it.measured).collect();
     sorted.sort_by(f64::total_cmp);
-    let (all, most) = (waits.len(), waits.len() * 2 / 3);
+    let all = waits.len();
+    let most = waits.len() * 2 / 3;
     let band = sorted
         .windows(most)
         .map(|it| it[most - 1] - it[0])
@@ -72,7 +73,8 @@ pub(super) fn widest_spread(waits: &[Wait]) -> f64 {
 
 /// The probability of at least `least` successes.
 fn binomial_tail(trials: usize, least: usize, chance: f64) -> f64 {
-    let (mut ways, mut sum) = (1.0, 0.0);
+    let mut ways = 1.0;
+    let mut sum = 0.0;
     for misses in 0..=trials - least {
         sum += ways * chance.powi((trials - misses) as i32) * (1.0 - chance).powi(misses as i32);
         ways *= (trials - misses) as f64 / (misses + 1) as f64;
@@ -149,7 +151,8 @@ fn fits_line(waits: &[Wait], least: fn(&Wait) -> f64) -> bool {
         300.0.. => (least(it) / 1.25, f64::INFINITY),
         high => (least(it) / 1.25, high),
     };
-    let (mut slope_min, mut slope_max) = (f64::NEG_INFINITY, f64::INFINITY);
+    let mut slope_min = f64::NEG_INFINITY;
+    let mut slope_max = f64::INFINITY;
     for (index, (low, high)) in waits.iter().map(range).enumerate() {
         for (steps, later) in (1..)
             .map(f64::from)

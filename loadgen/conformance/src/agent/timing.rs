@@ -167,7 +167,10 @@ impl Bench {
         let seconds = last
             .iter()
             .map(|it| format!("{:.2}", self.scaled(it.measured).as_secs_f64()));
-        format!("waits of {} s", Vec::from_iter(seconds).join(", "))
+        format!(
+            "waits of {} s",
+            seconds.into_iter().collect::<Vec<_>>().join(", ")
+        )
     }
 }
 
@@ -184,9 +187,11 @@ async fn interval(bench: &mut Bench) -> Check {
     let mut range = Sequence::new(expected, 200, is_in_range);
     let mut jitter = Sequence::jitter("jitter in the interval", narrowest::INTERVAL);
     bench.lap();
-    let (mut previous, mut previous_delay) = (bench.synced().await?.began, bench.lap());
+    let mut previous = bench.synced().await?.began;
+    let mut previous_delay = bench.lap();
     while !(range.has_ended && jitter.has_ended) {
-        let (began, delay) = (bench.synced().await?.began, bench.lap());
+        let began = bench.synced().await?.began;
+        let delay = bench.lap();
         let mut interval = Wait::new(
             bench.unscaled(began.saturating_sub(previous)),
             bench.unscaled(delay),

@@ -294,7 +294,8 @@ fn of_fields(body: &Value, values: &mut Values) -> Vec<Alteration> {
     };
     // In a report, `node_name` only repeats the sender.
     let is_report = body.get("leader").is_some();
-    let decisive: Vec<_> = (DECISIVE.into_iter())
+    let decisive: Vec<_> = DECISIVE
+        .into_iter()
         .filter(|(pointer, is_credential)| {
             body.pointer(pointer).is_some() && !(is_report && *is_credential)
         })

@@ -111,7 +111,8 @@ impl Topic {
 
 /// Whether the protocol allows the portal's status and error code.
 pub(super) fn is_allowed(expected: &Expected, response: &Response, tolerance: Tolerance) -> bool {
-    let (status, code) = (response.raw.status, response.code.as_str());
+    let status = response.raw.status;
+    let code = response.code.as_str();
     match (expected.status, tolerance) {
         (200, _) => response.accepted().is_ok(),
         (_, Tolerance::AnyRejection) => (400..500).contains(&status),
@@ -124,9 +125,12 @@ pub(super) fn is_allowed(expected: &Expected, response: &Response, tolerance: To
 fn find_string(path: &str, value: &Value, is_wrong: &dyn Fn(&str) -> bool) -> Option<String> {
     match value {
         Value::String(text) => is_wrong(text).then(|| path.trim_start_matches('.').to_owned()),
-        Value::Array(items) => (items.iter().enumerate())
+        Value::Array(items) => items
+            .iter()
+            .enumerate()
             .find_map(|(index, item)| find_string(&format!("{path}[{index}]"), item, is_wrong)),
-        Value::Object(fields) => (fields.iter())
+        Value::Object(fields) => fields
+            .iter()
             .find_map(|(name, value)| find_string(&format!("{path}.{name}"), value, is_wrong)),
         _ => None,
     }
@@ -253,11 +257,13 @@ pub(super) fn stored_report(expected: &Value, stored: &Value) -> Vec<String> {
 
 /// Compares two offers of the same operation, both with sealed secrets.
 pub(super) fn offer(keys: Keys, expected: &Value, received: &Value) -> Vec<Difference> {
-    let (mut expected, mut actual) = (expected.clone(), received.clone());
+    let mut expected = expected.clone();
+    let mut actual = received.clone();
     keys.unseal(&mut expected);
     expected["id"].take();
-    let mut found = Vec::from_iter(open(keys, &mut actual));
-    let (given, consent) = (&expected["consent"], &actual["consent"]);
+    let mut found: Vec<_> = open(keys, &mut actual).into_iter().collect();
+    let given = &expected["consent"];
+    let consent = &actual["consent"];
     if !consent.is_null() {
         let changed = match given {
             Value::Null => Some("a consent, although none was given for it".to_owned()),
@@ -318,7 +324,8 @@ pub(super) fn stored_operation(expected: &Value, stored: &Value) -> Vec<String> 
             .flatten()
             .enumerate();
         let shown_fields = |(index, event): (usize, &Value)| {
-            let texts = (TEXT_FIELDS.into_iter())
+            let texts = TEXT_FIELDS
+                .into_iter()
                 .filter(|name| events.get(index).is_some_and(|it| it.get(name).is_some()));
             let names = ["sequence", "step", "state"].into_iter().chain(texts);
             Value::Object(
@@ -379,11 +386,10 @@ mod tests {
         let topics = |field: &str, value| {
             let mut received = queued.clone();
             received[field] = value;
-            Vec::from_iter(
-                offer(Keys([1; 32]), &queued, &received)
-                    .iter()
-                    .map(|it| it.topic),
-            )
+            offer(Keys([1; 32]), &queued, &received)
+                .iter()
+                .map(|it| it.topic)
+                .collect::<Vec<_>>()
         };
         assert_eq!(topics("priority", json!(3)), []);
         assert_eq!(topics("id", json!("17")), []);

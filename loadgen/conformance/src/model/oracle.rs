@@ -82,7 +82,8 @@ impl Oracle {
             body: Body::Complete(request.body.as_bytes()),
         };
         let (response, _) = self.portal.respond(&raw, self.now());
-        let (endpoint, response) = (response.endpoint, response.encode(self.dialect()));
+        let endpoint = response.endpoint;
+        let response = response.encode(self.dialect());
         Expected {
             endpoint,
             status: response.status,

@@ -210,7 +210,8 @@ impl Planner<'_> {
                 .iter()
                 .any(|it| matches!(it, Item::Do(step) if step.action == action))
         };
-        let (has_restart, has_deletion) = (has(Action::Restart), has(Action::Delete));
+        let has_restart = has(Action::Restart);
+        let has_deletion = has(Action::Delete);
         if has_restart {
             self.steps(
                 slot,
@@ -388,10 +389,8 @@ impl Planner<'_> {
     fn pairs(&mut self, actions: &[Action]) {
         let sequence = all_pairs(actions);
         for start in (0..sequence.len().saturating_sub(1)).step_by(2) {
-            let (actions, slot) = (
-                &sequence[start..sequence.len().min(start + 3)],
-                self.begin(),
-            );
+            let actions = &sequence[start..sequence.len().min(start + 3)];
+            let slot = self.begin();
             for &action in actions.iter().rev() {
                 if Self::actor(action, slot) == SPARE {
                     self.reach(SPARE, &[Fact::Active]);
@@ -407,7 +406,8 @@ impl Planner<'_> {
 
     fn alterations(&mut self) {
         const AT_ONCE: usize = 4;
-        let (all, signature) = (ALTERATIONS_MAX, of_signature().len());
+        let all = ALTERATIONS_MAX;
+        let signature = of_signature().len();
         for (action, slot, facts, count) in [
             (Action::Enroll, 0, &[Fact::Active][..], all),
             (Action::Sync, 0, &[Fact::Active], all),
@@ -489,7 +489,7 @@ impl Planner<'_> {
 
     /// Histories that exceed the usual sizes of a page, a cache or a counter.
     fn histories(&mut self) {
-        for kinds in all_pairs(&Vec::from_iter(0..KINDS)).chunks(110) {
+        for kinds in all_pairs(&(0..KINDS).collect::<Vec<_>>()).chunks(110) {
             for &kind in kinds {
                 let slot = self.below(2);
                 self.variant(Action::Queue, slot, kind);
@@ -658,10 +658,12 @@ mod tests {
             .iter()
             .flatten()
             .flat_map(|it| it.items.windows(2));
-        let pairs = BTreeSet::from_iter(adjacent.filter_map(|items| match items {
-            [Item::Do(first), Item::Do(second)] => Some((first.action, second.action)),
-            _ => None,
-        }));
+        let pairs: BTreeSet<_> = adjacent
+            .filter_map(|items| match items {
+                [Item::Do(first), Item::Do(second)] => Some((first.action, second.action)),
+                _ => None,
+            })
+            .collect();
         for first in all.range(..Action::Inspect) {
             for second in all.range(..Action::Inspect) {
                 assert!(pairs.contains(&(*first, *second)), "{first:?} {second:?}");

@@ -31,11 +31,10 @@ const PASSES: [Pass; 8] = [
     |earlier, _| in_parts(earlier, 4),
     |earlier, _| {
         let actions: BTreeSet<_> = earlier.iter().map(|it| it.action).collect();
-        Vec::from_iter(
-            actions
-                .iter()
-                .map(|action| removal(earlier.iter().filter(|it| it.action == *action))),
-        )
+        actions
+            .iter()
+            .map(|action| removal(earlier.iter().filter(|it| it.action == *action)))
+            .collect::<Vec<_>>()
     },
     |earlier, _| in_parts(earlier, 8),
     |earlier, _| in_parts(earlier, usize::MAX),
@@ -120,7 +119,9 @@ pub(super) async fn shrink(
         is_patient: false,
         ..limits
     };
-    let (mut best, mut tried, mut restarts) = (original.clone(), Vec::<Vec<Step>>::new(), 0);
+    let mut best = original.clone();
+    let mut tried = Vec::<Vec<Step>>::new();
+    let mut restarts = 0;
     for pass in PASSES {
         let Some((last, earlier)) = best.steps.split_last() else {
             break;
@@ -180,11 +181,12 @@ pub(super) async fn confirm(
         focus: Some(&example.difference),
         ..limits
     };
-    let attempts = match example.difference.is_server_error
+    let attempts = if example.difference.is_server_error
         || example.steps.iter().any(|it| it.action == Action::Restart)
     {
-        true => 1,
-        false => (CONFIRMATION_STEPS / example.steps.len().max(1)).clamp(1, CONFIRMATIONS),
+        1
+    } else {
+        (CONFIRMATION_STEPS / example.steps.len().max(1)).clamp(1, CONFIRMATIONS)
     };
     for attempt in 0..attempts {
         context.session.reset_retries();
@@ -201,12 +203,14 @@ mod tests {
 
     #[test]
     fn passes_reach_the_steps_that_matter() {
-        let mut steps = Vec::from_iter((0..100).map(|value| Step {
-            action: Action::Queue,
-            node: 0,
-            value,
-            alteration: None,
-        }));
+        let mut steps: Vec<_> = (0..100)
+            .map(|value| Step {
+                action: Action::Queue,
+                node: 0,
+                value,
+                alteration: None,
+            })
+            .collect();
         let needed = [steps[10], steps[41], steps[steps.len() - 1]];
         for pass in PASSES {
             for edit in pass(&steps[..steps.len() - 1], needed[2]) {

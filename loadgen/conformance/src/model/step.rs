@@ -124,7 +124,8 @@ impl fmt::Display for Steps {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (index, step) in self.0.iter().enumerate() {
             let separator = if index == 0 { "" } else { "," };
-            let (name, node) = (ACTIONS[step.action as usize].1, node_label(step.node));
+            let name = ACTIONS[step.action as usize].1;
+            let node = node_label(step.node);
             write!(f, "{separator}{name}.{node}.{}", step.value)?;
             if let Some(alteration) = step.alteration {
                 write!(f, ".{alteration}")?;

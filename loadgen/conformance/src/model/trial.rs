@@ -184,9 +184,10 @@ impl<'a> Trial<'a> {
 
     fn ensure_running(&mut self) -> Flow {
         self.or_end(Topic::Requests, self.session.ensure_running())?;
-        match self.limits.is_over(self.session) {
-            true => Err(Stop::Untested("the search reached --time-limit".to_owned())),
-            false => Ok(()),
+        if self.limits.is_over(self.session) {
+            Err(Stop::Untested("the search reached --time-limit".to_owned()))
+        } else {
+            Ok(())
         }
     }
 
@@ -214,8 +215,9 @@ impl<'a> Trial<'a> {
     }
 
     async fn act(&mut self, node: usize, step: Step) -> Flow {
-        let (action, values, alteration) =
-            (step.action, &mut self.values(step.value), step.alteration);
+        let action = step.action;
+        let values = &mut self.values(step.value);
+        let alteration = step.alteration;
         match action {
             Action::ReuseToken => self.reuse_token(node, values).await,
             Action::Enroll => self.enroll(node, values, alteration).await,
@@ -374,7 +376,9 @@ impl<'a> Trial<'a> {
         &mut self,
         mut read: impl AsyncFnMut(&mut Self) -> Flow<Vec<Difference>>,
     ) -> Flow {
-        let (started, mut delay, mut polls) = (Instant::now(), Duration::from_millis(50), 0);
+        let started = Instant::now();
+        let mut delay = Duration::from_millis(50);
+        let mut polls = 0;
         loop {
             let waited = started.elapsed();
             let differences = read(self).await?.into_iter();
@@ -388,9 +392,10 @@ impl<'a> Trial<'a> {
                 return Ok(());
             }
             polls += 1;
-            let is_overdue = match late.iter().any(|it| self.is_awaited(it)) {
-                true => waited >= self.session.max_lag && polls >= POLLS_MIN,
-                false => waited >= (self.context.longest_lag.get() * 2).min(self.session.max_lag),
+            let is_overdue = if late.iter().any(|it| self.is_awaited(it)) {
+                waited >= self.session.max_lag && polls >= POLLS_MIN
+            } else {
+                waited >= (self.context.longest_lag.get() * 2).min(self.session.max_lag)
             };
             if is_overdue {
                 return self.record(late.into_iter().map(|it| Difference {

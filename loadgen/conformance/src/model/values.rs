@@ -68,7 +68,7 @@ pub(super) fn plain(value: u32) -> u32 {
 
 /// The tags in `text`.
 pub(super) fn tags(text: &str) -> impl Iterator<Item = &str> {
-    (text.match_indices(TAG_PREFIX))
+    text.match_indices(TAG_PREFIX)
         .filter_map(|(at, _)| text.get(at..at + TAG_PREFIX.len() + TAG_DIGITS))
         .filter(|tag| {
             tag[TAG_PREFIX.len()..]
@@ -168,9 +168,10 @@ impl Values {
     }
 
     fn maybe(&mut self, value: impl FnOnce(&mut Self) -> Value) -> Value {
-        match self.one_in(2) {
-            true => value(self),
-            false => Value::Null,
+        if self.one_in(2) {
+            value(self)
+        } else {
+            Value::Null
         }
     }
 
@@ -217,7 +218,8 @@ impl Values {
     /// Some names are those of secrets or of other fields, and some would change with a naming convention.
     fn options(&mut self, depth: u8) -> Map<String, Value> {
         let names = self.some(&["token", "name", "replicaCount", "log_level", "a.b/c"]);
-        (names.into_iter())
+        names
+            .into_iter()
             .map(|name| (name.to_owned(), self.any_json(depth)))
             .collect()
     }
@@ -285,10 +287,13 @@ impl Values {
                     "recipient_key": self.keys().sealing().public(), "lifetime_seconds": self.pick(&[600, 3_600, 86_400]),
                 }),
             ),
-            4 => match self.one_in(3) {
-                true => ("access.revoke", json!({"everyone": true})),
-                false => ("access.revoke", json!({"subject": self.text()})),
-            },
+            4 => {
+                if self.one_in(3) {
+                    ("access.revoke", json!({"everyone": true}))
+                } else {
+                    ("access.revoke", json!({"subject": self.text()}))
+                }
+            }
             5 => ("agent.rotate_key", json!({})),
             6 => ("s3.verify", self.s3()),
             7 => (
@@ -419,7 +424,8 @@ pub(super) fn field_pointers(value: &Value) -> Vec<String> {
     let fields = value.as_object().into_iter().flatten();
     let with_children = |(name, child): (&String, &Value)| {
         let pointer = format!("/{name}");
-        let children: Vec<_> = (field_pointers(child).iter())
+        let children: Vec<_> = field_pointers(child)
+            .iter()
             .map(|it| format!("{pointer}{it}"))
             .collect();
         std::iter::once(pointer).chain(children)

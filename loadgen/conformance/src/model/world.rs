@@ -117,7 +117,10 @@ impl World {
         &self,
         cluster: usize,
     ) -> impl Iterator<Item = (usize, &Operation)> {
-        (self.operations.iter().enumerate()).filter(move |(_, it)| it.cluster == cluster)
+        self.operations
+            .iter()
+            .enumerate()
+            .filter(move |(_, it)| it.cluster == cluster)
     }
 
     /// The cluster's unfinished operations, oldest first.

@@ -63,7 +63,8 @@ impl Report {
             let steps = self.steps.iter().filter(|it| it.status == status);
             steps.map(|it| it.name).collect::<Vec<_>>().join(", ")
         };
-        let (failed, untested) = (names(Status::Fail), names(Status::Untested));
+        let failed = names(Status::Fail);
+        let untested = names(Status::Untested);
         let exit = match (
             self.proposal.is_none() && failed.is_empty(),
             untested.is_empty(),

@@ -212,13 +212,13 @@ fn sealed_form(value: &Value) -> Option<Value> {
             .map_or("", |at| &text[..=at]);
         return Some(json!(format!("{prefix}{{box}}")));
     };
-    let templates =
-        fields.iter().map(
-            |(name, value)| match SEALED_LABELS.contains(&name.as_str()) {
-                true => (name.clone(), value.clone()),
-                false => (name.clone(), json!("{box}")),
-            },
-        );
+    let templates = fields.iter().map(|(name, value)| {
+        if SEALED_LABELS.contains(&name.as_str()) {
+            (name.clone(), value.clone())
+        } else {
+            (name.clone(), json!("{box}"))
+        }
+    });
     Some(Value::Object(templates.collect()))
 }
 
@@ -338,7 +338,8 @@ mod tests {
     use super::*;
 
     fn fitted(body: &Value) -> (Vec<String>, Vec<String>) {
-        let (configured, message) = (Settings::of(&Dialect::default()), Message::SyncResponse);
+        let configured = Settings::of(&Dialect::default());
+        let message = Message::SyncResponse;
         let detected = fit_names(configured.clone(), message, body);
         (
             detected.changes(&configured),

@@ -130,9 +130,12 @@ fn camel_case(name: &str) -> String {
 }
 
 fn dotted(key: &[&str]) -> String {
-    let quoted = key.iter().map(|it| match it.contains(['.', '[']) {
-        true => format!("{it:?}"),
-        false => (*it).to_owned(),
+    let quoted = key.iter().map(|it| {
+        if it.contains(['.', '[']) {
+            format!("{it:?}")
+        } else {
+            (*it).to_owned()
+        }
     });
     quoted.collect::<Vec<_>>().join(".")
 }

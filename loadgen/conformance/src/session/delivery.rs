@@ -178,7 +178,7 @@ impl Session {
 
     /// Sends a request without changing it, and returns the canonical form of the response.
     pub(crate) fn send(&self, request: &Request) -> Check<Response> {
-        let was_sent = !(self.sent.lock()).insert(request.signatures.concat());
+        let was_sent = !self.sent.lock().insert(request.signatures.concat());
         let mut channel = self.channel(&self.log);
         let started = Instant::now();
         let delivered = self.block_on(self.deliver(&mut channel, || request.clone()))?;
@@ -218,8 +218,9 @@ impl Session {
             join_all(pairs.map(|(channel, request)| self.exchange(channel, request))).await
         });
         let may_pass = |status| is_transient(status) || status == 409;
-        let is_disturbed =
-            (raw.iter()).any(|it| it.as_ref().map_or(true, |it| may_pass(it.status)));
+        let is_disturbed = raw
+            .iter()
+            .any(|it| it.as_ref().map_or(true, |it| may_pass(it.status)));
         *self.is_disturbed.lock() |= is_disturbed;
         if raw.iter().flatten().filter(|it| it.status == 429).count() + 1 >= requests.len() {
             return Err(untested(format!(
@@ -266,8 +267,11 @@ impl Session {
         let availability = self.availability.get();
         let is_patient = availability != Availability::Unavailable;
         // Whether every attempt got a server error, and how often another request was served in between.
-        let (mut is_defect, mut witnesses) = (is_patient, 0);
-        let (started, mut attempts, mut was_retried) = (Instant::now(), 0, false);
+        let mut is_defect = is_patient;
+        let mut witnesses = 0;
+        let started = Instant::now();
+        let mut attempts = 0;
+        let mut was_retried = false;
         let mut times_shed = 0;
         let mut exclusive = None;
         loop {
@@ -434,12 +438,12 @@ impl Session {
         sender: String,
         mut exchange: Exchange<'_>,
     ) -> Result<RawResponse, Failure> {
-        let request_id =
-            (self.request_ids.as_ref()).map(|it| it.add(&mut exchange.headers, "conformance"));
-        let (mut capture, started) = (
-            Capture::of_request(&exchange, self.clock.now().wall.corrected(0)),
-            Instant::now(),
-        );
+        let request_id = self
+            .request_ids
+            .as_ref()
+            .map(|it| it.add(&mut exchange.headers, "conformance"));
+        let mut capture = Capture::of_request(&exchange, self.clock.now().wall.corrected(0));
+        let started = Instant::now();
         capture.request_id = request_id;
         let result = channel.connection.exchange(exchange, &mut ()).await;
         let response = result.as_ref().cloned().map_err(ToString::to_string);
@@ -459,9 +463,12 @@ impl Session {
     ) -> Result<(u16, Value), String> {
         let adapter = self.control.as_ref().ok_or("needs --control")?;
         let _turn = self.turn().await;
-        let (at, started) = (self.clock.now().wall.corrected(0), Instant::now());
-        let result =
-            (adapter.request(method, path, body.clone()).await).map_err(|it| it.to_string());
+        let at = self.clock.now().wall.corrected(0);
+        let started = Instant::now();
+        let result = adapter
+            .request(method, path, body.clone())
+            .await
+            .map_err(|it| it.to_string());
         let response = result
             .as_ref()
             .map(|(status, body)| (*status, body))
@@ -502,7 +509,8 @@ impl Session {
     fn response(&self, request: &Request, raw: RawResponse) -> Check<Response> {
         let endpoint = canonical_route(&request.path).map_or(Endpoint::Sync, |it| it.endpoint);
         let request = self.describe(request);
-        let raw = (self.dialect)
+        let raw = self
+            .dialect
             .response_to_canonical(endpoint, raw.status, &raw.body)
             .map(|(status, body)| RawResponse {
                 status,
@@ -526,6 +534,9 @@ impl Session {
 }
 
 fn retry_after(response: &RawResponse) -> Duration {
-    let seconds = (response.headers.get(RETRY_AFTER)).and_then(|it| it.to_str().ok()?.parse().ok());
+    let seconds = response
+        .headers
+        .get(RETRY_AFTER)
+        .and_then(|it| it.to_str().ok()?.parse().ok());
     Duration::from_secs(seconds.unwrap_or(0))
 }

@@ -49,9 +49,10 @@ pub(crate) fn headers<'a>(dialect: &'a Dialect, request: &Request) -> Vec<(&'a s
         {
             continue;
         }
-        let signatures = match header.has(HeaderField::Signature) {
-            true => &request.signatures[..],
-            false => &[String::new()],
+        let signatures = if header.has(HeaderField::Signature) {
+            &request.signatures[..]
+        } else {
+            &[String::new()]
         };
         for text in signatures {
             let values = HeaderValues {

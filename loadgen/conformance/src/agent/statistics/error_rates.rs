@@ -36,7 +36,8 @@ impl Series<'_> {
     }
 
     fn decide(&mut self, count_max: usize, test: impl Fn(&[Wait]) -> Option<bool>) -> Option<bool> {
-        let (mut waits, mut intended) = (Vec::new(), 5.0);
+        let mut waits = Vec::new();
+        let mut intended = 5.0;
         (0..count_max as i32).find_map(|number| {
             intended = (self.agent)(number, intended, self.rng.f64());
             waits.push(self.measure(intended));
@@ -67,7 +68,9 @@ impl Series<'_> {
 
     fn closed_port(&mut self) -> Option<bool> {
         let returns = CLOSURES.map(|closure| {
-            let (mut time, mut wait, mut number) = (25.0 + 10.0 * self.rng.f64(), 5.0, 0);
+            let mut time = 25.0 + 10.0 * self.rng.f64();
+            let mut wait = 5.0;
+            let mut number = 0;
             while time < closure {
                 wait = (self.agent)(number, wait, self.rng.f64());
                 (time, number) = (time + wait, number + 1);
@@ -170,8 +173,9 @@ impl Test {
         let agents = if is_legal { self.legal } else { self.defective };
         agents.iter().fold((0, 0), |(wrong, undecided), &agent| {
             let rng = &mut Rng::with_seed(1);
-            let results =
-                Vec::from_iter((0..series).map(|_| (self.run)(&mut Series { agent, rng, delay })));
+            let results: Vec<_> = (0..series)
+                .map(|_| (self.run)(&mut Series { agent, rng, delay }))
+                .collect();
             let count = |result| results.iter().filter(|it| **it == result).count();
             (
                 wrong.max(count(Some(!is_legal))),
@@ -190,7 +194,8 @@ fn errors_are_rare_on_quiet_and_busy_machines() {
         let [legal, busy_legal, defective, busy_defective] =
             [(true, 0.05), (true, 2.0), (false, 0.05), (false, 2.0)]
                 .map(|(is_legal, delay)| test.errors(is_legal, delay, series));
-        let (alarms, misses) = (legal.0.max(busy_legal.0), defective.0.max(busy_defective.0));
+        let alarms = legal.0.max(busy_legal.0);
+        let misses = defective.0.max(busy_defective.0);
         let undecided = legal.1.max(defective.1);
         eprintln!(
             "| {} | {alarms} | {misses} | {undecided} | {} |",
@@ -217,7 +222,10 @@ fn a_start_that_varies_is_no_jitter() {
 #[test]
 fn a_few_unmeasured_stalls_are_no_jitter() {
     let waits = (0..18).map(|it| Wait::new(10.0 + f64::from(it % 3 / 2 * it), 0.0));
-    assert_eq!(has_jitter(&Vec::from_iter(waits), 1.0), Some(false));
+    assert_eq!(
+        has_jitter(&waits.into_iter().collect::<Vec<_>>(), 1.0),
+        Some(false)
+    );
 }
 
 #[test]

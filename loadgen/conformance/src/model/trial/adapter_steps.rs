@@ -78,7 +78,8 @@ impl Trial<'_> {
             }
             _ => ("the document".to_owned(), values.document(&release)),
         };
-        let (id, label) = (cluster.id.clone(), cluster.label);
+        let id = cluster.id.clone();
+        let label = cluster.label;
         let response = match self
             .call(
                 "PUT",
@@ -229,10 +230,8 @@ fn edited(current: &Value, action: Action, release: &str, values: &mut Values) -
         complete["secrets"]["hcloud_network"] = Value::Null;
         pointers = field_pointers(&complete);
     }
-    let (pointer, mut document) = (
-        &pointers[values.variant as usize % pointers.len()],
-        current.clone(),
-    );
+    let pointer = &pointers[values.variant as usize % pointers.len()];
+    let mut document = current.clone();
     let mut others = (0..8).map(|_| values.document(release));
     let new = others.find(|it| it.pointer(pointer) != current.pointer(pointer));
     let new = new.as_ref().unwrap_or(current);

@@ -93,7 +93,8 @@ impl Trial<'_> {
         alteration: Option<u32>,
     ) -> Flow {
         let sender = &self.world.nodes[node];
-        let (keys, body) = (sender.origin.keys, sender.origin.enrollment());
+        let keys = sender.origin.keys;
+        let body = sender.origin.enrollment();
         let mut for_model = body.clone();
         for_model["token"] = json!(sender.model_token.expose());
         for_model["cluster_id"] = json!(self.world.clusters[sender.cluster].id.model);
@@ -135,7 +136,9 @@ impl Trial<'_> {
             Alteration::of_field(description, pointer, Some(value))
         };
         let sender = &self.world.nodes[node];
-        let (token, is_used, keys) = (&sender.origin.token, sender.agent.is_some(), values.keys());
+        let token = &sender.origin.token;
+        let is_used = sender.agent.is_some();
+        let keys = values.keys();
         let others = || self.world.nodes.iter().map(|it| &it.origin.token);
         let cluster = others()
             .map(|it| it.cluster_id.as_str())
@@ -176,28 +179,31 @@ impl Trial<'_> {
                 set("from another server", "/server_id", other_server)
                     .allowing(Tolerance::Codes(&["server_mismatch"]))
             }),
-            match is_used {
-                true => Some(set(
+            if is_used {
+                Some(set(
                     "with another signing key",
                     "/signing_key",
                     json!(keys.signing().public()),
-                )),
-                false => (self.world.other_keys(node)).map(|it| {
+                ))
+            } else {
+                self.world.other_keys(node).map(|it| {
                     let key = json!(it.signing().public());
                     Alteration {
                         after_signing: |it| it.provokes_conflict = true,
                         ..set("with another agent's signing key", "/signing_key", key)
                     }
-                }),
+                })
             },
-            match is_used {
-                true => Some(set(
+            if is_used {
+                Some(set(
                     "with another sealing key",
                     "/sealing_key",
                     json!(keys.sealing().public()),
-                )),
-                false => (token.boot_image_sha256)
-                    .map(|_| set("with another boot image", "/boot_image_sha256", other_image)),
+                ))
+            } else {
+                token
+                    .boot_image_sha256
+                    .map(|_| set("with another boot image", "/boot_image_sha256", other_image))
             },
         ]
     }
@@ -232,7 +238,7 @@ impl Trial<'_> {
         self.session.name_agent(&agent.portal, &sender.origin.token);
         let keys = sender.origin.keys;
         let tokens = join_tokens(&keys.unseal(&mut message.clone()));
-        let mut found = Vec::from_iter(compare::open(keys, &mut message));
+        let mut found: Vec<_> = compare::open(keys, &mut message).into_iter().collect();
         if !is_right {
             found.push(differs(
                 Effect::Diverged,
@@ -277,7 +283,8 @@ impl Trial<'_> {
             .documents
             .iter()
             .map(|it| &it.1);
-        let stray = compare::stray_value(&json!(Vec::from_iter(documents)), &message);
+        let stray =
+            compare::stray_value(&json!(documents.into_iter().collect::<Vec<_>>()), &message);
         found.extend(stray.map(|it| {
             differs(
                 Effect::None,
@@ -334,7 +341,8 @@ impl Trial<'_> {
                 "with a proof over the keys in reverse order",
                 rotation(new, new, [new, old]),
             ),
-            (self.world.other_keys(node))
+            self.world
+                .other_keys(node)
                 .and_then(|it| replaced("that are another agent's", rotation(it, it, [old, it]))),
         ];
         let alteration = self.alteration(node, &request, (alteration, values), specific)?;

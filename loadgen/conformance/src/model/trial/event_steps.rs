@@ -30,9 +30,10 @@ impl Trial<'_> {
             let mut values = self.values(0);
             self.sync(target, Action::Sync, &mut values, None).await?;
         }
-        match self.world.operations[operation].is_offered {
-            true => Ok(operation),
-            false => Err(Stop::Skipped),
+        if self.world.operations[operation].is_offered {
+            Ok(operation)
+        } else {
+            Err(Stop::Skipped)
         }
     }
 
@@ -81,7 +82,8 @@ impl Trial<'_> {
         let index = self.running_operation(node).await?;
         let mut events = self.step_events(index, 2 + values.below(2), values);
         let operation = &self.world.operations[index];
-        let (target, is_final) = (operation.target.unwrap_or(node), values.variant % 2 == 1);
+        let target = operation.target.unwrap_or(node);
+        let is_final = values.variant % 2 == 1;
         if is_final {
             let sequence = operation.events.len() + events.len() + 1;
             events.push(values.final_event(
@@ -191,7 +193,8 @@ impl Trial<'_> {
             Some(state) => format!(", ending in `{state}`"),
             None => String::new(),
         };
-        let (sender, subject) = (self.world.label(node), self.world.operation_label(index));
+        let sender = self.world.label(node);
+        let subject = self.world.operation_label(index);
         let manner = format!("{subject}{signer}{ending} {}", alteration.description);
         self.describe(format!(
             "{sender} {verb} {numbers} of {}{}",
@@ -271,10 +274,8 @@ impl Trial<'_> {
             "{} sends a final event for {subject}",
             self.world.label(node)
         ));
-        let (sender, request) = (
-            (node, self.world.nodes[node].keys),
-            id.map(|id| events_request(id, &event)),
-        );
+        let sender = (node, self.world.nodes[node].keys);
+        let request = id.map(|id| events_request(id, &event));
         self.request(sender, request, &Alteration::none(), Topic::Events)
             .await
             .map(drop)

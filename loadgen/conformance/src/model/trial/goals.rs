@@ -32,7 +32,8 @@ pub(in crate::model) async fn pursue(
 
 impl Trial<'_> {
     async fn cover_all(&mut self, goals: &[Goal]) -> Result<(), String> {
-        let (mut failures, has_tokens) = (0, self.context.token_groups.is_none());
+        let mut failures = 0;
+        let has_tokens = self.context.token_groups.is_none();
         for goal in goals {
             let is_blocked = self
                 .world
@@ -73,7 +74,8 @@ impl Trial<'_> {
 
     /// Returns false if a step was left out.
     async fn cover(&mut self, goal: &Goal) -> Flow<bool> {
-        let (mut rng, mut is_covered) = (Seed(goal.seed).stream(), true);
+        let mut rng = Seed(goal.seed).stream();
+        let mut is_covered = true;
         let unenrolled = self.unused_slots().next();
         for item in &goal.items {
             let mut step = match item {

@@ -109,7 +109,8 @@ impl Trial<'_> {
 
     /// Names collide only within a sequence: both clusters have the same node names, and some names and IDs begin with others.
     async fn token(&mut self, slot: usize, lifetime_seconds: Option<u64>) -> Flow<TokenLine> {
-        let (cluster, position) = (slot / NODES_PER_CLUSTER, slot % NODES_PER_CLUSTER);
+        let cluster = slot / NODES_PER_CLUSTER;
+        let position = slot % NODES_PER_CLUSTER;
         if let Some(unused) = &self.context.token_groups {
             let group = &mut self.token_groups[cluster];
             if group.is_empty() {
@@ -149,7 +150,8 @@ impl Trial<'_> {
     pub(super) async fn revoke(&mut self, node: usize) -> Flow {
         self.ensure_enrolled(node).await?;
         let sender = &self.world.nodes[node];
-        let (agent, index) = (sender.agent.clone().ok_or(Stop::Skipped)?, sender.cluster);
+        let agent = sender.agent.clone().ok_or(Stop::Skipped)?;
+        let index = sender.cluster;
         let is_repeat = sender.is_revoked;
         self.describe(format!("revoke {}", self.world.label(node)));
         match self
@@ -203,7 +205,7 @@ impl Trial<'_> {
 
     /// The lifetime limits only the first use of a token (ENR-10).
     pub(super) async fn expire(&mut self, values: &mut Values) -> Flow {
-        let [unused_slot, slot, ..] = Vec::from_iter(self.unused_slots())[..] else {
+        let [unused_slot, slot, ..] = self.unused_slots().collect::<Vec<_>>()[..] else {
             return Err(Stop::Skipped);
         };
         self.oracle.now = self.session.now();
@@ -284,15 +286,14 @@ impl Trial<'_> {
     /// The keys and tokens of replaced nodes and of deleted clusters must not work.
     pub(super) async fn try_former_nodes(&mut self) -> Flow {
         for index in 0..self.world.nodes.len() {
-            let (session, node) = (self.session, &self.world.nodes[index]);
+            let session = self.session;
+            let node = &self.world.nodes[index];
             if !node.is_revoked || self.world.slots.get(&node.slot) == Some(&index) {
                 continue;
             }
-            let (origin, keys, agent) = (
-                node.origin.clone(),
-                node.next_keys.unwrap_or(node.keys),
-                node.agent.clone(),
-            );
+            let origin = node.origin.clone();
+            let keys = node.next_keys.unwrap_or(node.keys);
+            let agent = node.agent.clone();
             let expected = format!(
                 "HTTP 4xx for the keys and the token of {}",
                 self.world.label(index)

@@ -73,9 +73,10 @@ impl Trial<'_> {
             is_missing = trial.is_release_missing(node, &version).await?;
             let expected =
                 format!("the manifest of release {version}, which was also requested before");
-            Ok(Vec::from_iter(is_missing.then(|| {
-                Topic::Releases.differs(Effect::Late, expected, "HTTP 404")
-            })))
+            Ok(is_missing
+                .then(|| Topic::Releases.differs(Effect::Late, expected, "HTTP 404"))
+                .into_iter()
+                .collect::<Vec<_>>())
         })
         .await?;
         Ok(!is_missing && !self.world.nodes[node].is_revoked)
@@ -83,7 +84,8 @@ impl Trial<'_> {
 
     /// Requests a manifest from the portal alone.
     pub(super) async fn is_release_missing(&mut self, node: usize, version: &str) -> Flow<bool> {
-        let (session, sender) = (self.session, &self.world.nodes[node]);
+        let session = self.session;
+        let sender = &self.world.nodes[node];
         let Some(agent) = &sender.agent else {
             return Ok(false);
         };

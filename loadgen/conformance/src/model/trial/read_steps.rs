@@ -54,10 +54,8 @@ impl Trial<'_> {
 
     async fn read_operation(&mut self, index: usize) -> Flow {
         let operation = &self.world.operations[index];
-        let (id, cluster) = (
-            operation.id.clone(),
-            &self.world.clusters[operation.cluster],
-        );
+        let id = operation.id.clone();
+        let cluster = &self.world.clusters[operation.cluster];
         if cluster.is_deleted || (cluster.is_queue_undefined && !operation.is_finished()) {
             return Ok(());
         }

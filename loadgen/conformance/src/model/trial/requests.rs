@@ -42,7 +42,7 @@ impl Trial<'_> {
         let mut all = match request.path.as_str() {
             "/enroll" => specific,
             _ => {
-                let mut all = Vec::from_iter(alteration::of_signature().into_iter().map(Some));
+                let mut all: Vec<_> = alteration::of_signature().into_iter().map(Some).collect();
                 if !self.world.nodes[node].is_revoked {
                     all.extend(specific);
                 }
@@ -71,7 +71,8 @@ impl Trial<'_> {
         let topic = if is_current { topic } else { Topic::Rotation };
         let topic = self.topic(node, !alteration.is_none(), topic);
         let agent = self.world.nodes[node].agent.as_ref();
-        let mut id = (agent.filter(|_| request.portal.path != "/enroll"))
+        let mut id = agent
+            .filter(|_| request.portal.path != "/enroll")
             .map(|it| it.map(ToString::to_string));
         let keys = match alteration.impostor {
             None => keys,
@@ -91,7 +92,8 @@ impl Trial<'_> {
         let session = self.session;
         let times = Cell::new((session.now(), None));
         let sign = || {
-            let (now, mut request) = (session.now(), altered.portal.clone());
+            let now = session.now();
+            let mut request = altered.portal.clone();
             if let Some(id) = &id {
                 request = session.sign_as(&id.portal, keys, request, alteration.skew);
             }
@@ -133,7 +135,8 @@ impl Trial<'_> {
         }
         let sender = &mut self.world.nodes[node];
         if id.is_some() {
-            let (portal, model) = (delivered.request, for_model);
+            let portal = delivered.request;
+            let model = for_model;
             sender.accepted.push((started, Both { portal, model }));
             if sender.next_keys == Some(keys) {
                 sender.retired_keys.append(&mut sender.abandoned_keys);

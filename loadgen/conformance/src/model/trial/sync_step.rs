@@ -121,10 +121,8 @@ impl Trial<'_> {
         accepted: &Accepted,
     ) -> Vec<Difference> {
         let received = &accepted.response.json["desired"];
-        let (cluster, seen) = (
-            self.world.nodes[node].cluster,
-            self.world.nodes[node].generation,
-        );
+        let cluster = self.world.nodes[node].cluster;
+        let seen = self.world.nodes[node].generation;
         let documents = &self.world.clusters[cluster].documents;
         let Some(&(current, _)) = documents.last() else {
             // The portal may have a document of its own.
@@ -135,9 +133,10 @@ impl Trial<'_> {
             Topic::Documents.differs(effect, format!("generation {current}"), received)
         };
         if received.is_null() {
-            return Vec::from_iter(
-                (applied != current).then(|| differs(Effect::Late, "no document".to_owned())),
-            );
+            return (applied != current)
+                .then(|| differs(Effect::Late, "no document".to_owned()))
+                .into_iter()
+                .collect::<Vec<_>>();
         }
         let generation = received["generation"].as_u64().unwrap_or(current);
         let position = documents.iter().rposition(|it| it.0 == generation);
@@ -182,10 +181,8 @@ impl Trial<'_> {
         accepted: &Accepted,
     ) -> Flow<Vec<Difference>> {
         let cluster = self.world.nodes[node].cluster;
-        let (offer, model_offer) = (
-            &accepted.response.json["operation"],
-            &accepted.expected["operation"],
-        );
+        let offer = &accepted.response.json["operation"];
+        let model_offer = &accepted.expected["operation"];
         let operations = || self.world.operations.iter();
         let due = operations().position(|it| model_offer["id"] == it.id.model.as_str());
         let offered = operations().rposition(|it| offer["id"] == it.id.portal.as_str());
@@ -197,17 +194,20 @@ impl Trial<'_> {
                     .target
                     .is_some_and(|it| slot(it) != slot(node))
             });
-            return Ok(Vec::from_iter(foreign.map(|it| {
-                let received = format!(
-                    "{}, which is for another node",
-                    self.world.operation_label(it)
-                );
-                Topic::Operations.differs(
-                    Effect::Diverged,
-                    "no operation with another target",
-                    received,
-                )
-            })));
+            return Ok(foreign
+                .map(|it| {
+                    let received = format!(
+                        "{}, which is for another node",
+                        self.world.operation_label(it)
+                    );
+                    Topic::Operations.differs(
+                        Effect::Diverged,
+                        "no operation with another target",
+                        received,
+                    )
+                })
+                .into_iter()
+                .collect::<Vec<_>>());
         }
         let running = self
             .world
