@@ -10,7 +10,11 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         find_mutants(Path::new(sources), &mut names)?;
     }
     // In upper case, so that a search of the binary for a name finds only the mutant itself.
-    let names = Vec::from_iter(names).join(",").to_uppercase();
+    let names = names
+        .into_iter()
+        .collect::<Vec<_>>()
+        .join(",")
+        .to_uppercase();
     println!("cargo::rustc-env=MUTANT_NAMES={names}");
     build_id::emit()
 }

@@ -382,7 +382,8 @@ impl FromStr for Seeds {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let seeds = text.split_once("..").and_then(|(first, last)| {
-            let (first, last) = (first.parse().ok()?, last.parse().ok()?);
+            let first = first.parse().ok()?;
+            let last = last.parse().ok()?;
             Some(Self { first, last })
         });
         match seeds {
@@ -495,9 +496,10 @@ pub(crate) struct ManOptions {
 pub(crate) fn mutant_names() -> clap::builder::ValueParser {
     let parse = |name: &str| {
         let known = env!("MUTANT_NAMES").to_lowercase();
-        match known.split(',').any(|it| it == name) {
-            true => Ok(name.to_owned()),
-            false => Err(format!("no such mutant; use {}", known.replace(',', ", "))),
+        if known.split(',').any(|it| it == name) {
+            Ok(name.to_owned())
+        } else {
+            Err(format!("no such mutant; use {}", known.replace(',', ", ")))
         }
     };
     parse.into()

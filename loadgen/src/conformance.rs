@@ -140,7 +140,9 @@ pub(crate) fn check(options: Options) -> Result<Exit, Usage> {
 }
 
 fn check_portal(options: PortalOptions) -> Result<Exit, Usage> {
-    let (mut cases, mut ids, json) = (cases(), options.case, options.output.json);
+    let mut cases = cases();
+    let mut ids = options.case;
+    let json = options.output.json;
     if ids.iter().any(|it| it == MODEL) {
         ids.extend(
             case_ids()
@@ -155,7 +157,10 @@ fn check_portal(options: PortalOptions) -> Result<Exit, Usage> {
     );
     cases.sort_by_key(|case| case.basis == Basis::Project);
     let declarations = options.external.declarations()?;
-    if let Some(unknown) = (declarations.cases.iter()).find(|it| case_ids().all(|id| id != it.name))
+    if let Some(unknown) = declarations
+        .cases
+        .iter()
+        .find(|it| case_ids().all(|id| id != it.name))
     {
         return Err(Usage(format!(
             "--declarations: there is no case {:?}; see --list",

@@ -42,12 +42,13 @@ pub(crate) fn completions(options: &CompletionsOptions) -> Exit {
 /// Declares the shipped scenarios as the possible values of every scenario argument.
 fn with_shipped_names(cli_command: Command) -> Command {
     cli_command.mut_subcommands(|command| {
-        command.mut_args(|argument| match argument.get_id() == SCENARIO {
-            true => {
+        command.mut_args(|argument| {
+            if argument.get_id() == SCENARIO {
                 let names = shipped().iter().map(|shipped| shipped.name);
                 argument.value_parser(PossibleValuesParser::new(names))
+            } else {
+                argument
             }
-            false => argument,
         })
     })
 }

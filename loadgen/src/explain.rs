@@ -43,11 +43,12 @@ pub(crate) fn explain(options: &CheckOptions) -> Result<Exit, Usage> {
         split: Split::AsNeeded,
     };
     let fit = measure_resources(&scenario, need);
-    match options.json {
-        true => print_line(&to_json(&scenario, &forecast, &fit).to_string()),
-        false => to_lines(&scenario, &forecast, &fit)
+    if options.json {
+        print_line(&to_json(&scenario, &forecast, &fit).to_string());
+    } else {
+        to_lines(&scenario, &forecast, &fit)
             .iter()
-            .for_each(|line| print_line(line)),
+            .for_each(|line| print_line(line));
     }
     Ok(Exit::Held)
 }
@@ -67,8 +68,8 @@ fn to_json(scenario: &Scenario, forecast: &Forecast, fit: &ResourcePlan) -> Valu
             .map(|(entry, text)| json!({ "at_seconds": entry.at.as_secs_f64(), "what": text }))
             .collect::<Vec<_>>(),
         "expectations": expectations(scenario),
-        "referees": Vec::from_iter(required.into_iter().map(invariant_json)),
-        "referees_not_owed": Vec::from_iter(optional.into_iter().map(invariant_json)),
+        "referees": required.into_iter().map(invariant_json).collect::<Vec<_>>(),
+        "referees_not_owed": optional.into_iter().map(invariant_json).collect::<Vec<_>>(),
         "no_data_ahead": obstacles(scenario),
         "ends": exit_conditions(scenario)
             .map(|(exit, condition)| json!({ "exit_code": exit.code(), "when": condition }))

@@ -134,7 +134,9 @@ pub(crate) fn explore(options: ExploreOptions) -> Result<Exit, Usage> {
     fleet.set("expect", json!([{"duplicate_identities": {"at_most": 0}}]));
     let default = DEFAULT_AGENTS.max(scenario.populations.len() as u64);
     let overrides = Overrides {
-        agents: (options.agents).or((scenario.agents() > default).then_some(default)),
+        agents: options
+            .agents
+            .or((scenario.agents() > default).then_some(default)),
         ..Overrides::default()
     };
     let source = fleet.to_string();
@@ -143,7 +145,8 @@ pub(crate) fn explore(options: ExploreOptions) -> Result<Exit, Usage> {
     let fleet = Draft::from_source(&scenario, &source).map_err(|it| Usage(it.to_string()))?;
     let last = scenario.seed.saturating_add(options.runs - 1);
     let seeds = scenario.seed..=last.min(i64::MAX as u64);
-    let (name, agents) = (scenario.name.clone(), pluralize(scenario.agents(), "agent"));
+    let name = scenario.name.clone();
+    let agents = pluralize(scenario.agents(), "agent");
     let search = move |explorer: &Explorer| {
         let search = explorer
             .search_schedules(&scenario, &fleet, seeds, options.keep_going)
@@ -171,15 +174,16 @@ pub(crate) fn explore(options: ExploreOptions) -> Result<Exit, Usage> {
 
 pub(crate) fn shrink(options: &ShrinkOptions) -> Result<Exit, Usage> {
     let (scenario, source) = load_scenario_with_source(&options.scenario)?;
-    let (draft, seed) = (
-        Draft::from_source(&scenario, &source).map_err(|it| Usage(it.to_string()))?,
-        scenario.seed,
-    );
+    let draft = Draft::from_source(&scenario, &source).map_err(|it| Usage(it.to_string()))?;
+    let seed = scenario.seed;
     let run = move |explorer: &Explorer| {
         let failures = explorer.failures(&draft)?;
         let ran = u64::from(failures.is_some());
         let failure = failures.into_iter().flatten().next();
-        let cases = Vec::from_iter(failure.map(|failure| (seed, Case::new(draft, failure))));
+        let cases: Vec<_> = failure
+            .map(|failure| (seed, Case::new(draft, failure)))
+            .into_iter()
+            .collect();
         let counts = (ran, cases.len() as u64);
         Ok(Found { cases, counts })
     };
@@ -239,7 +243,9 @@ fn execute(
     let joined = joined.unwrap_or_else(|error| resume_unwind(error.into_panic()));
     let (found, shrunk) = joined.map_err(Usage)?;
 
-    let (mut findings, mut reports, mut out) = (Findings::default(), Vec::new(), None);
+    let mut findings = Findings::default();
+    let mut reports = Vec::new();
+    let mut out = None;
     for ((seed, original), case) in found.cases.iter().zip(&shrunk) {
         let out = out.get_or_insert_with(|| create_result_directory(options.out.clone(), name));
         let text = format!("# {}\n{}", one_line(&case.failure.message), case.draft);
@@ -282,13 +288,15 @@ fn execute(
 
 /// Shrinking repeats a panic many times, but its location is needed only once.
 fn print_first_panic_only() {
-    let (print, once) = (std::panic::take_hook(), std::sync::Once::new());
+    let print = std::panic::take_hook();
+    let once = std::sync::Once::new();
     std::panic::set_hook(Box::new(move |panic| once.call_once(|| print(panic))));
 }
 
 /// Writes a scenario to the first unused file with this stem.
 fn write_new(directory: &Path, stem: &str, text: &str) -> Result<PathBuf, String> {
-    let (mut path, mut number) = (directory.join(format!("{stem}.toml")), 1);
+    let mut path = directory.join(format!("{stem}.toml"));
+    let mut number = 1;
     loop {
         match File::create_new(&path).and_then(|mut file| file.write_all(text.as_bytes())) {
             Ok(()) => return Ok(path),
@@ -312,7 +320,9 @@ fn report(
 ) -> Value {
     let size = |draft: &Draft| json!({"agents": draft.agents(), "steps": draft.steps(), "seconds": draft.duration().as_secs()});
     let file = file.map(Path::to_string_lossy);
-    let command = (file.as_deref()).map(|file| format!("loadgen sim {}", quoted(file)));
+    let command = file
+        .as_deref()
+        .map(|file| format!("loadgen sim {}", quoted(file)));
     #[cfg(any(debug_assertions, mutants))]
     let command = match &options.mutant {
         Some(mutant) => command.map(|command| format!("{command} --mutant {mutant}")),
@@ -339,7 +349,8 @@ fn print_finding(report: &Value, original: &Case, case: &Case) {
         "seed {}: {}",
         report["seed"], original.failure.message
     ));
-    let (from, to) = (size(&original.draft), size(&case.draft));
+    let from = size(&original.draft);
+    let to = size(&case.draft);
     print_line(&format!("  shrunk from {from} to {to}"));
     for step in case.draft.to_scenario().iter().flat_map(|it| &it.timeline) {
         print_line(&format!(

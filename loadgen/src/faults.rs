@@ -165,9 +165,10 @@ mod tests {
             let step = |(index, entry): (usize, &scenario::internal::TimelineEntry)| Step {
                 due: entry.at.into(),
                 what: entry.text(),
-                became: match index < done {
-                    true => StepStatus::Done(StepOutcome::new(entry.at.into(), 1, [])),
-                    false => StepStatus::ToCome,
+                became: if index < done {
+                    StepStatus::Done(StepOutcome::new(entry.at.into(), 1, []))
+                } else {
+                    StepStatus::ToCome
                 },
             };
             steps.map(step).collect()

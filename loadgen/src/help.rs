@@ -89,7 +89,7 @@ fn described_commands(program: &Command) -> String {
             let about = program.find_subcommand(name)?.get_about()?;
             Some(format!("\n  {name:12} {about}"))
         });
-        format!("Commands {task}:{}", String::from_iter(lines))
+        format!("Commands {task}:{}", lines.into_iter().collect::<String>())
     });
     groups.join("\n\n")
 }
@@ -164,8 +164,11 @@ mod tests {
     #[test]
     fn every_command_is_in_one_group() {
         let program = Cli::<cli::Command>::command();
-        let mut names = Vec::from_iter(program.get_subcommands().map(Command::get_name));
-        let mut grouped = Vec::from_iter(COMMAND_GROUPS.iter().flat_map(|it| it.1.split(' ')));
+        let mut names: Vec<_> = program.get_subcommands().map(Command::get_name).collect();
+        let mut grouped: Vec<_> = COMMAND_GROUPS
+            .iter()
+            .flat_map(|it| it.1.split(' '))
+            .collect();
         names.sort_unstable();
         grouped.sort_unstable();
         assert_eq!(names, grouped);
@@ -179,7 +182,7 @@ mod tests {
             .get_arguments()
             .filter(|it| !it.is_hide_set() && !it.is_positional());
         let ungrouped = visible.filter(|it| it.get_help_heading().is_none());
-        assert_eq!(Vec::from_iter(ungrouped.map(Arg::get_id)), ["help"]);
+        assert_eq!(ungrouped.map(Arg::get_id).collect::<Vec<_>>(), ["help"]);
         let lists = OPTION_GROUPS.iter().map(|it| it.1).chain([COMMON_OPTIONS]);
         for id in lists.flat_map(|ids| ids.split(' ')) {
             let mut options = commands.iter().flat_map(Command::get_arguments);

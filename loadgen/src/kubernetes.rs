@@ -37,9 +37,10 @@ const SOURCE_PORTS: u64 = 28_000;
 pub(crate) fn command(options: Options, program: Program) -> Result<Exit, Usage> {
     match options.command {
         Command::Run(options) => {
-            let goal = match options.abort_on_failure {
-                true => Goal::AbortOnFailure,
-                false => Goal::Run,
+            let goal = if options.abort_on_failure {
+                Goal::AbortOnFailure
+            } else {
+                Goal::Run
             };
             run(options.common, goal, program)
         }
@@ -60,7 +61,8 @@ fn run(mut options: RunOptions, goal: Goal, program: Program) -> Result<Exit, Us
         lines.iter().for_each(|line| print_diagnostic(line));
     }
     let limits = options.job.limits();
-    let (json, out) = (options.run.json, options.run.out.take());
+    let json = options.run.json;
+    let out = options.run.out.take();
     let shards = options.run.shards.take().unwrap_or(1);
     let job = options
         .job
@@ -81,9 +83,10 @@ fn run(mut options: RunOptions, goal: Goal, program: Program) -> Result<Exit, Us
                 .to_owned(),
         ));
     }
-    let writable = match options.print {
-        true => Ok(()),
-        false => prepare_output(out.as_deref()),
+    let writable = if options.print {
+        Ok(())
+    } else {
+        prepare_output(out.as_deref())
     };
     let listener = match writable.and_then(|()| create_listener()) {
         Ok(listener) => listener,

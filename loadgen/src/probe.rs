@@ -116,9 +116,10 @@ pub(crate) fn probe(options: Options) -> Result<Exit, Usage> {
             text.lines()
                 .for_each(|line| print_line(&format!("  {line}")));
         }
-        match report.proposal.is_some() && report.steps.iter().all(|it| it.status != Status::Fail) {
-            true => print_line(&format!("FOUND {}", decision.reason)),
-            false => print_verdict(&decision),
+        if report.proposal.is_some() && report.steps.iter().all(|it| it.status != Status::Fail) {
+            print_line(&format!("FOUND {}", decision.reason));
+        } else {
+            print_verdict(&decision);
         }
     }
     Ok(decision.exit)
@@ -150,8 +151,9 @@ fn print_findings(report: &Report) {
 fn write_new(path: &Path, text: &str) -> io::Result<()> {
     let is_same = fs::metadata(path).is_ok_and(|it| it.len() == text.len() as u64)
         && fs::read(path)? == text.as_bytes();
-    match is_same {
-        true => Ok(()),
-        false => File::create_new(path)?.write_all(text.as_bytes()),
+    if is_same {
+        Ok(())
+    } else {
+        File::create_new(path)?.write_all(text.as_bytes())
     }
 }

@@ -12,9 +12,10 @@ const RESULT_BYTES_MAX: u64 = 256 << 20;
 
 /// Reads a result file, or the `result.json` in a directory.
 pub(crate) fn read(path: &Path) -> Result<RunResult, Usage> {
-    let file = match path.is_dir() {
-        true => path.join(RESULT),
-        false => PathBuf::from(path),
+    let file = if path.is_dir() {
+        path.join(RESULT)
+    } else {
+        PathBuf::from(path)
     };
     let file_error = |reason: String| Usage(format!("{}: {reason}", file.display()));
     let mut text = Vec::new();

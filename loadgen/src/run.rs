@@ -68,7 +68,8 @@ pub(crate) fn run(
     if !options.build.has_command() {
         return console::run::run_at_tempo(mode, options.run, options.pace, frontend);
     }
-    let (build, populations) = ((*options.build).into(), options.population);
+    let build = (*options.build).into();
+    let populations = options.population;
     let prepare =
         move |scenario, options, _: &_| prepare_processes(scenario, options, build, &populations);
     console::run::run_prepared_by(Box::new(prepare), mode, options.run, options.pace, frontend)

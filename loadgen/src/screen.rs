@@ -209,9 +209,10 @@ fn event_loop(
             next_draw = now + REDRAW_INTERVAL;
             needs_redraw = false;
         }
-        let wait = match needs_redraw {
-            true => next_draw - now,
-            false => REDRAW_INTERVAL,
+        let wait = if needs_redraw {
+            next_draw - now
+        } else {
+            REDRAW_INTERVAL
         };
         for key in terminal.keys(wait)? {
             needs_redraw = true;
@@ -346,9 +347,10 @@ impl Source for ReplaySource {
         let now = Instant::now();
         self.replay.advance(now - self.polled_at);
         self.polled_at = now;
-        match self.replay.show(screen) {
-            true => SourceStatus::Updated,
-            false => SourceStatus::Unchanged,
+        if self.replay.show(screen) {
+            SourceStatus::Updated
+        } else {
+            SourceStatus::Unchanged
         }
     }
 }

@@ -83,7 +83,8 @@ pub(crate) fn sim(options: SimOptions) -> Result<Exit, Usage> {
 
 /// Returns whether two paths refer to the same existing file.
 fn is_same_file(path: &Path, other: &Path) -> bool {
-    let (path, other) = (path.canonicalize(), other.canonicalize());
+    let path = path.canonicalize();
+    let other = other.canonicalize();
     matches!((path, other), (Ok(path), Ok(other)) if path == other)
 }
 
@@ -148,7 +149,8 @@ fn run_single(
         trace: trace.clone().or(history),
         ..fleet_options(options.wire)
     };
-    let (seed, duration) = (scenario.seed, Micros::from(scenario.duration));
+    let seed = scenario.seed;
+    let duration = Micros::from(scenario.duration);
     let progress = Progress::default();
     let run_progress = progress.clone();
     let mut running =
@@ -254,9 +256,10 @@ fn repeat_command(options: &SimOptions, seed: u64) -> String {
 
 /// Quotes a path for the shell, so that `loadgen` does not take it for an option either.
 fn quoted_file(file: &str) -> String {
-    match file.starts_with('-') {
-        true => quoted(&format!("./{file}")),
-        false => quoted(file),
+    if file.starts_with('-') {
+        quoted(&format!("./{file}"))
+    } else {
+        quoted(file)
     }
 }
 
@@ -298,7 +301,8 @@ fn run_sweep(
     let shared = Arc::new((scenario, fleet_options, SeedQueue(Mutex::new(Some(seeds)))));
     let (sender, mut results) = unbounded_channel();
     for _ in 0..runtime_threads() {
-        let (shared, sender) = (Arc::clone(&shared), sender.clone());
+        let shared = Arc::clone(&shared);
+        let sender = sender.clone();
         runtime.spawn_blocking(move || run_worker(&shared.0, &shared.1, &shared.2, &sender));
     }
     drop(sender);

@@ -45,7 +45,8 @@ fn show_dashboard(config: ScreenConfig, result: &Arc<RunResult>) -> io::Result<O
     let mut interrupts = Interrupts::listen(&runtime)?;
     let stop = Arc::new(AtomicBool::new(false));
     let mut screen = {
-        let (result, stop) = (Arc::clone(result), Arc::clone(&stop));
+        let result = Arc::clone(result);
+        let stop = Arc::clone(&stop);
         runtime.spawn_blocking(move || {
             let mut log = overview(&result);
             log.extend(evaluation_lines_with(&result, &result.details));

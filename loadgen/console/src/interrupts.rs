@@ -35,10 +35,10 @@ impl Interrupts {
         Ok(Self {
             interrupt: signal(SignalKind::interrupt())?,
             terminate: signal(SignalKind::terminate())?,
-            hangup: match status.map_or_else(|_| child_survives_hangup(), |it| ignores_hangup(&it))
-            {
-                true => None,
-                false => Some(signal(SignalKind::hangup())?),
+            hangup: if status.map_or_else(|_| child_survives_hangup(), |it| ignores_hangup(&it)) {
+                None
+            } else {
+                Some(signal(SignalKind::hangup())?)
             },
         })
     }

@@ -56,9 +56,12 @@ fn lock_buffer() -> MutexGuard<'static, Option<LineBuffer>> {
 /// Replaces control characters, so that untrusted text from a file or a portal is one line and
 /// cannot control the terminal.
 pub fn one_line(text: &str) -> String {
-    let printable = |char: char| match char.is_control() {
-        true => char::REPLACEMENT_CHARACTER,
-        false => char,
+    let printable = |char: char| {
+        if char.is_control() {
+            char::REPLACEMENT_CHARACTER
+        } else {
+            char
+        }
     };
     text.chars().map(printable).collect()
 }

@@ -24,9 +24,10 @@ pub fn prepare<T: Send + 'static>(
     let command = token_command.clone();
     let announcement = listener.1.spawn(async move {
         sleep_until(Instant::now() + ANNOUNCE_AFTER).await;
-        print_diagnostic(match command.is_running() {
-            true => "preparing: waiting for the --tokens command",
-            false => "preparing",
+        print_diagnostic(if command.is_running() {
+            "preparing: waiting for the --tokens command"
+        } else {
+            "preparing"
         });
     });
     let result = unless_interrupted(listener, token_command, work);

@@ -163,11 +163,15 @@ pub(crate) fn load_from(
 
 /// The variable may have been exported for `conformance agent`, and forgotten.
 fn tempo_note(scenario: &Scenario, tempo: Tempo) -> Option<String> {
-    let mut replaced = Vec::from_iter(scenario.populations.iter().map(|it| it.tempo));
+    let mut replaced: Vec<_> = scenario.populations.iter().map(|it| it.tempo).collect();
     replaced.retain(|own| Tempo::try_from(*own) != Ok(tempo));
     replaced.sort_by(f64::total_cmp);
     replaced.dedup();
-    let replaced = Vec::from_iter(replaced.iter().map(f64::to_string)).join(" and ");
+    let replaced = replaced
+        .iter()
+        .map(f64::to_string)
+        .collect::<Vec<_>>()
+        .join(" and ");
     (!replaced.is_empty()).then(|| {
         format!("note: LOADGEN_TEMPO changes the scenario's tempo from {replaced} to {tempo}, and so its request rate")
     })
@@ -189,9 +193,10 @@ fn read_source(name: &str, find: Finder) -> Result<String, String> {
     let path = Path::new(name);
     let exists = path.exists() && !path.is_dir();
     let is_path = name.contains(['/', '\\']) || name.ends_with(".toml") || exists;
-    match is_path {
-        true => read_file(path, "a scenario file").map_err(|reason| format!("{name}: {reason}")),
-        false => find(name).map(|shipped| shipped.text.to_owned()),
+    if is_path {
+        read_file(path, "a scenario file").map_err(|reason| format!("{name}: {reason}"))
+    } else {
+        find(name).map(|shipped| shipped.text.to_owned())
     }
 }
 

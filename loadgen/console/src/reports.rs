@@ -42,7 +42,7 @@ impl Format {
                 // A file keeps its last exchanges, and the first failure matters most.
                 let failures = details.failures.iter().rev();
                 let exchanges = failures.flat_map(|failure| failure.exchanges.iter().cloned());
-                har(&result.reason, &Vec::from_iter(exchanges))
+                har(&result.reason, &exchanges.into_iter().collect::<Vec<_>>())
             }
         })
     }

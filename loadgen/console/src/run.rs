@@ -125,7 +125,8 @@ where
 {
     let (scenario, _) = load_live_scenario(&options, pace)?;
     let token_command = TokenCommand::default();
-    let (json, out) = (options.json, options.out.take());
+    let json = options.json;
+    let out = options.out.take();
     let base = fleet_options(frontend.version, frontend.commit, frontend.program);
     let (fleet_options, external) = options.into_options(base, token_command.clone());
     let listener = match create_listener() {
@@ -275,7 +276,9 @@ pub fn set_result_aside(out: &Path) {
     let har_files = names
         .filter_map(|it| it.file_name().into_string().ok())
         .filter(|it| FailedCheck::is_file_name(it));
-    let mut renames = Vec::from_iter(har_files.map(|name| (name.clone(), name + ".before")));
+    let mut renames: Vec<_> = har_files
+        .map(|name| (name.clone(), name + ".before"))
+        .collect();
     renames.extend(fixed.map(|(name, aside)| (name.to_owned(), aside.to_owned())));
     for (name, aside) in renames {
         let previous = out.join(name);
@@ -332,10 +335,11 @@ fn creation_error(directory: &Path, error: &io::Error) -> String {
 /// Checks that a result can be written to `directory`, replacing any existing one.
 fn check_writable(directory: &Path) -> Result<(), String> {
     let file = directory.join(RESULT);
-    let writable = match file.is_dir() {
-        true => Err(io::ErrorKind::IsADirectory.into()),
+    let writable = if file.is_dir() {
+        Err(io::ErrorKind::IsADirectory.into())
+    } else {
         // An unnamed file cannot collide with another run's probe or result.
-        false => tempfile::tempfile_in(directory).map(drop),
+        tempfile::tempfile_in(directory).map(drop)
     };
     writable.map_err(|error| format!("{}: cannot write: {error}", file.display()))
 }
@@ -393,9 +397,10 @@ pub fn panicked(panics: &[record::internal::Panic], json: bool) -> Exit {
 /// Prints the verdict of a run that has no result.
 fn finish_without_result(findings: Findings, json: bool) -> Exit {
     let decision = decide(&findings);
-    match json {
-        true => print_line(&decision_json(&decision, None).to_string()),
-        false => print_verdict(&decision),
+    if json {
+        print_line(&decision_json(&decision, None).to_string());
+    } else {
+        print_verdict(&decision);
     }
     decision.exit
 }
@@ -457,9 +462,10 @@ pub fn print_steps(timeline: &[Step], printed: &mut BTreeSet<usize>) {
             && printed.insert(number)
         {
             // A step with a condition may run later than scheduled, so show its actual time.
-            let at = match execution.at.since(step.due) >= Micros::from_seconds(1) {
-                true => execution.at,
-                false => step.due,
+            let at = if execution.at.since(step.due) >= Micros::from_seconds(1) {
+                execution.at
+            } else {
+                step.due
             };
             // "Done" would be wrong for a fault that has only begun.
             let mut description = match (execution.meant, execution.refused, execution.struck) {
@@ -485,9 +491,10 @@ pub fn print_steps(timeline: &[Step], printed: &mut BTreeSet<usize>) {
 /// Text from other programs is already redacted. A password that is also the name of a node must not make the file unreadable.
 fn without_credentials(result: String) -> String {
     let scrubbed = scrub(&result);
-    match scrubbed != result && record::internal::RunResult::read(scrubbed.as_bytes()).is_ok() {
-        true => scrubbed,
-        false => result,
+    if scrubbed != result && record::internal::RunResult::read(scrubbed.as_bytes()).is_ok() {
+        scrubbed
+    } else {
+        result
     }
 }
 

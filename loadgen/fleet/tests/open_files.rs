@@ -10,7 +10,7 @@ fn open_files_are_counted() {
     let before = open_files();
     assert_eq!(before, listed - 1, "the listing has one descriptor open");
 
-    let files = Vec::from_iter((0..300).map(|_| File::open("/dev/null").unwrap()));
+    let files: Vec<_> = (0..300).map(|_| File::open("/dev/null").unwrap()).collect();
     assert_eq!(open_files(), before + 300);
     drop(files);
     assert_eq!(open_files(), before);

@@ -74,7 +74,8 @@ impl Watch<Agent> for AgentObserver {
     fn action(&mut self, now: Now, action: &Action<Agent>) {
         let metrics = &mut *self.metrics.borrow_mut();
         if let Action::Call(_, call) = action {
-            let (endpoint, at) = (call.request.endpoint(), run_time(now));
+            let endpoint = call.request.endpoint();
+            let at = run_time(now);
             metrics.recorder.planned(endpoint, at);
             metrics.recorder.started(endpoint, at);
             self.in_flight = Some((endpoint, at));

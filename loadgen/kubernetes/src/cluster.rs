@@ -53,7 +53,8 @@ pub(crate) async fn retry<T>(
     log: fn(&str),
     request: impl AsyncFn() -> Result<T, ApiError>,
 ) -> Result<T, ApiError> {
-    let (mut outage, mut ticks) = (Outage::default(), every_second());
+    let mut outage = Outage::default();
+    let mut ticks = every_second();
     loop {
         let sent_at = Instant::now();
         match request().await {
@@ -349,7 +350,8 @@ impl Cluster {
     /// # Errors
     /// If the request fails.
     pub async fn delete(&self, run: &str) -> Result<(), String> {
-        let (jobs, options) = (self.api("Job"), DeleteParams::foreground());
+        let jobs = self.api("Job");
+        let options = DeleteParams::foreground();
         let delete = async || self.send(jobs.delete(run, &options)).await;
         match retry(Tolerance::SHORT, |_| {}, delete).await {
             Err(error) if error.cause != Cause::Gone => return Err(error.to_string()),
@@ -357,7 +359,8 @@ impl Cluster {
         }
         // The grace period is for storing a result. A sidecar that ignores SIGTERM would now use it up.
         let selector = ListParams::default().labels(&format!("{LABEL}={run},job-name={run}"));
-        let (pods, options) = (self.api("Pod"), DeleteParams::default().grace_period(1));
+        let pods = self.api("Pod");
+        let options = DeleteParams::default().grace_period(1);
         let _ = self.send(pods.delete_collection(&options, &selector)).await;
         Ok(())
     }

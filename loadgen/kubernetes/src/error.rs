@@ -178,7 +178,8 @@ mod tests {
 
     #[test]
     fn denial_after_a_long_outage_has_its_own_limit() {
-        let (mut outage, start) = (Outage::default(), Instant::now());
+        let mut outage = Outage::default();
+        let start = Instant::now();
         let limits = Tolerance {
             denied: 10,
             ..Tolerance::LONG

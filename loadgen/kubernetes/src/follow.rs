@@ -75,13 +75,15 @@ impl Cluster {
             waiting: String::new(),
             next_line: 0,
         };
-        let (mut outage, mut ticks) = (Outage::default(), every_second());
+        let mut outage = Outage::default();
+        let mut ticks = every_second();
         loop {
             let is_interrupted = *interrupt.borrow() != Interrupt::No;
             let polled = follower.poll(is_interrupted).await;
-            let tolerance = match self.has_responded() {
-                true => Tolerance::LONG,
-                false => Tolerance::SHORT,
+            let tolerance = if self.has_responded() {
+                Tolerance::LONG
+            } else {
+                Tolerance::SHORT
             };
             match polled {
                 Ok(Some(problems)) => {
@@ -108,7 +110,8 @@ impl Cluster {
 impl Follower<'_> {
     /// Returns the problems once the run has ended.
     async fn poll(&mut self, is_interrupted: bool) -> Result<Option<Vec<String>>, ApiError> {
-        let (cluster, run) = (self.cluster, self.run);
+        let cluster = self.cluster;
+        let run = self.run;
         let pods = self.pods().await?;
         let state = cluster.state(run, 0).await?;
         let second = self.time.advance(Instant::now());
@@ -175,9 +178,10 @@ impl Follower<'_> {
         }
         if second >= self.next_line {
             (self.log)(&progress_line(&state));
-            self.next_line = match state.spec.is_search {
-                true => second + SEARCH_PROGRESS_SECONDS,
-                false => second + PROGRESS_SECONDS,
+            self.next_line = if state.spec.is_search {
+                second + SEARCH_PROGRESS_SECONDS
+            } else {
+                second + PROGRESS_SECONDS
             };
         }
         Ok(None)

@@ -85,7 +85,10 @@ pub fn run_name(scenario: &str, unique: &str) -> String {
     let words = scenario
         .split(|c: char| !c.is_ascii_alphanumeric())
         .filter(|it| !it.is_empty());
-    let mut stem = Vec::from_iter(["loadgen"].into_iter().chain(words))
+    let mut stem = ["loadgen"]
+        .into_iter()
+        .chain(words)
+        .collect::<Vec<_>>()
         .join("-")
         .to_lowercase();
     stem.truncate(40);
@@ -139,7 +142,8 @@ pub fn manifests(
 ) -> Vec<Value> {
     const RBAC: &str = "rbac.authorization.k8s.io/v1";
     let run = options.name.as_str();
-    let (mut secrets, mut counts) = (Vec::new(), Vec::new());
+    let mut secrets = Vec::new();
+    let mut counts = Vec::new();
     for (shard, assignment) in assignments.iter().enumerate() {
         let parts =
             parts::split(&serde_json::to_vec(assignment).expect("an assignment has a JSON form"));
@@ -152,7 +156,9 @@ pub fn manifests(
     let shards = assignments.len();
     let spec = RunSpec {
         result_parts: parts::for_result(scenario.agents().div_ceil(shards.max(1) as u64)),
-        is_search: (assignments.iter()).any(|it| matches!(it.goal(), Goal::Capacity(_))),
+        is_search: assignments
+            .iter()
+            .any(|it| matches!(it.goal(), Goal::Capacity(_))),
         version: options.version.clone(),
         agents: scenario.agents(),
         duration_seconds: scenario.duration.as_secs(),
@@ -167,19 +173,21 @@ pub fn manifests(
         (0..spec.result_parts + EXTRA_PARTS).map(move |part| result_name(run, shard, part))
     });
     let result_names: Vec<String> = result_names.collect();
-    let leases = Vec::from_iter((1..shards).map(|shard| {
-        let mut lease = object(
-            "coordination.k8s.io/v1",
-            "Lease",
-            run,
-            &lease_name(run, shard),
-            json!({}),
-        );
-        lease["metadata"]["annotations"] = json!({SHARD: shard.to_string()});
-        lease
-    }));
+    let leases: Vec<_> = (1..shards)
+        .map(|shard| {
+            let mut lease = object(
+                "coordination.k8s.io/v1",
+                "Lease",
+                run,
+                &lease_name(run, shard),
+                json!({}),
+            );
+            lease["metadata"]["annotations"] = json!({SHARD: shard.to_string()});
+            lease
+        })
+        .collect();
     // With no name at all, the rule would apply to every Lease.
-    let lease_names = Vec::from_iter((0..shards).map(|shard| lease_name(run, shard)));
+    let lease_names: Vec<_> = (0..shards).map(|shard| lease_name(run, shard)).collect();
     let rules = json!({"rules": [
         {"apiGroups": [""], "resources": ["secrets"], "resourceNames": secret_names, "verbs": ["get"]},
         {"apiGroups": [""], "resources": ["configmaps"], "resourceNames": [run], "verbs": ["get", "patch"]},
@@ -239,7 +247,7 @@ fn job(options: &JobOptions, spec: &RunSpec, memory_bytes: u64) -> Value {
         // A Service named `loadgen` would otherwise set LOADGEN_ variables.
         "enableServiceLinks": false,
         "terminationGracePeriodSeconds": 60,
-        "imagePullSecrets": Vec::from_iter(options.pull_secrets.iter().map(|name| json!({"name": name}))),
+        "imagePullSecrets": options.pull_secrets.iter().map(|name| json!({"name": name})).collect::<Vec<_>>(),
         "nodeSelector": options.node_selector,
         "securityContext": {"runAsNonRoot": true, "runAsUser": USER, "seccompProfile": {"type": "RuntimeDefault"}},
         "topologySpreadConstraints": [{

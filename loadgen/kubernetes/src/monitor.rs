@@ -28,7 +28,7 @@ pub(crate) struct Monitor(Heartbeats);
 impl Monitor {
     /// The condition of each shard. `pods` must have been read before `state`, or a shard that just finished would seem lost.
     pub(crate) fn assess(&mut self, second: u64, state: &State, pods: &[Value]) -> Vec<Condition> {
-        let known = Vec::from_iter((0..state.shards.len()).map(|it| self.0.knows(it)));
+        let known: Vec<_> = (0..state.shards.len()).map(|it| self.0.knows(it)).collect();
         self.0.observe(second, state);
         let shards = state.shards.iter().enumerate();
         shards
@@ -170,7 +170,8 @@ mod tests {
 
     #[test]
     fn shard_without_heartbeat_is_lost_despite_running_pod() {
-        let (mut monitor, pods) = (Monitor::default(), pod(json!({"phase": "Running"})));
+        let mut monitor = Monitor::default();
+        let pods = pod(json!({"phase": "Running"}));
         let mut assess = |second| {
             let state =
                 State::example(&[Some((Phase::Running, 1)), Some((Phase::Running, second))]);

@@ -141,10 +141,8 @@ impl Shard<'_> {
     /// Returns the number of ConfigMaps with the result. Synchronous, because a prepared run must not be dropped in a task.
     fn work(&mut self, runtime: &Runtime, options: Options) -> Result<usize, String> {
         let assignment = runtime.block_on(self.assignment(&options))?;
-        let (scenario, goal) = (
-            assignment.parse_scenario().map_err(|it| it.to_string())?,
-            assignment.goal(),
-        );
+        let scenario = assignment.parse_scenario().map_err(|it| it.to_string())?;
+        let goal = assignment.goal();
         let prepared = runtime.block_on(async {
             let preparing = spawn_blocking(move || assignment.prepare_shard(options));
             while !preparing.is_finished() {
@@ -190,7 +188,9 @@ impl Shard<'_> {
             ));
         }
         self.enter(Phase::Preparing).await?;
-        let (cluster, run, index) = (self.cluster, self.run, self.index);
+        let cluster = self.cluster;
+        let run = self.run;
+        let index = self.index;
         // `kubectl create` goes on to the Job after a quota has rejected a ConfigMap.
         for part in 0..self.state.spec.result_parts {
             let name = result_name(run, index, part);
@@ -253,7 +253,8 @@ impl Shard<'_> {
         mut relay: Relay<'_>,
     ) -> Result<RunResult, String> {
         self.status.phase = Phase::Running;
-        let (snapshots, mut progress) = (run.snapshots(), Progress::default());
+        let snapshots = run.snapshots();
+        let mut progress = Progress::default();
         let running = spawn_blocking(move || run.wait_for_result());
         while !running.is_finished() {
             progress.apply_snapshot(scenario, &snapshots.borrow());
@@ -312,7 +313,10 @@ impl Shard<'_> {
                 .await;
         }
         let parts = parts::split(result.to_text().as_bytes());
-        let (cluster, run, index, state) = (self.cluster, self.run, self.index, self.state.clone());
+        let cluster = self.cluster;
+        let run = self.run;
+        let index = self.index;
+        let state = self.state.clone();
         self.retry(async || cluster.write_result(run, &state, index, &parts).await)
             .await
             .map_err(|it| format!("cannot store the result: {it}"))?;
@@ -458,8 +462,10 @@ impl Shard<'_> {
     async fn enter(&mut self, phase: Phase) -> Result<(), String> {
         self.status.phase = phase;
         self.status.heartbeat += 1;
-        let (cluster, run) = (self.cluster, self.run);
-        let (index, status) = (self.index, self.status.clone());
+        let cluster = self.cluster;
+        let run = self.run;
+        let index = self.index;
+        let status = self.status.clone();
         self.state = self
             .retry(async || cluster.set_status(run, index, &status).await)
             .await?;

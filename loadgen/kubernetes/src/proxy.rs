@@ -20,10 +20,8 @@ pub(crate) fn choose(
             Some("http") => (variable("HTTP_PROXY")?, 80),
             _ => (variable("HTTPS_PROXY")?, 443),
         };
-        let (host, port) = (
-            server.host()?.trim_matches(['[', ']']).to_lowercase(),
-            server.port_u16().unwrap_or(default_port),
-        );
+        let host = server.host()?.trim_matches(['[', ']']).to_lowercase();
+        let port = server.port_u16().unwrap_or(default_port);
         let is_loopback =
             host == "localhost" || host.parse::<IpAddr>().is_ok_and(|it| it.is_loopback());
         let exemptions = variable("NO_PROXY").unwrap_or_default().to_lowercase();

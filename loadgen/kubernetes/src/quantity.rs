@@ -20,9 +20,10 @@ pub fn thousandths(text: &str) -> Option<u128> {
 
 /// Formats an amount of a quota's resource.
 pub(crate) fn format(resource: &str, thousandths: u128) -> String {
-    match resource.ends_with("memory") {
-        true => format!("{}Mi", (thousandths / 1_000).div_ceil(1 << 20)),
-        false => (thousandths as f64 / 1e3).to_string(),
+    if resource.ends_with("memory") {
+        format!("{}Mi", (thousandths / 1_000).div_ceil(1 << 20))
+    } else {
+        (thousandths as f64 / 1e3).to_string()
     }
 }
 

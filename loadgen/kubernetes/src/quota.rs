@@ -128,7 +128,8 @@ fn needs(objects: &[Value], pod: &Value) -> BTreeMap<String, u128> {
 /// The sum over the containers that run together, or the largest init container if that needs more.
 fn pod_total(spec: &Value, kind: &str, resource: &str) -> u128 {
     let of = |container: &Value| amount(&container["resources"][kind][resource]);
-    let (mut sidecars, mut peak) = (0, 0);
+    let mut sidecars = 0;
+    let mut peak = 0;
     for container in items(&spec["initContainers"]) {
         peak = peak.max(sidecars + of(container));
         if container["restartPolicy"] == "Always" {
@@ -184,7 +185,10 @@ mod tests {
         let used = json!({"configmaps": "2", "count/jobs.batch": "1", "cpu": "1m", "pods": "9", "requests.memory": "1Gi"});
         let problems = check(hard, used);
         assert_eq!(
-            Vec::from_iter(problems.iter().filter_map(|it| it.split(';').next())),
+            problems
+                .iter()
+                .filter_map(|it| it.split(';').next())
+                .collect::<Vec<_>>(),
             [
                 "the run needs 2 configmaps, and the quota q has 1 left",
                 "the run needs 1 count/jobs.batch, and the quota q has 0 left",

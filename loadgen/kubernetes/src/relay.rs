@@ -120,7 +120,8 @@ impl<'a> Relay<'a> {
             });
         let mut announced: Vec<_> = announced.collect();
         announced.sort_by_key(|(shard, _)| self.delivered[*shard]);
-        let (cluster, run) = (self.cluster, self.run);
+        let cluster = self.cluster;
+        let run = self.run;
         let reads = announced
             .into_iter()
             .take(READS_MAX)

@@ -116,7 +116,8 @@ mod tests {
 
     #[test]
     fn outage_is_not_observed_time() {
-        let (mut time, start) = (ObservedTime::default(), Instant::now());
+        let mut time = ObservedTime::default();
+        let start = Instant::now();
         let seconds = [0, 1, 2, 102, 103].map(|it| time.advance(start + Duration::from_secs(it)));
         assert_eq!(seconds, [0, 1, 2, 7, 8]);
     }

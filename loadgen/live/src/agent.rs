@@ -164,9 +164,10 @@ impl PopulationContext {
 
     /// The node's transport. For a loopback portal, each node has its own source address.
     fn transport_for(&self, spec: &AgentSpec) -> Transport {
-        match self.transport.base().is_loopback() && fleet_base::usage::has_loopback_range() {
-            true => self.transport.with_source_address(self.kind.address(spec)),
-            false => self.transport.clone(),
+        if self.transport.base().is_loopback() && fleet_base::usage::has_loopback_range() {
+            self.transport.with_source_address(self.kind.address(spec))
+        } else {
+            self.transport.clone()
         }
     }
 
@@ -369,9 +370,10 @@ async fn run_boots(
         let boot_time = context.kind.boot_time(&spec.lineage, boot);
         // A `boot_delay` rule applies if it is active when the boot would complete, as in virtual time.
         let mut is_booting = !std::mem::take(&mut is_restart);
-        let mut up_at = match is_booting {
-            true => down_at + boot_time,
-            false => down_at + node.restart_time(),
+        let mut up_at = if is_booting {
+            down_at + boot_time
+        } else {
+            down_at + node.restart_time()
         };
         loop {
             tokio::select! {

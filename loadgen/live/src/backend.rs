@@ -109,7 +109,8 @@ impl External {
         let Some(control) = &self.control else {
             return;
         };
-        let (mut pending, findings) = (Vec::from_iter(&results.reports), &mut results.findings);
+        let mut pending = results.reports.iter().collect::<Vec<_>>();
+        let findings = &mut results.findings;
         while !pending.is_empty() {
             let stored = control.last_reports(pending.iter().map(|it| &it.id)).await;
             let mut wrong = Vec::new();
@@ -341,17 +342,16 @@ impl PortalControl for Backend<'_, External> {
             .agents
             .send(UpdateRelay::Publish(Box::new(release)))
             .await?;
-        Ok(match self.portal.is_first {
-            true => {
-                let is_new = self.portal.control().publish(&manifest).await;
-                is_new.map(|is_new| {
-                    self.portal
-                        .releases()
-                        .not_replaced
-                        .extend((!is_new).then_some(manifest));
-                })
-            }
-            false => at_relay,
+        Ok(if self.portal.is_first {
+            let is_new = self.portal.control().publish(&manifest).await;
+            is_new.map(|is_new| {
+                self.portal
+                    .releases()
+                    .not_replaced
+                    .extend((!is_new).then_some(manifest));
+            })
+        } else {
+            at_relay
         })
     }
 
@@ -362,9 +362,10 @@ impl PortalControl for Backend<'_, External> {
     }
 
     async fn restart(&mut self, _: bool) -> Result<ControlResult, WorkerLost> {
-        Ok(match self.portal.is_first {
-            true => self.portal.control().restart().await,
-            false => Ok(()),
+        Ok(if self.portal.is_first {
+            self.portal.control().restart().await
+        } else {
+            Ok(())
         })
     }
 

@@ -195,7 +195,9 @@ impl Plan {
 pub(super) fn running_on(scenario: &Scenario, shard: ShardId, agents: u64) -> Vec<u64> {
     let populations = &scenario.populations;
     let counts: Vec<u64> = populations.iter().map(|it| it.count).collect();
-    let ranges = Vec::from_iter((0..shard.count).map(|it| split(populations, it, shard.count)));
+    let ranges: Vec<_> = (0..shard.count)
+        .map(|it| split(populations, it, shard.count))
+        .collect();
     let running = apportion(&counts, agents).into_iter().enumerate();
     running
         .map(|(population, agents)| {
@@ -205,7 +207,8 @@ pub(super) fn running_on(scenario: &Scenario, shard: ShardId, agents: u64) -> Ve
                 .map(|it| it[population].count.div_ceil(servers));
             let clusters: Vec<u64> = clusters.collect();
             let own = |all| apportion(&clusters, all)[shard.index as usize];
-            let (whole, begun) = (own(agents / servers), own(agents.div_ceil(servers)));
+            let whole = own(agents / servers);
+            let begun = own(agents.div_ceil(servers));
             whole * servers + (begun - whole) * (agents % servers)
         })
         .collect()
@@ -246,7 +249,7 @@ mod tests {
         let whole = shards.map(|it| split(&scenario.populations, it.index, it.count));
         assert_eq!(
             at(40),
-            Vec::from_iter(whole.concat().iter().map(|it| it.count))
+            whole.concat().iter().map(|it| it.count).collect::<Vec<_>>()
         );
     }
 

@@ -325,7 +325,8 @@ impl Coordinator {
 
     /// Performs an action that is not part of the timeline in every shard, and waits for it.
     async fn perform(&mut self, action: &Action) -> StepOutcome {
-        let (scenario, clock) = (Arc::clone(&self.scenario), self.clock);
+        let scenario = Arc::clone(&self.scenario);
+        let clock = self.clock;
         let results = self
             .broadcast(async |shard| shard.perform(&scenario, action, None, clock).await)
             .await;

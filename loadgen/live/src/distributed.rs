@@ -350,13 +350,14 @@ pub(super) fn unevaluated(result: &RunResult) -> Decision {
             .collect(),
         ..Findings::default()
     };
-    match result.interrupted {
-        true => findings
+    if result.interrupted {
+        findings
             .interrupted
-            .push("interrupted; the shard's result is partial".to_owned()),
-        false => findings
+            .push("interrupted; the shard's result is partial".to_owned());
+    } else {
+        findings
             .no_data
-            .push("this is one shard; evaluate all of them with `loadgen merge`".to_owned()),
+            .push("this is one shard; evaluate all of them with `loadgen merge`".to_owned());
     }
     decide(&findings)
 }

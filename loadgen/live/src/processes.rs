@@ -78,12 +78,14 @@ impl ProcessSetup for Setup {
         );
         portal.before_publish = Some(Box::new(move |manifest| downloads.attach(manifest)));
 
-        let (contexts, secrets) = (shard.population_contexts(), canaries(scenario));
+        let contexts = shard.population_contexts();
+        let secrets = canaries(scenario);
         let mut clusters = BTreeMap::<_, Kubernetes>::new();
         let mut roots = BTreeMap::<_, Vec<_>>::new();
         let stalls = Stalls::default();
         for pending in &mut shard.pending {
-            let (context, spec) = (&contexts[pending.population], Arc::clone(&pending.spec));
+            let context = &contexts[pending.population];
+            let spec = Arc::clone(&pending.spec);
             let population = &context.kind.population;
             if !scenario.processes.populations.contains(&population.name) {
                 continue;
@@ -111,8 +113,9 @@ impl ProcessSetup for Setup {
             // The run's clock starts later.
             let clock = Arc::new(OnceLock::<SystemClock>::new());
             let clock_offset_ms = {
-                let (clock, spec, faults) =
-                    (Arc::clone(&clock), Arc::clone(&spec), shard.faults.clone());
+                let clock = Arc::clone(&clock);
+                let spec = Arc::clone(&spec);
+                let faults = shard.faults.clone();
                 let (offset_ms, drift_ppm) = context.kind.clock(&spec.lineage);
                 move || {
                     let now = clock.get().map(|it| it.now().monotonic).unwrap_or_default();
@@ -124,9 +127,10 @@ impl ProcessSetup for Setup {
                 }
             };
             let has_own_clock = scenario.processes.has_own_clock;
-            let at_portal: Box<dyn Fn() -> i64 + Send + Sync> = match has_own_clock {
-                true => Box::new(|| 0),
-                false => Box::new(clock_offset_ms.clone()),
+            let at_portal: Box<dyn Fn() -> i64 + Send + Sync> = if has_own_clock {
+                Box::new(|| 0)
+            } else {
+                Box::new(clock_offset_ms.clone())
             };
             let mut node = Node::create(node, &self.build, &mut server, at_portal)
                 .map_err(preflight_failed)?;
@@ -138,11 +142,9 @@ impl ProcessSetup for Setup {
             let host = host.transpose().map_err(preflight_failed)?;
             let cluster_roots = roots.entry(spec.cluster.clone()).or_default();
             cluster_roots.push(node.directory().to_owned());
-            let (build, secrets, faults) = (
-                Arc::clone(&self.build),
-                secrets.clone(),
-                shard.faults.clone(),
-            );
+            let build = Arc::clone(&self.build);
+            let secrets = secrets.clone();
+            let faults = shard.faults.clone();
             let stalls = stalls.clone();
             pending.process = Some(Box::new(move |context, recorder| {
                 clock.get_or_init(|| context.clock);

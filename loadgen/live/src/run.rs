@@ -329,7 +329,8 @@ impl PreparedRun {
             client,
             ..
         } = self;
-        let (metrics, dashboard) = (coordinator.metrics.clone(), coordinator.dashboard.clone());
+        let metrics = coordinator.metrics.clone();
+        let dashboard = coordinator.dashboard.clone();
         let progress_period = coordinator.progress_period.clone();
         let panics = coordinator.panics.clone();
         let observer_link = ObserverLink::new(client, coordinator.started_clock.subscribe());

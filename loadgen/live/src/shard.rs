@@ -177,7 +177,10 @@ impl Shard {
             stage: watch::channel(Stage::Running).0,
             draining: Draining::default(),
             arrivals: watch::channel(Arrivals::default()).0,
-            outages: (setup.scenario.populations.iter())
+            outages: setup
+                .scenario
+                .populations
+                .iter()
                 .map(|_| watch::channel(Outage::default()).0)
                 .collect(),
             sizes: Vec::new(),
@@ -208,7 +211,8 @@ impl Shard {
                 shard.collectors.len() - workers
             });
             let limits = Arc::new(Limits::REAL.scaled(population.tempo));
-            let (mut slots, mut clusters) = (Vec::new(), Vec::new());
+            let mut slots = Vec::new();
+            let mut clusters = Vec::new();
             for (index, token) in (roster.first..).zip(roster.tokens) {
                 let site = site_of(&scenario.populations, population_index, index);
                 let spec = match population.protocol {

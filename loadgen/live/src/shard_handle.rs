@@ -210,9 +210,10 @@ impl ShardHandle {
             // A rule that the user added during the run can be of any kind.
             let rules = scenario.fault_rules();
             let is_known = |name: &String| rules.iter().any(|it| it.rule.name == *name);
-            content.discard(&match counters.struck.keys().all(is_known) {
-                true => violated_by_faults(scenario),
-                false => RESPONSE_INVARIANTS.to_vec(),
+            content.discard(&if counters.struck.keys().all(is_known) {
+                violated_by_faults(scenario)
+            } else {
+                RESPONSE_INVARIANTS.to_vec()
             });
             report.portal = Some(counters);
             report.portal_cpu_us = Some(portal.send(CpuTime).await?);

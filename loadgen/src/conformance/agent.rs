@@ -72,11 +72,9 @@ pub(super) fn check(options: Options) -> Result<Exit, Usage> {
         listen,
         ..
     } = options;
-    let (mut cases, json, has_command) = (
-        agent_cases(protocol),
-        options.output.json,
-        options.build.has_command(),
-    );
+    let mut cases = agent_cases(protocol);
+    let json = options.output.json;
+    let has_command = options.build.has_command();
     let declarations = options.declarations.as_deref().map(load_declarations);
     let declarations = declarations.transpose()?.unwrap_or_default();
     let unknown = |option: &str, id: &str| {
@@ -185,9 +183,10 @@ pub(super) fn check(options: Options) -> Result<Exit, Usage> {
     if is_complete && !panics.is_empty() {
         return Ok(console::run::panicked(&panics, json));
     }
-    Ok(match is_complete {
-        true => table.conclude(&not_covered),
-        false => interrupted("interrupted before the last case ended", json),
+    Ok(if is_complete {
+        table.conclude(&not_covered)
+    } else {
+        interrupted("interrupted before the last case ended", json)
     })
 }
 

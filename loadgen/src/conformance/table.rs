@@ -169,7 +169,10 @@ impl Table {
         if counted.is_empty() && !self.entries.is_empty() {
             decision.exit = Exit::Held;
         }
-        let cannot_enroll = (self.cases.iter().zip(&self.entries))
+        let cannot_enroll = self
+            .cases
+            .iter()
+            .zip(&self.entries)
             .any(|(case, entry)| case.id == "enroll" && entry.verdict() == Verdict::Fail);
         if decision.exit == Exit::Held && cannot_enroll {
             decision.exit = Exit::NothingToJudge;
@@ -240,7 +243,9 @@ impl Table {
                 .map(|(case, entry)| {
                     let mut row = entry.with_finding(case, json!(case));
                     row["status"] = json!(entry.status().0);
-                    row["other_findings"] = (entry.others.iter())
+                    row["other_findings"] = entry
+                        .others
+                        .iter()
                         .map(|it| it.with_finding(case, json!({})))
                         .collect();
                     row["expected_failure"] = json!(entry.declared);
@@ -264,22 +269,32 @@ impl Table {
         if self.entries.iter().all(|it| it.har.is_none()) && !directory.join(REPORT_FILE).exists() {
             return None;
         }
-        let cases = (self.cases.iter().zip(&self.entries)).map(|(case, entry)| CaseReport {
-            id: case.id,
-            requirement: format!("{} ({})", case.summary, case.rule),
-            status: entry.status().0,
-            details: entry.details(case),
-            evidence: (entry.har.as_ref())
-                .map(|_| (har_name(case, 1), &entry.outcome.exchanges[..])),
-        });
+        let cases = self
+            .cases
+            .iter()
+            .zip(&self.entries)
+            .map(|(case, entry)| CaseReport {
+                id: case.id,
+                requirement: format!("{} ({})", case.summary, case.rule),
+                status: entry.status().0,
+                details: entry.details(case),
+                evidence: entry
+                    .har
+                    .as_ref()
+                    .map(|_| (har_name(case, 1), &entry.outcome.exchanges[..])),
+            });
         let verdict = match decision.exit {
             Exit::Held => Verdict::Pass,
             Exit::NotHeld => Verdict::Fail,
             _ => Verdict::NoData,
         };
         let about = format!("Not covered: {not_covered}.");
-        let page =
-            report::conformance::html(verdict, &decision.reason, &about, &Vec::from_iter(cases));
+        let page = report::conformance::html(
+            verdict,
+            &decision.reason,
+            &about,
+            &cases.into_iter().collect::<Vec<_>>(),
+        );
         write_evidence(directory, REPORT_FILE, &page)
     }
 }
@@ -382,12 +397,22 @@ impl Entry {
                         "passed, but is declared as an expected failure ({reason}); remove the declaration"
                     )
                 };
-                return Vec::from_iter(self.declared.as_ref().map(note));
+                return self
+                    .declared
+                    .as_ref()
+                    .map(note)
+                    .into_iter()
+                    .collect::<Vec<_>>();
             }
             Err(Finding::Untested { reason }) => return vec![reason.clone()],
             Err(Finding::Failed { expected, received }) => (expected, received),
         };
-        let mut lines = Vec::from_iter(self.declared.as_ref().map(|it| format!("declared: {it}")));
+        let mut lines: Vec<_> = self
+            .declared
+            .as_ref()
+            .map(|it| format!("declared: {it}"))
+            .into_iter()
+            .collect();
         let steps = self
             .outcome
             .reproduction

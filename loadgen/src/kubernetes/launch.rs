@@ -82,11 +82,12 @@ pub(super) async fn launch(
     let has_results = outcome.as_ref().is_ok_and(|it| !it.results.is_empty());
     let is_interrupted = *interrupt.borrow() != Interrupt::No;
     let verdict = Verdict::store(outcome, is_interrupted, out);
-    match has_results && !verdict.is_stored() {
-        true => print_diagnostic(&format!(
+    if has_results && !verdict.is_stored() {
+        print_diagnostic(&format!(
             "the Job keeps the results; get them with `{collect}`"
-        )),
-        false => delete(cluster, name, signals).await,
+        ));
+    } else {
+        delete(cluster, name, signals).await;
     }
     verdict
 }
@@ -102,8 +103,9 @@ async fn delete(cluster: &Cluster, name: &str, signals: &mut Interrupts) {
         is_deleted = cluster.is_deleted(name) => is_deleted,
         _ = signals.next() => false,
     };
-    print_diagnostic(match is_deleted {
-        true => "deleted the Job and its objects",
-        false => "Kubernetes is still deleting the Job and its objects",
+    print_diagnostic(if is_deleted {
+        "deleted the Job and its objects"
+    } else {
+        "Kubernetes is still deleting the Job and its objects"
     });
 }

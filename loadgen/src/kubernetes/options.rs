@@ -179,14 +179,15 @@ fn dns_label(text: &str, length_max: usize) -> Result<String, String> {
     let has_valid_characters = text
         .bytes()
         .all(|it| it.is_ascii_lowercase() || it.is_ascii_digit() || it == b'-');
-    match has_valid_characters
+    if has_valid_characters
         && (1..=length_max).contains(&text.len())
         && text.trim_matches('-') == text
     {
-        true => Ok(text.to_owned()),
-        false => Err(format!(
+        Ok(text.to_owned())
+    } else {
+        Err(format!(
             "expected at most {length_max} lowercase letters, digits and inner hyphens"
-        )),
+        ))
     }
 }
 

@@ -33,9 +33,10 @@ impl Verdict {
             problems: vec![error],
         });
         let Some(first) = results.first() else {
-            return match is_interrupted {
-                true => Self::Interrupted("interrupted before any shard had a result".to_owned()),
-                false => Self::Aborted(problems),
+            return if is_interrupted {
+                Self::Interrupted("interrupted before any shard had a result".to_owned())
+            } else {
+                Self::Aborted(problems)
             };
         };
         let out = match create_result_directory(out, &directory_name(&first.run.scenario)) {

@@ -46,21 +46,18 @@ fn limiting_proxy(portal: &Portal, limit: usize) -> Proxy {
     let connections = Arc::new(());
     Proxy::start(portal.address(), move |_, request| {
         CONNECTION.with(|it| drop(it.get_or_init(|| Arc::clone(&connections)).clone()));
-        match request.endpoint() == "sync" && Arc::strong_count(&connections) - 1 > limit {
-            true => {
-                ProxyAction::Respond(Message::response(503, "text/plain", "too many connections"))
-            }
-            false => ProxyAction::Forward,
+        if request.endpoint() == "sync" && Arc::strong_count(&connections) - 1 > limit {
+            ProxyAction::Respond(Message::response(503, "text/plain", "too many connections"))
+        } else {
+            ProxyAction::Forward
         }
     })
 }
 
 #[test]
 fn finds_known_limit_with_one_enrollment_per_agent() {
-    let (dir, portal) = (
-        TestDir::with_scenario(&scenario_expecting(SYNCS_SUCCEED)),
-        Portal::plain(),
-    );
+    let dir = TestDir::with_scenario(&scenario_expecting(SYNCS_SUCCEED));
+    let portal = Portal::plain();
     dir.write("tokens", portal.tokens(12));
     let url = limiting_proxy(&portal, 11).url;
     let (output, capacity) = search(
@@ -129,10 +126,8 @@ fn spoilt_search_gives_the_measured_bounds() {
 
 #[test]
 fn outage_precedes_each_measurement() {
-    let (dir, portal) = (
-        TestDir::with_scenario(&scenario_expecting(SYNCS_SUCCEED)),
-        Portal::plain(),
-    );
+    let dir = TestDir::with_scenario(&scenario_expecting(SYNCS_SUCCEED));
+    let portal = Portal::plain();
     dir.write("tokens", portal.tokens(5));
     let (output, capacity) = search(
         &dir,

@@ -311,7 +311,7 @@ fn documents_and_sites_reach_one_population_and_hosts_crash() {
         let convergence = serde_json::json!(result.fleet.convergence);
         let documents = convergence["documents"].as_array().unwrap().iter();
         assert_eq!(
-            Vec::from_iter(documents.map(|it| it["owed"].clone())),
+            documents.map(|it| it["owed"].clone()).collect::<Vec<_>>(),
             [14, 5, 14]
         );
         assert_eq!(result.fleet.crashes, 2);

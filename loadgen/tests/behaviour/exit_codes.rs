@@ -295,9 +295,10 @@ fn low_open_file_limit_aborts_before_run_4() {
 fn portal_that_responds_only_to_preflight_aborts_run_4() {
     // The reachability check gets a response, but the agents do not.
     let url = Proxy::start(([127, 0, 0, 1], 1).into(), |_, request| {
-        match request.start_line.starts_with("GET") {
-            true => ProxyAction::Respond(Message::response(404, "text/plain", "")),
-            false => ProxyAction::DropResponse,
+        if request.start_line.starts_with("GET") {
+            ProxyAction::Respond(Message::response(404, "text/plain", ""))
+        } else {
+            ProxyAction::DropResponse
         }
     })
     .url;

@@ -97,8 +97,10 @@ fn shrunk_scenario_still_reaches_portal() {
         timeline = [{ at = "0s", do.inject = { name = "cut", fault = "partition", when = { node = "b-*" }, lasts = "1m" } }]
         "#,
     );
-    (dir.call(&["shrink", "s.toml", "--out", "."])).assert_verdict(1, "FAIL");
-    (dir.call(&["sim", "enrolled.toml"])).assert_verdict(1, "FAIL");
+    dir.call(&["shrink", "s.toml", "--out", "."])
+        .assert_verdict(1, "FAIL");
+    dir.call(&["sim", "enrolled.toml"])
+        .assert_verdict(1, "FAIL");
 }
 
 #[test]

@@ -284,7 +284,8 @@ fn agents_have_distinct_and_reproducible_identities() {
     };
     run("1").0.assert_verdict(0, "PASS");
     let requests = std::mem::take(&mut *recorded.lock().unwrap());
-    let (mut nodes, mut keys) = (Vec::new(), BTreeSet::new());
+    let mut nodes = Vec::new();
+    let mut keys = BTreeSet::new();
     for request in requests
         .iter()
         .filter(|request| request.endpoint() == "enroll")

@@ -170,9 +170,12 @@ fn invalid_responses_fail_run_cleanly() {
 #[test]
 fn hanging_portal_does_not_hang_run() {
     let portal = Portal::plain();
-    let proxy = Proxy::start(portal.address(), |count, _| match count < 30 {
-        true => ProxyAction::Forward,
-        false => ProxyAction::Hang,
+    let proxy = Proxy::start(portal.address(), |count, _| {
+        if count < 30 {
+            ProxyAction::Forward
+        } else {
+            ProxyAction::Hang
+        }
     });
     let dir = TestDir::with_scenario(&scenario_expecting(ENROLLED));
     dir.write("tokens", portal.tokens(5));
@@ -260,9 +263,10 @@ fn idle_agents_stay_connected_and_silent_until_last_response() {
 fn staleness_stops_growing_at_end_of_run() {
     let portal = Portal::plain();
     let proxy = Proxy::start(portal.address(), |count, request| {
-        match request.endpoint() == "sync" && count >= 20 {
-            true => ProxyAction::Hang,
-            false => ProxyAction::Forward,
+        if request.endpoint() == "sync" && count >= 20 {
+            ProxyAction::Hang
+        } else {
+            ProxyAction::Forward
         }
     });
     let dir = TestDir::with_scenario(&scenario_expecting(ENROLLED));
@@ -356,9 +360,10 @@ fn external_portal_data_loss_ends_in_verdict() {
     });
     let runs = runs.map(|(process, dir, mut portal, under_load, restarted)| {
         under_load.recv().unwrap();
-        match restarted {
-            true => portal.restart(),
-            false => assert_eq!(portal.control("POST", "/reset").0, 200),
+        if restarted {
+            portal.restart();
+        } else {
+            assert_eq!(portal.control("POST", "/reset").0, 200);
         }
         (process, dir, portal, restarted)
     });
@@ -383,10 +388,8 @@ fn retry_after_and_backoff_have_separate_gauges() {
         (Message::response(500, "text/plain", ""), Gauge::BackingOff),
     ];
     for (response, expected_gauge) in cases {
-        let (dir, portal) = (
-            TestDir::with_scenario(&scenario_expecting(ENROLLED)),
-            Portal::plain(),
-        );
+        let dir = TestDir::with_scenario(&scenario_expecting(ENROLLED));
+        let portal = Portal::plain();
         dir.write("tokens", portal.tokens(5));
         let proxy = Proxy::start(portal.address(), move |_, request| {
             match request.endpoint() {

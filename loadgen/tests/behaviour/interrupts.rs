@@ -61,7 +61,8 @@ fn assert_interrupted(dir: &TestDir, output: &ProcessOutput) -> RunResult {
 #[test]
 fn interrupted_run_writes_partial_report_130() {
     let runs = ["-INT", "-TERM"].map(|signal| {
-        let (dir, portal) = (TestDir::new(), Portal::plain());
+        let dir = TestDir::new();
+        let portal = Portal::plain();
         (start_long_run(&dir, &portal, false), dir, portal, signal)
     });
     for ((mut process, requests, _proxy), dir, _portal, signal) in runs {
@@ -91,7 +92,8 @@ fn interrupted_run_writes_partial_report_130() {
 // See https://github.com/artilleryio/artillery/issues/3406
 #[test]
 fn second_interrupt_reports_immediately_130() {
-    let (dir, portal) = (TestDir::new(), Portal::plain());
+    let dir = TestDir::new();
+    let portal = Portal::plain();
     let (mut process, requests, _proxy) = start_long_run(&dir, &portal, true);
     wait_for_syncs(&requests, 5);
     process.signal("-INT");
@@ -107,7 +109,8 @@ fn second_interrupt_reports_immediately_130() {
 // `timeout` signals its child and then the whole process group, so SIGTERM arrives twice.
 #[test]
 fn repeated_sigterm_stays_graceful_130() {
-    let (dir, portal) = (TestDir::new(), Portal::plain());
+    let dir = TestDir::new();
+    let portal = Portal::plain();
     let (mut process, requests, _proxy) = start_long_run(&dir, &portal, true);
     wait_for_syncs(&requests, 5);
     process.signal("-TERM");
@@ -124,7 +127,8 @@ fn repeated_sigterm_stays_graceful_130() {
 // A previous result must not be mistaken for this run's, however this run ends.
 #[test]
 fn previous_result_is_renamed_at_start() {
-    let (dir, portal) = (TestDir::new(), Portal::plain());
+    let dir = TestDir::new();
+    let portal = Portal::plain();
     fs::create_dir(dir.path("out")).unwrap();
     dir.write("out/result.json", "of the run before");
     let (mut process, requests, _proxy) = start_long_run(&dir, &portal, false);
@@ -170,7 +174,8 @@ fn failed_start_leaves_no_stale_result_4() {
 // See https://github.com/artilleryio/artillery/issues/3406
 #[test]
 fn single_interrupt_ends_hanging_run_130() {
-    let (dir, portal) = (TestDir::new(), Portal::plain());
+    let dir = TestDir::new();
+    let portal = Portal::plain();
     let (mut process, requests, _proxy) = start_long_run(&dir, &portal, true);
     wait_for_syncs(&requests, 5);
     process.signal("-INT");

@@ -155,7 +155,8 @@ pub(super) fn assert_similar_counts(name: &str, live: &RunResult, simulated: &Ru
     }
     for endpoint in Endpoint::ALL {
         let outcomes = |result: &RunResult| result.account.endpoint(*endpoint).ended.clone();
-        let (live, simulated) = (outcomes(live), outcomes(simulated));
+        let live = outcomes(live);
+        let simulated = outcomes(simulated);
         for (outcome, count) in live.iter() {
             let simulated_count = simulated[outcome];
             assert!(

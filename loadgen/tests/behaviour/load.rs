@@ -63,7 +63,8 @@ fn delayed_starts_count_as_lateness() {
 
 fn suspend_after_the_first_start() {
     const SUSPENDED: Duration = Duration::from_secs(2);
-    let (dir, portal) = (TestDir::new(), Portal::plain());
+    let dir = TestDir::new();
+    let portal = Portal::plain();
     let arrival = "count = 5\narrival = { ramp = { over = \"1500ms\" } }";
     let scenario = scenario_expecting(ENROLLED)
         .replace("count = 5", arrival)
@@ -125,7 +126,8 @@ fn overload_does_not_reduce_sync_throughput() {
     // A sync takes most of an interval at the first tempo, and eight intervals at the second. The
     // runs are simultaneous, so a busy machine slows both.
     let runs = ["0.02", "0.002"].map(|tempo| {
-        let (dir, portal) = (TestDir::new(), Portal::plain());
+        let dir = TestDir::new();
+        let portal = Portal::plain();
         let scenario = scenario_expecting(ENROLLED)
             .replace("tempo = 0.01", &format!("tempo = {tempo}"))
             .replace("\"2s\"", "\"10s\"");

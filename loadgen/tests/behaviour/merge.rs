@@ -24,7 +24,8 @@ fn start_time() -> String {
 fn run_shards(dir: &TestDir, count: u64, options: &[&str]) -> Vec<RunResult> {
     let start_at = start_time();
     let start = |index| {
-        let (shard, out) = (format!("--shard={index}/{count}"), format!("--out={index}"));
+        let shard = format!("--shard={index}/{count}");
+        let out = format!("--out={index}");
         let arguments = [
             &["run", "s.toml", &shard, &out, "--start-at", &start_at],
             options,
@@ -132,10 +133,8 @@ fn merges_complete_shard_set_exactly() {
 
 #[test]
 fn detects_identity_shared_by_two_shards() {
-    let (dir, portal) = (
-        TestDir::with_scenario(&scenario_expecting(ENROLLED)),
-        Portal::plain(),
-    );
+    let dir = TestDir::with_scenario(&scenario_expecting(ENROLLED));
+    let portal = Portal::plain();
     dir.write("tokens", portal.tokens(2));
     let url = Proxy::duplicating_enrollment(portal.address()).url;
     let shards = run_shards(

@@ -258,7 +258,8 @@ impl Proxy {
             for stream in listener.incoming() {
                 let Ok(stream) = stream else { return };
                 accepted.fetch_add(1, Ordering::SeqCst);
-                let (action, count) = (Arc::clone(&action), Arc::clone(&count));
+                let action = Arc::clone(&action);
+                let count = Arc::clone(&count);
                 let ended = Arc::clone(&ended);
                 std::thread::spawn(move || {
                     let next = || count.fetch_add(1, Ordering::SeqCst);

@@ -93,12 +93,11 @@ impl TestDir {
                 let path = entry.unwrap().path();
                 let name = path.strip_prefix(self.0.path()).unwrap();
                 let name = name.to_str().unwrap().to_owned();
-                match path.is_dir() {
-                    true => {
-                        entries.insert(format!("{name}/"));
-                        pending.push(path);
-                    }
-                    false => drop(entries.insert(name)),
+                if path.is_dir() {
+                    entries.insert(format!("{name}/"));
+                    pending.push(path);
+                } else {
+                    entries.insert(name);
                 }
             }
         }

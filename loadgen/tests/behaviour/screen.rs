@@ -183,7 +183,8 @@ impl Pty {
 /// other escape sequences.
 fn render(text: &str) -> String {
     let mut rows = vec![Vec::new(); 100];
-    let (mut row, mut column) = (0, 0);
+    let mut row = 0;
+    let mut column = 0;
     let mut chars = text.chars();
     while let Some(char) = chars.next() {
         match char {
@@ -616,7 +617,8 @@ enum DisplayMode {
 ///
 /// Returns the exit code, the last line if stdout was captured, and the result.
 fn run_scripted(mode: DisplayMode) -> (Option<i32>, Option<String>, RunResult) {
-    let (dir, portal) = (TestDir::new(), Portal::plain());
+    let dir = TestDir::new();
+    let portal = Portal::plain();
     let share = r#"share = { endpoint = "sync", outcome = "ok", at_least = 0.9 }"#;
     dir.write(
         "s.toml",

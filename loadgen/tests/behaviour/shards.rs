@@ -99,7 +99,8 @@ fn sharding_does_not_change_results() {
             output.stderr
         );
         let syncs = |result: &RunResult| result.account.endpoint(Endpoint::Sync).planned;
-        let (split_syncs, unsplit_syncs) = (syncs(result), syncs(&unsplit));
+        let split_syncs = syncs(result);
+        let unsplit_syncs = syncs(&unsplit);
         // Three runs share this machine, so their sync counts vary. A shard counted twice would
         // exceed this tolerance.
         assert!(

@@ -30,7 +30,11 @@ fn with_fault(protocol: &str, fault: &str, expected: &str) -> TestDir {
 }
 
 fn words(lines: &[String]) -> String {
-    Vec::from_iter(lines.iter().flat_map(|it| it.split_whitespace())).join(" ")
+    lines
+        .iter()
+        .flat_map(|it| it.split_whitespace())
+        .collect::<Vec<_>>()
+        .join(" ")
 }
 
 #[test]

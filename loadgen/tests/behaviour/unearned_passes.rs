@@ -232,10 +232,12 @@ fn a_limit_for_each_agent_names_the_one_that_exceeds_it_after_the_title() {
 #[test]
 fn a_version_selector_adds_little_to_many_expectations() {
     let size = |selector: &str| {
-        let limits = Vec::from_iter((1..=40).map(|from| {
-            format!("count = {{ outcome = 'ok', at_least = 1, from = '{from}s'{selector} }}")
-        }));
-        let dir = scenario("", &Vec::from_iter(limits.iter().map(String::as_str)));
+        let limits: Vec<_> = (1..=40)
+            .map(|from| {
+                format!("count = {{ outcome = 'ok', at_least = 1, from = '{from}s'{selector} }}")
+            })
+            .collect();
+        let dir = scenario("", &limits.iter().map(String::as_str).collect::<Vec<_>>());
         dir.call(SIM).assert_verdict(0, "PASS");
         fs::metadata(dir.path("out/result.json")).unwrap().len()
     };

@@ -29,7 +29,9 @@ pub(crate) fn header<'a>(profile: &'a str, name: &str) -> Result<&'a str> {
 pub(crate) fn by_stage(profile: &str) -> Result<Measurements> {
     let mut functions = HashMap::<&str, Function<'_>>::new();
     let mut unassigned = HashMap::<&str, f64>::new();
-    let (mut current, mut callee, mut is_call) = ("", "", false);
+    let mut current = "";
+    let mut callee = "";
+    let mut is_call = false;
     for line in profile.lines() {
         if let Some((key @ ("fn" | "cfn"), value)) = line.split_once('=') {
             // Only the first mention of an ID has the name.
@@ -71,7 +73,8 @@ pub(crate) fn by_stage(profile: &str) -> Result<Measurements> {
             }
         }
     }
-    let (sum, total): (f64, f64) = (stages.values().sum(), header(profile, "totals:")?.parse()?);
+    let sum: f64 = stages.values().sum();
+    let total: f64 = header(profile, "totals:")?.parse()?;
     ensure!(
         (sum - total).abs() < 1.0,
         "the stages have {sum} instructions, but the profile has {total}"

@@ -57,13 +57,15 @@ pub(crate) fn live(loadgen: &str, peers: [Peer<'_>; 3]) -> Result<Measurements> 
     let path = file.path().to_string_lossy();
     let [short, long] = ["--duration=8s", "--duration=20s"]
         .map(|duration| run(loadgen, &["run", &path, "--shards=1", duration]));
-    let ((short_seconds, short), (long_seconds, long)) = (short?, long?);
+    let (short_seconds, short) = short?;
+    let (long_seconds, long) = long?;
     let extra_syncs = syncs(&long) - syncs(&short);
     let sync_us = (long.generator.cpu_us as f64 - short.generator.cpu_us as f64) / extra_syncs;
     let portal_us = (long_seconds - short_seconds) * 1e6 / extra_syncs - sync_us;
     let mut measurements = named([("sync_us", sync_us), ("portal_us", portal_us)]);
     for peer in peers {
-        let (name, cost) = (peer.name(), peers::measure(peer)?);
+        let name = peer.name();
+        let cost = peers::measure(peer)?;
         measurements.extend([
             (format!("{name}_us"), cost.request_us),
             (format!("{name}_kib"), cost.connection_kib),

@@ -82,7 +82,8 @@ pub(crate) fn measure(loadgen: &str, valgrind: &str, oha: &str) -> Result<Measur
         })
     };
     let floor = oha + stage(SIGNATURE)? + stage(BODY_HASH)?;
-    let ([generator, portal], enrollments) = (sync.totals(), enrollment.totals());
+    let [generator, portal] = sync.totals();
+    let enrollments = enrollment.totals();
     let mut measurements = named([
         ("virtual_instructions", simulated),
         ("live_instructions", generator),
@@ -114,7 +115,8 @@ fn callgrind_options(profiles: &Path) -> [String; 4] {
 }
 
 fn count(valgrind: &str, command: &[&str]) -> Result<Counts> {
-    let (profiles, out) = (tempfile::tempdir()?, tempfile::tempdir()?);
+    let profiles = tempfile::tempdir()?;
+    let out = tempfile::tempdir()?;
     let options = callgrind_options(profiles.path());
     let arguments = [&options.each_ref().map(String::as_str), command].concat();
     let process = start(valgrind, &arguments, out.path())?;
@@ -146,7 +148,8 @@ fn oha_request(valgrind: &str, oha: &str) -> Result<f64> {
     let directory = tempfile::tempdir()?;
     let mut server = NoopServer::start(directory.path())?;
     let mut run = |requests: &str| {
-        let (profiles, before) = (tempfile::tempdir()?, server.stats()?);
+        let profiles = tempfile::tempdir()?;
+        let before = server.stats()?;
         let output = Command::new(valgrind)
             .args(callgrind_options(profiles.path()))
             .args([oha, "-n", requests, "-c", &LIVE_AGENTS.to_string()])

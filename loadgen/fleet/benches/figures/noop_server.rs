@@ -60,7 +60,8 @@ impl NoopServer {
             .stdout(Stdio::piped())
             .spawn()
             .context("start the no-op server")?;
-        let (stdin, stdout) = (process.stdin.take(), process.stdout.take());
+        let stdin = process.stdin.take();
+        let stdout = process.stdout.take();
         Ok(Self {
             process,
             stdin,
@@ -139,10 +140,12 @@ async fn spawn_listener(
     let listener = listen(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)))?;
     let port = listener.local_addr()?.port();
     tokio::spawn(serve(listener, listener_config, phase, move |progress| {
-        let (response_body, requests) = (response_body.clone(), Arc::clone(&requests));
+        let response_body = response_body.clone();
+        let requests = Arc::clone(&requests);
         service_fn(move |request: Request<Incoming>| {
             progress.request_begins();
-            let (response_body, progress) = (response_body.clone(), Arc::clone(&progress));
+            let response_body = response_body.clone();
+            let progress = Arc::clone(&progress);
             let requests = Arc::clone(&requests);
             async move {
                 let request_body = request.into_body().collect().await;

@@ -182,9 +182,11 @@ fn run(
         }
     }
     wait(SETTLE);
-    let (first, before) = (server.stats()?, client.tree()?);
+    let first = server.stats()?;
+    let before = client.tree()?;
     wait(measure);
-    let (last, after) = (server.stats()?, client.tree()?);
+    let last = server.stats()?;
+    let after = client.tree()?;
     ensure!(
         last.open >= connections,
         "{} of {connections} connections are open at the end: {}",

@@ -18,7 +18,9 @@ pub(super) fn adapt(
     scenario: &mut Scenario,
     build: &Arc<Build>,
 ) -> Result<Vec<String>, NotStarted> {
-    let processes = (scenario.populations.iter())
+    let processes = scenario
+        .populations
+        .iter()
         .filter(|it| scenario.processes.populations.contains(&it.name));
     let tempo = processes.map(|it| it.tempo).fold(f64::INFINITY, f64::min);
     let probe = Probe {
@@ -67,7 +69,8 @@ pub(super) fn adapt(
     scenario.processes.has_own_clock = has_own_clock;
     check_updates(scenario, build)?;
 
-    let (mut messages, first) = (Vec::new(), scenario.first_agent_version());
+    let mut messages = Vec::new();
+    let first = scenario.first_agent_version();
     // With a binary of the first version, the scenario begins with an update.
     if version == first || !build.updates.contains_key(&first) {
         scenario.use_agent_version(&version).map_err(refuse)?;
@@ -134,12 +137,14 @@ fn refuse(error: impl std::fmt::Display) -> NotStarted {
 
 /// Refuses a scenario about updates that the agent cannot make, as far as is known.
 fn check_updates(scenario: &Scenario, build: &Build) -> Result<(), NotStarted> {
-    let (versions, processes) = (scenario.expected_updates(), &scenario.processes);
+    let versions = scenario.expected_updates();
+    let processes = &scenario.processes;
     let missing = versions
         .iter()
         .filter(|it| !build.updates.contains_key(**it));
-    let mut lacking =
-        Vec::from_iter(missing.map(|it| format!("a build of version {it} (--update {it}=FILE)")));
+    let mut lacking: Vec<_> = missing
+        .map(|it| format!("a build of version {it} (--update {it}=FILE)"))
+        .collect();
     if (processes.node_use == NodeUse::Whole || !lacking.is_empty()) && !build.is_installed() {
         lacking.push(
             "an older build that can replace itself (--install FILE, and {binary} in the command)"
@@ -148,18 +153,20 @@ fn check_updates(scenario: &Scenario, build: &Build) -> Result<(), NotStarted> {
     }
     if processes.rejects_manifests {
         lacking.push(
-            match build.has_signing_key() {
-                true => "builds that trust the key in --signing-key, which this agent rejects",
-                false => "builds with a release key, and its secret half (--signing-key FILE)",
+            if build.has_signing_key() {
+                "builds that trust the key in --signing-key, which this agent rejects"
+            } else {
+                "builds with a release key, and its secret half (--signing-key FILE)"
             }
             .to_owned(),
         );
     }
-    match versions.is_empty() || lacking.is_empty() {
-        true => Ok(()),
-        false => Err(refuse(format!(
+    if versions.is_empty() || lacking.is_empty() {
+        Ok(())
+    } else {
+        Err(refuse(format!(
             "the scenario updates the agent, which needs {}; {TEST_BUILDS}",
             lacking.join(" and ")
-        ))),
+        )))
     }
 }

@@ -45,7 +45,8 @@ fn portal(phase: watch::Receiver<Phase>) -> (Transport, FaultSlot) {
         let slot = Arc::clone(&slot);
         service_fn(move |request: Request<Incoming>| {
             progress.request_begins();
-            let (slot, progress) = (Arc::clone(&slot), Arc::clone(&progress));
+            let slot = Arc::clone(&slot);
+            let progress = Arc::clone(&progress);
             async move {
                 request.into_body().collect().await.unwrap();
                 let mut response = Response::new(Full::new(Bytes::from("{}")));

@@ -85,7 +85,9 @@ fn agents_spread_their_retries_after_outage() {
         let SimulationOutcome {
             result, decision, ..
         } = run.unwrap_or_else(|error| panic!("{error:?}"));
-        let evaluations: Vec<_> = (result.expectations.iter())
+        let evaluations: Vec<_> = result
+            .expectations
+            .iter()
             .map(ToString::to_string)
             .collect();
         println!("{}: {}", scenario.name, result.series.sparkline(100));

@@ -273,7 +273,11 @@ fn a_worse_fault_never_passes_where_a_milder_one_fails() {
             }
         }
     }
-    let never_failed = Vec::from_iter(EXAMPLES.iter().copied().filter(|it| !can_fail.contains(it)));
+    let never_failed: Vec<_> = EXAMPLES
+        .iter()
+        .copied()
+        .filter(|it| !can_fail.contains(it))
+        .collect();
     assert!(
         problems.is_empty(),
         "{}\n{never_failed:?}",

@@ -87,17 +87,18 @@ pub(super) async fn run_check_ins(
     for run in 0.. {
         let started_at = loop {
             tokio::select! {
-                biased;
-                is_alive = presence.sleep_unless_stopped(due) => match is_alive {
-                    true => break context.since_start(),
-                    false => return,
-                },
-                duration = power_cut() => {
-                    recorder.set_state(Gauge::Down);
-                    power_restored_at = power_restored_at.max(context.since_start() + duration);
-                    due = power_restored_at + context.kind.boot_time(&spec.lineage, run);
-                }
-            }
+                            biased;
+                            is_alive = presence.sleep_unless_stopped(due) => if is_alive {
+            break context.since_start();
+            } else {
+            return;
+            },
+                            duration = power_cut() => {
+                                recorder.set_state(Gauge::Down);
+                                power_restored_at = power_restored_at.max(context.since_start() + duration);
+                                due = power_restored_at + context.kind.boot_time(&spec.lineage, run);
+                            }
+                        }
         };
         let recorder = recorder.with_start_delay(context.delay_since(due));
         let portal = HttpManager::new(&context.transport, key, recorder.clone());

@@ -121,9 +121,12 @@ impl<'a> Presence<'a> {
         &self,
         mut future: F,
     ) -> impl Future<Output = Option<F::Output>> {
-        poll_fn(move |context| match self.draining.is_set() {
-            true => Poll::Ready(None),
-            false => Pin::new(&mut future).poll(context).map(Some),
+        poll_fn(move |context| {
+            if self.draining.is_set() {
+                Poll::Ready(None)
+            } else {
+                Pin::new(&mut future).poll(context).map(Some)
+            }
         })
     }
 

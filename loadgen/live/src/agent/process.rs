@@ -71,7 +71,8 @@ impl ProcessAgent {
             (0..).map(|boot| Instant::now() + context.kind.boot_time(&spec.lineage, boot));
         let mut booted_at = || boots.next().expect("the range has no end");
         let mut agent = Supervisor::new(node, &secrets, context.clock.started(), booted_at());
-        let (mut outages, mut crash_at) = (context.outages.clone(), context.kind.crash_time(spec));
+        let mut outages = context.outages.clone();
+        let mut crash_at = context.kind.crash_time(spec);
         outages.mark_unchanged();
         let mut ticks = interval(TICK.mul_f64(agent.node.spec.tempo).clamp(TICK_MIN, TICK));
         ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);

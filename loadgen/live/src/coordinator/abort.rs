@@ -93,7 +93,9 @@ impl Coordinator {
         let Some(membership) = &self.membership else {
             return;
         };
-        let (id, exchange, at) = (membership.id, membership.exchange.clone(), self.now());
+        let id = membership.id;
+        let exchange = membership.exchange.clone();
+        let at = self.now();
         let is_complete = match id.index {
             0 => self.interim.receive(&exchange, 0, id.count),
             _ => Ok(false),
@@ -145,7 +147,8 @@ impl Coordinator {
             .concat();
         let checks = self.scenario.checks.iter();
         let checks = checks.filter(|it| !it.tolerates_failures() && failed.contains(&it.name));
-        let mut names = (checks.map(|it| it.name.as_str()))
+        let mut names = checks
+            .map(|it| it.name.as_str())
             .chain(violated.iter().flatten().map(|it| invariant::name(*it)))
             .chain(
                 totals

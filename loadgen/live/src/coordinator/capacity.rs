@@ -282,7 +282,8 @@ impl Searcher<'_> {
         let mut is_on_time = !has_passed(self.run, start + 1);
 
         let shortest = self.plan.window_seconds(purpose);
-        let (mut from, mut longest) = (start + 1, shortest);
+        let mut from = start + 1;
+        let mut longest = shortest;
         if let Some(outage) = self.plan.outage {
             // A late outage would reach into the next attempt.
             if is_on_time || is_alone {
@@ -315,9 +316,10 @@ impl Searcher<'_> {
                 break;
             }
         }
-        let end = match longest > shortest {
-            true => (self.agree_on_second(lead).await? + 1).clamp(from + shortest, from + longest),
-            false => from + longest,
+        let end = if longest > shortest {
+            (self.agree_on_second(lead).await? + 1).clamp(from + shortest, from + longest)
+        } else {
+            from + longest
         };
         let until = Micros::from_seconds(end);
         self.run.window.until = until;

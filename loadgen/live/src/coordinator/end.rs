@@ -27,7 +27,8 @@ impl Coordinator {
         loop {
             let running = self.running_agents().await;
             let unanswered = self.drain().await;
-            let (now, at_once) = (self.now(), self.must_end_at_once());
+            let now = self.now();
+            let at_once = self.must_end_at_once();
             let abandoned = if at_once || now >= deadline {
                 unanswered
             } else {

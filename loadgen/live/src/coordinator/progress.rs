@@ -316,7 +316,10 @@ impl Coordinator {
         Evidence {
             window: self.window_so_far(at),
             agents,
-            updatable: (self.scenario.populations.iter())
+            updatable: self
+                .scenario
+                .populations
+                .iter()
                 .filter(|population| population.protocol == Protocol::Pbx)
                 .map(|population| population.count)
                 .sum(),

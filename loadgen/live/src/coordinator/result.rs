@@ -60,7 +60,8 @@ impl Coordinator {
 
     /// Collects and merges the shards' metrics, without evaluating them.
     pub(super) async fn result(mut self, started_at: Timestamp) -> RunResult {
-        let (elapsed, ended_at) = (self.now(), wall_time(self.clock));
+        let elapsed = self.now();
+        let ended_at = wall_time(self.clock);
         self.record_pause(elapsed);
         let clock = self.clock;
         // No sync is expected during the final wait for responses.

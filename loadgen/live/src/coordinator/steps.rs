@@ -159,7 +159,8 @@ impl Coordinator {
             let results = results
                 .into_iter()
                 .map(|it| it.unwrap_or_else(StepResult::lost));
-            let outcome = StepResult::combine(elapsed(clock), &Vec::from_iter(results));
+            let outcome =
+                StepResult::combine(elapsed(clock), &results.into_iter().collect::<Vec<_>>());
             FinishedStep {
                 is_cancelled: cancellation.is_cancelled() && outcome.refused > 0,
                 outcome,

@@ -175,7 +175,8 @@ mod tests {
 
     #[test]
     fn sum_has_exactly_one_current_report_of_each_shard() {
-        let (exchange, mut sum) = (Exchange::default(), ReportSum::<u64>::default());
+        let exchange = Exchange::default();
+        let mut sum = ReportSum::<u64>::default();
         let mut deliver = |shard, round, value: u64| {
             exchange.deliver_report(shard, Message::new(round, &value));
             sum.receive(&exchange, 2, 3).unwrap()

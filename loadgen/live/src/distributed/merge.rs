@@ -45,8 +45,10 @@ const START_SKEW_MS_MAX: u64 = 1_000;
 #[doc(hidden)]
 pub fn merge_shards(mut shards: Vec<RunResult>) -> Result<(RunResult, Decision), MergeError> {
     let mut notes = BTreeMap::<String, BTreeSet<u64>>::new();
-    let (mut indexes, mut counts) = (BTreeSet::new(), BTreeSet::new());
-    let (mut identities, mut shared) = (BTreeSet::new(), 0);
+    let mut indexes = BTreeSet::new();
+    let mut counts = BTreeSet::new();
+    let mut identities = BTreeSet::new();
+    let mut shared = 0;
     for result in &mut shards {
         let Some(shard) = result.shard.take() else {
             return Err(MergeError::NotAShard);
@@ -56,7 +58,7 @@ pub fn merge_shards(mut shards: Vec<RunResult>) -> Result<(RunResult, Decision),
         }
         counts.insert(shard.id.count);
         // A shard has already counted the duplicates among its own agents.
-        for identity in BTreeSet::from_iter(shard.identities) {
+        for identity in shard.identities.into_iter().collect::<BTreeSet<_>>() {
             shared += u64::from(!identities.insert(identity));
         }
         for note in std::mem::take(&mut result.notes) {
@@ -72,7 +74,7 @@ pub fn merge_shards(mut shards: Vec<RunResult>) -> Result<(RunResult, Decision),
         .map_or(0, |(last, first)| last.abs_diff(first));
     let mut shards = shards.into_iter();
     let mut merged = shards.next().ok_or(MergeError::Empty)?;
-    let &[count] = Vec::from_iter(counts).as_slice() else {
+    let &[count] = counts.into_iter().collect::<Vec<_>>().as_slice() else {
         return Err(MergeError::ShardCount);
     };
     for shard in shards {
@@ -154,7 +156,10 @@ fn take_search(
     if search
         .as_ref()
         .is_some_and(|(it, _)| it.limited_by.is_none())
-        && let Some(window) = (shards.iter().map(|it| it.run.window)).min_by_key(|it| it.length())
+        && let Some(window) = shards
+            .iter()
+            .map(|it| it.run.window)
+            .min_by_key(|it| it.length())
     {
         for shard in shards.iter_mut().filter(|it| it.run.window != window) {
             shard.run.window = window;
@@ -167,7 +172,11 @@ fn take_search(
 }
 
 fn list(indexes: impl IntoIterator<Item = u64>) -> String {
-    Vec::from_iter(indexes.into_iter().map(|it| it.to_string())).join(", ")
+    indexes
+        .into_iter()
+        .map(|it| it.to_string())
+        .collect::<Vec<_>>()
+        .join(", ")
 }
 
 #[cfg(test)]

@@ -28,7 +28,8 @@ impl Command<Shard> for UseExternal {
     type Response = Result<(), String>;
 
     async fn run(self, shard: &mut Shard) -> Self::Response {
-        let (client, scenario) = (self.0, &shard.scenario);
+        let client = self.0;
+        let scenario = &shard.scenario;
         shard.transport = shard.address.transport_with(&client)?;
         shard.start_recording(client.dialect());
         let release_keys = shard.address.release_keys().map_err(|it| it.to_string())?;

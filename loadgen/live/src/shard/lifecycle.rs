@@ -165,7 +165,8 @@ impl SharedInstant {
 
     /// Converts to an instant for this process's timers.
     pub fn instant(self) -> Instant {
-        let (local, shared) = (Instant::now(), Self::now_ns());
+        let local = Instant::now();
+        let shared = Self::now_ns();
         match self.monotonic_ns.checked_sub(shared) {
             Some(remaining_ns) => local + Duration::from_nanos(remaining_ns),
             None => local

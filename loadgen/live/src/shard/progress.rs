@@ -77,7 +77,8 @@ impl Command<Shard> for ShowWithVersions {
     type Response = (AgentPage, Vec<(AgentName, String)>);
 
     async fn run(self, shard: &mut Shard) -> Self::Response {
-        let (Show { asked: query, at }, mut versions) = (self.0, Vec::new());
+        let Show { asked: query, at } = self.0;
+        let mut versions = Vec::new();
         let mut page = AgentPage {
             filter: query.filter.clone(),
             ..AgentPage::default()
