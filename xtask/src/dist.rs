@@ -343,14 +343,14 @@ fn pack(
     dist_dir: &Path,
     out: &mut dyn Write,
 ) -> Result<[String; 3]> {
-    let (name, target) = (agent.name, &options.target);
-    let binary = match options.quick {
-        true => {
-            let binary = Build::Static.binary(project, name)?;
-            ensure_static(project, &binary)?;
-            binary
-        }
-        false => build_agent(project, name, target)?,
+    let name = agent.name;
+    let target = &options.target;
+    let binary = if options.quick {
+        let binary = Build::Static.binary(project, name)?;
+        ensure_static(project, &binary)?;
+        binary
+    } else {
+        build_agent(project, name, target)?
     };
     let size = fs::metadata(&binary)?.len();
     ensure!(
@@ -406,7 +406,8 @@ fn pack_binary(
     dist_dir: &Path,
     quick: bool,
 ) -> Result<[String; 2]> {
-    let (name, arch) = (agent.name, debian_arch(target));
+    let name = agent.name;
+    let arch = debian_arch(target);
 
     let staging = staging_dir(project)?;
     let tree = staging.path().join(name);
@@ -426,9 +427,10 @@ fn pack_binary(
         for file in files(&packaging.join(source))? {
             let relative = file.strip_prefix(packaging.join(source))?;
             // Joining an empty path would add a trailing slash.
-            let destination = match relative.as_os_str().is_empty() {
-                true => PathBuf::from(destination),
-                false => Path::new(destination).join(relative),
+            let destination = if relative.as_os_str().is_empty() {
+                PathBuf::from(destination)
+            } else {
+                Path::new(destination).join(relative)
             };
             install(&destination, *mode, &fs::read(&file)?)?;
         }
@@ -444,7 +446,8 @@ fn pack_binary(
     let tarball = format!("{name}-{version}-linux-{arch}.tar.gz");
     tar(project, &dist_dir.join(&tarball), &tree, "usr", quick)?;
 
-    let (epoch, version) = (agent.epoch, debian_version(version));
+    let epoch = agent.epoch;
+    let version = debian_version(version);
     let doc_dir = Path::new("usr/share/doc").join(name);
     let copyright = fs::read(packaging.join("copyright"))?;
     install(&doc_dir.join("copyright"), 0o644, &copyright)?;

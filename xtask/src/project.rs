@@ -146,7 +146,8 @@ impl Project {
             .join(format!("{}.log", name.replace([' ', '/'], "-")));
         let mut log = File::create(&path).with_context(|| format!("create {}", path.display()))?;
         writeln!(log, "$ {}", command_line(command))?;
-        let (out, err) = (log.try_clone()?, log.try_clone()?);
+        let out = log.try_clone()?;
+        let err = log.try_clone()?;
         let program = command.get_program().to_string_lossy().into_owned();
         // Remove the variables that cargo set for xtask's own package. Some build scripts (such as
         // ring's) track them, so alternating with a direct cargo call would recompile half of the

@@ -89,7 +89,8 @@ impl ReleaseBuild {
     /// Builds the binary with PGO.
     pub(crate) fn build_with_pgo(&self, project: &Project) -> Result<PathBuf> {
         let dir = project.target.join("profiled").join(self.name);
-        let (raw_profiles, profile) = (dir.join("counted"), dir.join("profile"));
+        let raw_profiles = dir.join("counted");
+        let profile = dir.join("profile");
         let build = |step: &str, flag: &str, path: &Path| {
             let mut cargo = Command::new("cargo");
             cargo

@@ -42,7 +42,11 @@ pub(crate) enum Timers {
 pub(crate) fn run(project: &Project, options: &Options, out: &mut impl Write) -> Result<()> {
     let directory = build(
         project,
-        &Vec::from_iter(options.updates.iter().map(String::as_str)),
+        &options
+            .updates
+            .iter()
+            .map(String::as_str)
+            .collect::<Vec<_>>(),
         if options.real_timers {
             Timers::Real
         } else {

@@ -40,7 +40,9 @@ fn check(agent: &str, binary: &Path, is_lab: bool) -> Result<()> {
     let markers = MARKERS.iter().find(|(name, _)| *name == agent);
     let (_, markers) = markers.with_context(|| format!("{agent} has no markers"))?;
     for marker in *markers {
-        let is_present = (bytes.windows(marker.len())).any(|window| window == marker.as_bytes());
+        let is_present = bytes
+            .windows(marker.len())
+            .any(|window| window == marker.as_bytes());
         ensure!(
             is_present == is_lab,
             "{}: {marker} must occur in lab builds, and not in released ones (present: {is_present})",

@@ -24,7 +24,8 @@ pub(crate) fn wait(
     silent_max: Duration,
     limit: Duration,
 ) -> Result<ExitStatus> {
-    let (parent, clock) = (Pid::from_child(&child), Stopwatch::start());
+    let parent = Pid::from_child(&child);
+    let clock = Stopwatch::start();
     let (sender, receiver) = channel();
     std::thread::spawn(move || sender.send(child.wait()));
     let mut previous_size = 0;
@@ -73,8 +74,9 @@ fn children(parent: Pid) -> Vec<Pid> {
         .into_iter()
         .flatten()
         .flatten();
-    let listing =
-        String::from_iter(threads.flat_map(|it| fs::read_to_string(it.path().join("children"))));
+    let listing: String = threads
+        .flat_map(|it| fs::read_to_string(it.path().join("children")))
+        .collect();
     listing
         .split_whitespace()
         .filter_map(|id| Pid::from_raw(id.parse().ok()?))

@@ -28,7 +28,9 @@ fn spread(runs: &[Run], name: &str) -> Option<[f64; 3]> {
 }
 
 fn is_missed(metric: &Metric, runs: &[Run]) -> bool {
-    (metric.limit.zip(spread(runs, metric.name)))
+    metric
+        .limit
+        .zip(spread(runs, metric.name))
         .is_some_and(|(limit, [_, median, _])| median > limit)
 }
 
@@ -98,7 +100,8 @@ fn stage_table(runs: &[Run]) -> String {
     if columns.is_empty() {
         return String::new();
     }
-    let (columns, mut stages) = (Vec::from_iter(columns), Vec::from_iter(stages));
+    let columns = columns.into_iter().collect::<Vec<_>>();
+    let mut stages = stages.into_iter().collect::<Vec<_>>();
     let row = |stage: &str| -> Vec<f64> {
         let cells = columns
             .iter()
@@ -114,7 +117,10 @@ fn stage_table(runs: &[Run]) -> String {
         "---|".repeat(columns.len())
     );
     for stage in stages {
-        let cells = Vec::from_iter(row(stage).into_iter().map(|it| format_value(it, "")));
+        let cells: Vec<_> = row(stage)
+            .into_iter()
+            .map(|it| format_value(it, ""))
+            .collect();
         let _ = writeln!(text, "| {stage} | {} |", cells.join(" | "));
     }
     text
@@ -142,12 +148,13 @@ fn format_value(value: f64, unit: &str) -> String {
     };
     // An empty sum is -0, and adding 0 removes its sign.
     let number = format!("{:.digits$}", value + 0.0);
-    let number = match number.contains('.') {
-        true => number
+    let number = if number.contains('.') {
+        number
             .trim_end_matches('0')
             .trim_end_matches('.')
-            .to_owned(),
-        false => group_digits(&number),
+            .to_owned()
+    } else {
+        group_digits(&number)
     };
     match unit {
         "" => number,

@@ -38,7 +38,8 @@ impl Tools {
     ) -> Result<[String; 2]> {
         let version = stdout_of(&self.loadgen, TARGET, &["--version"])?;
         let suffix = format!("{}-linux-{}", parse_version(&version)?, debian_arch(TARGET));
-        let (bare, name) = (format!("loadgen-{suffix}"), format!("pbx-lab-{suffix}"));
+        let bare = format!("loadgen-{suffix}");
+        let name = format!("pbx-lab-{suffix}");
         fs::copy(&self.loadgen, dist_dir.join(&bare)).with_context(|| format!("write {bare}"))?;
         let staging = staging_dir(project)?;
         let tree = staging.path().join(&name);

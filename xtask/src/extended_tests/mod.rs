@@ -91,7 +91,8 @@ pub(crate) fn run(project: &Project, options: &Options, out: &mut dyn Write) -> 
             let label = format!("{} ({} of {})", part.name(), index + 1, parts.len());
             Ok(run_part(project, prepared, part, options.again, &label))
         })?;
-        let (mut sums, mut failures) = (Counts::new(), Vec::new());
+        let mut sums = Counts::new();
+        let mut failures = Vec::new();
         for result in results {
             match result {
                 Ok(counts) => {
@@ -257,7 +258,8 @@ fn run_cargo_test(
 fn run_mutants(runner: &MutantRunner<'_>, part: &Part) -> Result<Counts> {
     let (first, count) = part.cases.unwrap_or_default();
     let mutants = MUTANTS.iter().skip(first as usize).take(count as usize);
-    let (mut runs, mut failures) = (0, Vec::new());
+    let mut runs = 0;
+    let mut failures = Vec::new();
     for mutant in mutants {
         for scenario in runner.scenarios() {
             failures.extend(runner.run_mutant(mutant, scenario)?);
@@ -274,7 +276,8 @@ fn run_mutants(runner: &MutantRunner<'_>, part: &Part) -> Result<Counts> {
 /// Runs every scenario without a mutant, for the part's seeds.
 fn run_baseline(runner: &MutantRunner<'_>, part: &Part) -> Result<Counts> {
     let (first, count) = part.cases.unwrap_or_default();
-    let (mut runs, mut failures) = (0, Vec::new());
+    let mut runs = 0;
+    let mut failures = Vec::new();
     for scenario in runner.scenarios() {
         failures.extend(runner.run_baseline(scenario, first, count)?);
         runs += count;

@@ -20,7 +20,8 @@ pub(super) fn row(test: &ExtendedTest, provenance: &Provenance, counts: &Counts)
         };
         *size.entry(total.to_owned()).or_default() += count;
     }
-    let (description, commit) = (test.description, provenance.short_commit());
+    let description = test.description;
+    let commit = provenance.short_commit();
     format!(
         "{} {description} | {} | `{commit}` |",
         first_cell(test),

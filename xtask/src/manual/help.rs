@@ -66,10 +66,10 @@ impl Help {
         let mut help = Self {
             command: command.to_owned(),
             about: about.trim().to_owned(),
-            usage: Vec::from_iter(usage.lines().map(str::trim)).join("\n"),
+            usage: usage.lines().map(str::trim).collect::<Vec<_>>().join("\n"),
             ..Self::default()
         };
-        let lines = Vec::from_iter(rest.lines().map(str::trim_end));
+        let lines: Vec<_> = rest.lines().map(str::trim_end).collect();
         for section in
             lines.chunk_by(|previous, line| !previous.is_empty() || line.starts_with(' '))
         {

@@ -31,16 +31,18 @@ pub(super) fn render(commands: &[Help]) -> String {
 
 /// A table of the new arguments, and a line for each earlier command that describes others.
 fn arguments(help: &Help, earlier: &[Help]) -> Vec<String> {
-    let mut remaining = Vec::from_iter(&help.arguments);
+    let mut remaining: Vec<_> = help.arguments.iter().collect();
     let mut shared = Vec::new();
     for other in earlier {
         let same = remaining.extract_if(.., |it| {
             it.name.starts_with('-') && other.arguments.contains(it)
         });
-        let flags = Vec::from_iter(same.map(|it| {
-            let flag = it.name.split(['<', '[']).next().unwrap_or_default();
-            format!("`{}`", flag.trim_end())
-        }));
+        let flags: Vec<_> = same
+            .map(|it| {
+                let flag = it.name.split(['<', '[']).next().unwrap_or_default();
+                format!("`{}`", flag.trim_end())
+            })
+            .collect();
         if !flags.is_empty() {
             shared.push(format!(
                 "As for {}: {}.",
@@ -69,9 +71,9 @@ fn argument_row(entry: &Entry) -> [String; 2] {
 }
 
 fn table(subject: &str, rows: impl Iterator<Item = [String; 2]>) -> Option<String> {
-    let rows = Vec::from_iter(
-        rows.map(|cells| format!("| {} |", cells.map(|it| it.replace('|', "\\|")).join(" | "))),
-    );
+    let rows: Vec<_> = rows
+        .map(|cells| format!("| {} |", cells.map(|it| it.replace('|', "\\|")).join(" | ")))
+        .collect();
     (!rows.is_empty()).then(|| {
         format!(
             "| {subject} | Description |\n|---|---|\n{}",

@@ -71,7 +71,9 @@ fn copy_sources(project: &Project, book: &Path) -> Result<()> {
         fs::read_to_string(project.root.join(page)).with_context(|| format!("read {page}"))
     };
     let summary = read(SUMMARY)?;
-    let pages = BTreeSet::from_iter(links(&summary).map(|it| resolve_link(SUMMARY, it)));
+    let pages: BTreeSet<_> = links(&summary)
+        .map(|it| resolve_link(SUMMARY, it))
+        .collect();
     let mut git = Command::new("git");
     git.args([
         "ls-files",

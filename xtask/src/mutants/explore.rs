@@ -33,7 +33,9 @@ pub(crate) fn measure(runner: &MutantRunner<'_>) -> Result<BTreeMap<String, u64>
             continue;
         }
         let finding = &report["findings"][0];
-        let file = (finding["file"].as_str()).with_context(|| format!("{name}: {report}"))?;
+        let file = finding["file"]
+            .as_str()
+            .with_context(|| format!("{name}: {report}"))?;
         let fails = |mutant| -> Result<bool> {
             Ok(loadgen(runner, &["sim", file], mutant)?["verdict"] == "fail")
         };

@@ -119,9 +119,10 @@ impl Mutant {
                 "{name} in {scenario}: {detected_by} did not detect it; {failures}"
             ));
         }
-        let allowed_elsewhere = match scenario == self.scenario {
-            true => &[],
-            false => self.allowed_elsewhere,
+        let allowed_elsewhere = if scenario == self.scenario {
+            &[]
+        } else {
+            self.allowed_elsewhere
         };
         let allowed = self.also_allowed.iter().chain(allowed_elsewhere);
         let is_expected = |failure: &&Failure| {
@@ -137,9 +138,10 @@ impl Mutant {
 
 fn format_failures<'a>(failures: impl IntoIterator<Item = &'a Failure>) -> String {
     let failures: Vec<String> = failures.into_iter().map(ToString::to_string).collect();
-    match failures.is_empty() {
-        true => "no check failed".to_owned(),
-        false => format!("failed checks: {}", failures.join(", ")),
+    if failures.is_empty() {
+        "no check failed".to_owned()
+    } else {
+        format!("failed checks: {}", failures.join(", "))
     }
 }
 
@@ -213,11 +215,10 @@ pub(crate) fn ensure_compiled_out(project: &Project) -> Result<()> {
     let binary = project.logs.join("without-mutants");
     let source = binary.with_extension("rs");
     let module = project.root.join("protocol/src/mutant.rs");
-    let uses = String::from_iter(
-        MUTANTS
-            .iter()
-            .map(|it| format!("std::hint::black_box(mutant!({:?}));", it.name)),
-    );
+    let uses: String = MUTANTS
+        .iter()
+        .map(|it| format!("std::hint::black_box(mutant!({:?}));", it.name))
+        .collect();
     fs::write(
         &source,
         format!("#[path = {module:?}] mod mutant; fn main() {{ {uses} }}"),
@@ -312,10 +313,7 @@ impl<'a> MutantRunner<'a> {
             }
         };
         // Hundreds of results would take hundreds of kilobytes each.
-        fs::remove_dir_all(&out).or_else(|error| match out.exists() {
-            true => Err(error),
-            false => Ok(()),
-        })?;
+        fs::remove_dir_all(&out).or_else(|error| if out.exists() { Err(error) } else { Ok(()) })?;
         Ok(mutant.mismatch(scenario, &failures))
     }
 

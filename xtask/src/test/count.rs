@@ -16,7 +16,11 @@ pub(super) struct Count {
 /// # Errors
 /// Fails if a test was ignored, because every test must run in some tier.
 pub(super) fn cargo_test(text: &str) -> Result<Count, String> {
-    let (mut unit, mut behaviour, mut doc, mut failed, mut ignored) = (0, 0, 0, 0, 0);
+    let mut unit = 0;
+    let mut behaviour = 0;
+    let mut doc = 0;
+    let mut failed = 0;
+    let mut ignored = 0;
     let mut kind = &mut unit;
     for line in text.lines().map(str::trim) {
         if line.starts_with("Running unittests ") {

@@ -28,7 +28,8 @@ pub(super) fn check(project: &Project) -> Result<()> {
             .map(|it| it.trim_end_matches(" (*)").to_owned())
             .collect())
     };
-    let (plain, tests) = (packages("normal,build")?, packages("normal,build,dev")?);
+    let plain = packages("normal,build")?;
+    let tests = packages("normal,build,dev")?;
     let changed = plain.difference(&tests).filter_map(|it| it.split_once('['));
     let needed: Vec<_> = changed
         .flat_map(|(package, _)| tests.iter().filter(move |it| it.starts_with(package)))

@@ -80,7 +80,7 @@ impl<'a> Inputs<'a> {
             "--others",
             "--exclude-standard",
         ])?;
-        let mut files = Vec::from_iter(listing.split_terminator('\0').map(str::to_owned));
+        let mut files: Vec<_> = listing.split_terminator('\0').map(str::to_owned).collect();
         files.retain(|file| self.root.join(file).exists());
         files.sort();
         Ok(files)

@@ -36,7 +36,8 @@ pub(super) fn check(project: &Project) -> Result<Outcome> {
 
 /// `run` returns a `result.json`. An overload counts as a failure only if a busy host does not explain it.
 fn repeat_if_overloaded(mut run: impl FnMut() -> Result<Value>) -> Result<Outcome> {
-    let (mut reason, mut was_always_busy) = (String::new(), true);
+    let mut reason = String::new();
+    let mut was_always_busy = true;
     for _ in 0..ATTEMPTS {
         let result = run()?;
         reason = result["reason"].as_str().unwrap_or_default().to_owned();

@@ -137,7 +137,7 @@ pub(crate) fn run(project: &Project, options: &Options, out: &mut dyn Write) -> 
         eprintln!("xtask: {line}");
         line
     });
-    let names = |tiers: &[&Tier]| Vec::from_iter(tiers.iter().map(|it| it.name)).join(" ");
+    let names = |tiers: &[&Tier]| tiers.iter().map(|it| it.name).collect::<Vec<_>>().join(" ");
     if !cached.is_empty() {
         writeln!(
             out,
@@ -162,7 +162,7 @@ pub(crate) fn run(project: &Project, options: &Options, out: &mut dyn Write) -> 
         writeln!(
             out,
             "run only when named: {}",
-            names(&Vec::from_iter(by_name))
+            names(&by_name.into_iter().collect::<Vec<_>>())
         )?;
     }
     // A tier that was named must run, as in CI.
@@ -202,12 +202,14 @@ fn split_due<'a>(
     passes: &Passes,
     tiers: Vec<&'a Tier>,
 ) -> Result<(Vec<&'a Tier>, Vec<&'a Tier>)> {
-    let (mut due, mut cached) = (Vec::new(), Vec::new());
+    let mut due = Vec::new();
+    let mut cached = Vec::new();
     for tier in tiers {
         let inputs = Inputs::resolve(&project.root, tier.inputs)?;
-        match passes.contains(tier, inputs.hash()?) {
-            true => cached.push(tier),
-            false => due.push((inputs.age()?, tier)),
+        if passes.contains(tier, inputs.hash()?) {
+            cached.push(tier);
+        } else {
+            due.push((inputs.age()?, tier));
         }
     }
     due.sort_by_key(|(age, tier)| (*age, tier.group, tier.minutes));
@@ -268,7 +270,9 @@ fn run_tier(project: &Project, passes: &Passes, tier: &Tier, is_named: bool) -> 
 
 /// Prints a line for each tier and the totals. Fails if any tier failed.
 fn summary(lines: &[SummaryLine], required: bool, out: &mut dyn Write) -> Result<()> {
-    let (mut passed, mut failed, mut failed_tiers) = (0, 0, Vec::new());
+    let mut passed = 0;
+    let mut failed = 0;
+    let mut failed_tiers = Vec::new();
     for line in lines {
         writeln!(out, "{line}")?;
         passed += line.outcome.passed();

@@ -42,8 +42,11 @@ pub(super) fn minutes(mut pending: Vec<&Tier>) -> u64 {
     let mut now = 0;
     let mut running: Vec<(u64, Group)> = Vec::new();
     loop {
-        let busy = Vec::from_iter(running.iter().map(|(_, group)| *group));
-        if let Some(index) = next(&busy, &Vec::from_iter(pending.iter().map(|it| it.group))) {
+        let busy: Vec<_> = running.iter().map(|(_, group)| *group).collect();
+        if let Some(index) = next(
+            &busy,
+            &pending.iter().map(|it| it.group).collect::<Vec<_>>(),
+        ) {
             let tier = pending.remove(index);
             running.push((now + tier.minutes, tier.group));
         } else if let Some(&(end, group)) = running.iter().min() {
@@ -57,13 +60,18 @@ pub(super) fn minutes(mut pending: Vec<&Tier>) -> u64 {
 
 /// Calls `run` for each tier on a thread of its own, and returns the results in the order of their end.
 pub(super) fn run_all<T: Send>(mut pending: Vec<&Tier>, run: impl Fn(&Tier) -> T + Sync) -> Vec<T> {
-    let (mut running, mut results) = (Vec::new(), Vec::new());
+    let mut running = Vec::new();
+    let mut results = Vec::new();
     let (sender, ended) = channel();
     std::thread::scope(|scope| {
         while !(pending.is_empty() && running.is_empty()) {
-            if let Some(index) = next(&running, &Vec::from_iter(pending.iter().map(|it| it.group)))
-            {
-                let (tier, sender, run) = (pending.remove(index), &sender, &run);
+            if let Some(index) = next(
+                &running,
+                &pending.iter().map(|it| it.group).collect::<Vec<_>>(),
+            ) {
+                let tier = pending.remove(index);
+                let sender = &sender;
+                let run = &run;
                 running.push(tier.group);
                 scope.spawn(move || {
                     sender.send((tier.group, catch_unwind(AssertUnwindSafe(|| run(tier)))))

@@ -76,7 +76,7 @@ impl<'a> Names<'a> {
 
     /// The modules that `path` leads through, if it is written in `module`.
     fn resolve(&self, mut module: Module<'a>, path: &'a SourcePath) -> Vec<Module<'a>> {
-        let mut pending = Vec::from_iter(path.segments.iter().rev());
+        let mut pending: Vec<_> = path.segments.iter().rev().collect();
         let mut visited = Vec::new();
         while let Some(segment) = pending.pop().filter(|_| visited.len() < STEPS_MAX) {
             match segment.as_str() {
@@ -110,7 +110,10 @@ pub(super) fn check(tree: &Tree) -> Findings {
 
 fn check_parent(tree: &Tree, parent: &Parent, findings: &mut Findings) {
     let sources = sources(tree, parent.krate);
-    let children = BTreeSet::from_iter(sources.iter().filter_map(|it| parent.child(&it.module)));
+    let children: BTreeSet<_> = sources
+        .iter()
+        .filter_map(|it| parent.child(&it.module))
+        .collect();
     if children.is_empty() {
         let message = format!(
             "PARENTS names a module that `{}` does not have",
@@ -134,7 +137,7 @@ fn sources<'a>(tree: &'a Tree, name: &str) -> Vec<Source<'a>> {
     let files = tree.sources().filter(|(krate, ..)| krate.name == name);
     let sources = files.filter_map(|(krate, file, code)| {
         let path = file.path.strip_prefix(&krate.dir)?.strip_prefix("/src/")?;
-        let mut module = Vec::from_iter(path.strip_suffix(".rs")?.split('/'));
+        let mut module: Vec<_> = path.strip_suffix(".rs")?.split('/').collect();
         if let ["lib"] | [.., "mod"] = module[..] {
             module.pop();
         }

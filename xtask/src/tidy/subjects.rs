@@ -11,7 +11,7 @@ const SUBJECTS: &str = "xtask/src/test/subjects.rs";
 const OTHER: [&str; 6] = ["benches", "docs", "e2e", "examples", "tests", "xtask"];
 
 pub(super) fn check(tree: &Tree) -> Findings {
-    let files = Vec::from_iter(tree.files.iter().map(|it| it.path.as_str()));
+    let files: Vec<_> = tree.files.iter().map(|it| it.path.as_str()).collect();
     let mut findings = check_directories(&files);
     for (tier, pattern) in unmatched_subjects(&files) {
         findings.report(
@@ -62,7 +62,7 @@ mod tests {
             "protocol/src/new/mod.rs",
             ".github/release",
         ]);
-        let reported = Vec::from_iter(findings.violations.iter().map(|it| &it.path));
+        let reported: Vec<_> = findings.violations.iter().map(|it| &it.path).collect();
         assert_eq!(reported, ["loadgen/new/src"]);
     }
 }

@@ -14,7 +14,7 @@ type Name = String;
 
 /// Adds the items of `parts` to `facade`, as if it defined them.
 pub(super) fn inline(facade: Value, parts: Vec<Value>) -> Result<Value> {
-    let crates = Vec::from_iter([facade].into_iter().chain(parts));
+    let crates: Vec<_> = [facade].into_iter().chain(parts).collect();
     let offsets = (0..).map(|number| number * IDS_PER_CRATE);
     let mut definitions = BTreeMap::new();
     for (krate, offset) in crates.iter().zip(offsets.clone()) {
