@@ -3,9 +3,10 @@
 /// An image for this machine's architecture, whose `.linux` section is `content`.
 pub(crate) fn boot_image(content: &str) -> Vec<u8> {
     const HEADERS: u32 = 512;
-    let machine: u16 = match cfg!(target_arch = "aarch64") {
-        true => 0xaa64,
-        false => 0x8664,
+    let machine: u16 = if cfg!(target_arch = "aarch64") {
+        0xaa64
+    } else {
+        0x8664
     };
     let mut image = vec![0; HEADERS as usize];
     let mut put = |at: usize, bytes: &[u8]| image[at..at + bytes.len()].copy_from_slice(bytes);

@@ -66,10 +66,8 @@ impl K3sServer {
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.distinguished_name.push(DnType::CommonName, "ca");
         let ca = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
-        let (key, params) = (
-            KeyPair::generate().unwrap(),
-            CertificateParams::new(["127.0.0.1".to_owned()]).unwrap(),
-        );
+        let key = KeyPair::generate().unwrap();
+        let params = CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
         let chain = vec![params.signed_by(&key, &ca).unwrap().der().clone()];
         let tls = rustls::ServerConfig::builder_with_provider(agent_drive::tls::provider());
         let tls = tls
@@ -87,7 +85,8 @@ impl K3sServer {
                 TlsListener(listener, Arc::clone(&tls).into()),
             )
         };
-        let ((url, supervisor), (etcd_url, mut etcd)) = (listen().await, listen().await);
+        let (url, supervisor) = listen().await;
+        let (etcd_url, mut etcd) = listen().await;
         let server = Self {
             url,
             etcd_url,
@@ -104,7 +103,8 @@ impl K3sServer {
             })),
         };
         server.add_member(2, "n-2-0a", || true);
-        let (for_supervisor, for_etcd) = (server.clone(), server.clone());
+        let for_supervisor = server.clone();
+        let for_etcd = server.clone();
         let handle =
             async move |uri: Uri, headers: HeaderMap| for_supervisor.respond(uri.path(), &headers);
         tokio::spawn(axum::serve(supervisor, Router::new().fallback(handle)).into_future());
@@ -128,7 +128,8 @@ impl K3sServer {
         name: &str,
         is_running: impl Fn() -> bool + Send + 'static,
     ) {
-        let (name, is_running) = (name.to_owned(), Box::new(is_running));
+        let name = name.to_owned();
+        let is_running = Box::new(is_running);
         self.state().members.push(Member {
             id,
             name,
@@ -140,7 +141,7 @@ impl K3sServer {
         let describe = |it: &Member| {
             json!({
                 "ID": it.id, "name": it.name, "peerURLs": [format!("https://127.0.0.1:{}", it.id)],
-                "clientURLs": Vec::from_iter((it.id == 2).then_some(&self.etcd_url)),
+                "clientURLs": (it.id == 2).then_some(&self.etcd_url).into_iter().collect::<Vec<_>>(),
             })
         };
         self.state().members.iter().map(describe).collect()
@@ -196,7 +197,8 @@ impl K3sServer {
     }
 
     fn call(&self, method: &str, request: &[u8]) -> Result<Vec<u8>, &'static str> {
-        let (mut state, mut response) = (self.state(), Vec::new());
+        let mut state = self.state();
+        let mut response = Vec::new();
         match method {
             "/etcdserverpb.Maintenance/Status" => {
                 uint64::encode(3, &state.database_bytes, &mut response);

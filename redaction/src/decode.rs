@@ -62,7 +62,8 @@ impl Decoded {
 
     fn unescaped(&self) -> Option<Self> {
         (0..self.bytes.len()).find_map(|at| escape(&self.bytes[at..]))?;
-        let (mut next, mut at) = (Self::default(), 0);
+        let mut next = Self::default();
+        let mut at = 0;
         while let Some(&byte) = self.bytes.get(at) {
             let position = self.position(at);
             if let Some((bytes, length)) = escape(&self.bytes[at..]) {
@@ -125,7 +126,9 @@ impl Decoded {
         digit: fn(u8) -> Option<u32>,
         bits: usize,
     ) -> Self {
-        let (mut word, mut buffer, mut filled) = (Self::default(), 0_u32, 0);
+        let mut word = Self::default();
+        let mut buffer = 0_u32;
+        let mut filled = 0;
         for digit in self.bytes[range.clone()].iter().filter_map(|it| digit(*it)) {
             (buffer, filled) = ((buffer << bits) | digit, filled + bits);
             if filled >= 8 {

@@ -193,7 +193,7 @@ mod tests {
             let present = (0..60).map(|it| haystack[it * 9..][..bytes_min + it % 7].to_vec());
             let random = (1..400).map(|it| text(it, bytes_min + 5));
             let last = haystack[haystack.len() - bytes_min..].to_vec();
-            let all = BTreeSet::from_iter(present.chain(random).chain([last]));
+            let all: BTreeSet<_> = present.chain(random).chain([last]).collect();
 
             let mut halves = [Patterns::new(bytes_min), Patterns::new(bytes_min)];
             for (number, pattern) in all.iter().enumerate() {
@@ -206,7 +206,10 @@ mod tests {
                 .flat_map(|start| (bytes_min..bytes_min + 7).map(move |it| start..start + it));
             let expected =
                 places.filter(|it| haystack.get(it.clone()).is_some_and(|it| all.contains(it)));
-            assert_eq!(patterns.find(&haystack), Vec::from_iter(expected));
+            assert_eq!(
+                patterns.find(&haystack),
+                expected.into_iter().collect::<Vec<_>>()
+            );
         }
     }
 

@@ -181,7 +181,8 @@ impl SecretSet {
 /// Ranges that overlap get one replacement.
 pub fn replace_ranges(text: &str, mut ranges: Vec<Range<usize>>, with: &str) -> String {
     ranges.sort_by_key(|it| it.start);
-    let (mut output, mut copied) = (String::with_capacity(text.len()), 0);
+    let mut output = String::with_capacity(text.len());
+    let mut copied = 0;
     for range in ranges {
         if let Some(before) = text.get(copied..text.floor_char_boundary(range.start)) {
             output.extend([before, with]);

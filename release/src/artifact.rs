@@ -23,11 +23,13 @@ impl Artifact {
     pub(crate) fn read(path: &Path) -> Result<Self> {
         let read = || {
             ensure!(path.metadata()?.is_file(), "not a regular file");
-            let (mut file, mut headers) = (BufReader::new(File::open(path)?), Vec::new());
+            let mut file = BufReader::new(File::open(path)?);
+            let mut headers = Vec::new();
             (&mut file)
                 .take(UKI_HEADER_BYTES_MAX)
                 .read_to_end(&mut headers)?;
-            let (mut hash, mut size) = (Sha256::new_with_prefix(&headers), headers.len() as u64);
+            let mut hash = Sha256::new_with_prefix(&headers);
+            let mut size = headers.len() as u64;
             while let length @ 1.. = file.fill_buf()?.len() {
                 hash.update(file.buffer());
                 file.consume(length);

@@ -14,9 +14,10 @@ const BYTES_MAX: u64 = 1 << 20;
 /// Parses a file, or stdin for `-`. An error names the file.
 pub(crate) fn bytes<T>(path: &Path, parse: impl FnOnce(&[u8]) -> Result<T>) -> Result<T> {
     let read = || {
-        let source: Box<dyn Read> = match path == "-" {
-            true => Box::new(io::stdin()),
-            false => Box::new(File::open(path)?),
+        let source: Box<dyn Read> = if path == "-" {
+            Box::new(io::stdin())
+        } else {
+            Box::new(File::open(path)?)
         };
         // A key file fits without a reallocation, which would leave a copy.
         let mut bytes = Zeroizing::new(Vec::with_capacity(4096));

@@ -97,8 +97,10 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         "add-ons have the name",
         manifest.addons.iter().map(|it| it.name.as_str()),
     )?;
-    let mut bytes =
-        (options.dialect.read()?).to_wire(Message::Manifest, serde_json::to_vec_pretty(&manifest)?);
+    let mut bytes = options
+        .dialect
+        .read()?
+        .to_wire(Message::Manifest, serde_json::to_vec_pretty(&manifest)?);
     bytes.push(b'\n');
     crate::print(&bytes)
 }
@@ -190,9 +192,10 @@ fn addon(directory: &Path) -> Result<AddonTemplate> {
         Ok(text.replace("\r\n", "\n"))
     })?;
     let settings = directory.join("addon.toml");
-    let settings = match settings.is_symlink() || settings.try_exists()? {
-        true => input::toml(&settings)?,
-        false => AddonSettings::default(),
+    let settings = if settings.is_symlink() || settings.try_exists()? {
+        input::toml(&settings)?
+    } else {
+        AddonSettings::default()
     };
     Ok(AddonTemplate {
         name: file_name(&std::path::absolute(directory)?)?

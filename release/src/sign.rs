@@ -50,7 +50,8 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         attach(&mut signed, key.public(), key.sign(&bytes));
     }
     if let (Some(signature), Some(key)) = (&options.signature, &options.public_key) {
-        let (signature, key) = (read_signature(signature)?, keys::read_public(key)?);
+        let signature = read_signature(signature)?;
+        let key = keys::read_public(key)?;
         ensure!(
             key.verify(&bytes, &signature),
             "the signature does not match key {} and this manifest; sign the output of --print-bytes without hashing it",

@@ -20,7 +20,9 @@ pub(crate) struct DialectOption {
 
 impl DialectOption {
     pub(crate) fn read(&self) -> Result<Dialect> {
-        (self.dialect.as_deref()).map_or_else(|| Ok(Dialect::default()), input::toml)
+        self.dialect
+            .as_deref()
+            .map_or_else(|| Ok(Dialect::default()), input::toml)
     }
 }
 
