@@ -325,7 +325,7 @@ pub(super) const TIERS: &[Tier] = &[
     },
     Tier {
         name: "tutorials",
-        description: "the commands of the tutorials and of `status` print what the manual shows",
+        description: "the manual's tutorials and marked examples print what it shows",
         inputs: &[
             PYTEST,
             LOADGEN,
@@ -333,10 +333,7 @@ pub(super) const TIERS: &[Tier] = &[
             SITE_AGENT,
             Files("e2e/reference_portal"),
             Files("README.md"),
-            Files("docs/first-scenario.md"),
-            Files("docs/slow-portal.md"),
-            Files("docs/verdicts.md"),
-            Files("docs/monitoring.md"),
+            Files("docs"),
         ],
         subject: subjects::TUTORIALS,
         group: Exclusive,

@@ -79,7 +79,8 @@ pub(super) fn tutorials(project: &Project) -> Result<Outcome> {
     Build::Plain.binary(project, "pbx-agent")?;
     Build::Plain.binary(project, "opensource-agent")?;
     let tests = format!("{REFERENCE_PORTAL}/tests/tutorials.py");
-    let arguments = ["--numprocesses=2", "--dist=worksteal", &tests];
+    let examples = format!("{REFERENCE_PORTAL}/tests/marked_examples.py");
+    let arguments = ["--numprocesses=2", "--dist=worksteal", &tests, &examples];
     with_loadgen(
         project,
         "tutorials",
