@@ -1,5 +1,7 @@
 //! `loadgen list` and `show`: print the shipped scenarios.
 
+use std::io::{self, IsTerminal as _};
+
 use console::Usage;
 use console::output::{print_bytes, print_line};
 use record::evaluation::grouped;
@@ -10,6 +12,86 @@ use serde::Serialize;
 
 use crate::cli::{ListOptions, ShowOptions};
 
+/// Scenarios with a common purpose.
+struct Group {
+    /// The word in the JSON output, and in the lines for a pipe.
+    name: &'static str,
+    heading: &'static str,
+    scenarios: &'static [&'static str],
+}
+
+/// The order of the list. Every shipped scenario is in exactly one group.
+const GROUPS: &[Group] = &[
+    Group {
+        name: "start",
+        heading: "Start here",
+        scenarios: &[
+            "smoke",
+            "steady",
+            "portal-outage",
+            "clock-skew",
+            "storm-426",
+        ],
+    },
+    Group {
+        name: "load",
+        heading: "Load and endurance",
+        scenarios: &["enrollment-storm", "ramp-to-1000", "large-fleet", "soak"],
+    },
+    Group {
+        name: "faults",
+        heading: "Faults of the portal and the network",
+        scenarios: &[
+            "slow-portal",
+            "wave-429",
+            "lost-answers",
+            "rolling-deploy",
+            "hostile-portal",
+            "muddled-portal",
+        ],
+    },
+    Group {
+        name: "identity",
+        heading: "Tokens, keys and signatures",
+        scenarios: &[
+            "refused-tokens",
+            "rotation-wave",
+            "revocation-wave",
+            "replay-after-restart",
+        ],
+    },
+    Group {
+        name: "operations",
+        heading: "Operations and failures of nodes",
+        scenarios: &[
+            "operations-mix",
+            "two-servers",
+            "api-down",
+            "operations-under-faults",
+            "restore-and-upgrade",
+            "failed-restores",
+            "damaged-servers",
+        ],
+    },
+    Group {
+        name: "updates",
+        heading: "Updates of the agent",
+        scenarios: &["release-rollout", "corrected-426"],
+    },
+    Group {
+        name: "check-in",
+        heading: "opensource-agent and its Manager",
+        scenarios: &[
+            "check-in-fleet",
+            "config-rollout",
+            "bad-config",
+            "manager-outage",
+            "flapping-etag",
+            "wrong-key-lockout",
+        ],
+    },
+];
+
 /// One row of the scenario list.
 #[derive(Debug, Serialize)]
 struct ScenarioSummary {
@@ -19,41 +101,85 @@ struct ScenarioSummary {
     /// Whether `loadgen sim` can run the scenario.
     virtual_time: bool,
     about: String,
+    group: &'static str,
+}
+
+impl ScenarioSummary {
+    fn of(name: &str) -> Self {
+        let shipped = shipped::find(name).expect("a test finds every scenario of a group");
+        let scenario = Scenario::parse(shipped.name, shipped.text)
+            .expect("a test parses every shipped scenario");
+        let group = GROUPS
+            .iter()
+            .find(|group| group.scenarios.contains(&name))
+            .expect("a test finds the group of every shipped scenario");
+        Self {
+            agents: scenario.agents(),
+            virtual_time: true,
+            duration_seconds: scenario.duration.as_secs_f64(),
+            name: scenario.name,
+            about: scenario.about,
+            group: group.name,
+        }
+    }
+}
+
+/// How the list shows the groups.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Layout {
+    /// A heading above each group, for a terminal.
+    Headings,
+    /// A column, so that a script reads only lines that start with a scenario's name.
+    Column,
 }
 
 pub(crate) fn list(options: &ListOptions) -> Exit {
-    let summaries: Vec<ScenarioSummary> = shipped::shipped()
-        .iter()
-        .map(|shipped| {
-            let scenario = Scenario::parse(shipped.name, shipped.text)
-                .expect("a test parses every shipped scenario");
-            ScenarioSummary {
-                agents: scenario.agents(),
-                virtual_time: true,
-                duration_seconds: scenario.duration.as_secs_f64(),
-                name: scenario.name,
-                about: scenario.about,
-            }
-        })
-        .collect();
     if options.json {
+        let summaries: Vec<ScenarioSummary> = shipped::shipped()
+            .iter()
+            .map(|shipped| ScenarioSummary::of(shipped.name))
+            .collect();
         print_line(&serde_json::json!(summaries).to_string());
         return Exit::Held;
     }
-    let width = summaries
-        .iter()
-        .map(|summary| summary.name.len())
-        .max()
-        .unwrap_or(0);
-    for summary in &summaries {
-        let duration = Micros((summary.duration_seconds * 1e6) as u64).to_string();
-        let agents = grouped(summary.agents);
-        print_line(&format!(
-            "{:<width$}  {agents:>6} agents  {duration:<11}  {}",
-            summary.name, summary.about
-        ));
+    let layout = if io::stdout().is_terminal() {
+        Layout::Headings
+    } else {
+        Layout::Column
+    };
+    for line in lines(layout) {
+        print_line(&line);
     }
     Exit::Held
+}
+
+fn lines(layout: Layout) -> Vec<String> {
+    let name_lengths = shipped::shipped().iter().map(|it| it.name.len());
+    let name_width = name_lengths.max().unwrap_or(0);
+    let group_width = GROUPS.iter().map(|it| it.name.len()).max().unwrap_or(0);
+    let mut lines = Vec::new();
+    for group in GROUPS {
+        let column = match layout {
+            Layout::Headings => {
+                if !lines.is_empty() {
+                    lines.push(String::new());
+                }
+                lines.push(format!("{}:", group.heading));
+                String::new()
+            }
+            Layout::Column => format!("{:<group_width$}  ", group.name),
+        };
+        for name in group.scenarios {
+            let summary = ScenarioSummary::of(name);
+            let duration = Micros((summary.duration_seconds * 1e6) as u64).to_string();
+            let agents = grouped(summary.agents);
+            lines.push(format!(
+                "{name:<name_width$}  {agents:>7} agents  {duration:<11}  {column}{}",
+                summary.about
+            ));
+        }
+    }
+    lines
 }
 
 pub(crate) fn show(options: &ShowOptions) -> Result<Exit, Usage> {
@@ -62,4 +188,27 @@ pub(crate) fn show(options: &ShowOptions) -> Result<Exit, Usage> {
     let text = shipped.text.replace("../docs/schema/", "./");
     print_bytes(text.as_bytes());
     Ok(Exit::Held)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_shipped_scenario_is_in_exactly_one_group() {
+        let mut grouped: Vec<_> = GROUPS.iter().flat_map(|it| it.scenarios).copied().collect();
+        let mut shipped: Vec<_> = shipped::shipped().iter().map(|it| it.name).collect();
+        grouped.sort_unstable();
+        shipped.sort_unstable();
+        assert_eq!(grouped, shipped, "add a new scenario to `GROUPS`");
+    }
+
+    #[test]
+    fn terminal_gets_headings_with_smoke_first() {
+        let lines = lines(Layout::Headings);
+        assert_eq!(lines[0], "Start here:");
+        assert!(lines[1].starts_with("smoke "), "{}", lines[1]);
+        let headings = lines.iter().filter(|line| line.ends_with(':'));
+        assert_eq!(headings.count(), GROUPS.len());
+    }
 }

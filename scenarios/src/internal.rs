@@ -12,6 +12,7 @@ pub use crate::fault::rule::{FaultRule, Injection, When};
 pub use crate::obstacles::Obstacles;
 pub use crate::response_checks::{CheckedResponse, CompiledChecks, ResponseCheck};
 pub use crate::scenario::ramp::{InvalidRamp, Ramp};
+pub use crate::scenario::short_duration::DurationAdvice;
 pub use crate::scenario::tempo::{InvalidTempo, Tempo};
 pub use crate::scenario::validated::{Adjustments, NoScalableExpectation, Scenario};
 pub use crate::skip::processes::{NodeUse, Processes, TEST_BUILDS};

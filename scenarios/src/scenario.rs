@@ -3,6 +3,7 @@
 mod adaptation;
 pub(crate) mod ramp;
 mod real_pace;
+pub(crate) mod short_duration;
 pub(crate) mod tempo;
 pub(crate) mod validated;
 

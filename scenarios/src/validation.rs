@@ -115,6 +115,11 @@ impl ValidationErrors {
         }
     }
 
+    /// Adds an error after all others.
+    pub(crate) fn push(&mut self, error: ValidationError) {
+        self.errors.push(error);
+    }
+
     pub fn iter(&self) -> impl Iterator<Item = &ValidationError> {
         self.errors.iter()
     }

@@ -8,8 +8,9 @@ use std::{fmt, thread};
 use console::options::in_process_options;
 use fleet::run::{Options, PreparedRun, prepare_run};
 use fleet::virtual_time::{self, Processors, Progress, Wire, simulate_scenario};
+use record::timeline::Unavailable;
 use scenario::internal::shipped;
-use scenario::internal::{Adjustments, Ramp, Scenario, Tempo};
+use scenario::internal::{Adjustments, DurationAdvice, Ramp, Scenario, Tempo};
 use scenario::{Overrides, ValidationErrors};
 
 use crate::{Error, ErrorKind, Outcome, Target};
@@ -196,7 +197,7 @@ impl LoadTest {
     /// # Ok::<(), load_test::Error>(())
     /// ```
     pub fn simulate(&self) -> Result<Outcome, Error> {
-        let scenario = self.parse(Scenario::parse_with)?;
+        let scenario = self.parse(Scenario::parse_with, &Unavailable::new())?;
         let options = virtual_time::Options {
             wire: Wire::Typed,
             processors: Processors::default(),
@@ -239,9 +240,10 @@ impl LoadTest {
     fn prepare(&self, target: &Target) -> Result<PreparedRun, Error> {
         let (portal, external) = target.options(format!("{NAME}/{VERSION}"))?;
         let scenario = if portal.is_some() {
-            self.parse(Scenario::parse_for_target)?
+            let unavailable = console::read::known_unavailable(external.control.is_some());
+            self.parse(Scenario::parse_for_target, &unavailable)?
         } else {
-            self.parse(Scenario::parse_with)?
+            self.parse(Scenario::parse_with, &Unavailable::new())?
         };
         let options = Options {
             portal,
@@ -257,7 +259,7 @@ impl LoadTest {
         })
     }
 
-    fn parse(&self, parser: Parser) -> Result<Scenario, Error> {
+    fn parse(&self, parser: Parser, unavailable: &Unavailable) -> Result<Scenario, Error> {
         let ramp = self.ramp.map(Ramp::try_from).transpose();
         let ramp = ramp.map_err(|error| Error::input(format!("ramp: {error}")))?;
         let tempo = self.tempo.map(Tempo::try_from).transpose();
@@ -269,7 +271,14 @@ impl LoadTest {
         }
         let adjustments =
             Adjustments::new(self.overrides.clone(), ramp).with_real_pace(self.real_pace);
-        let mut scenario = parser(&self.source, &self.text, adjustments).map_err(Error::input)?;
+        let advice = DurationAdvice {
+            text: &self.text,
+            adjustments: &adjustments,
+            tempo,
+            unavailable,
+        };
+        let mut scenario = parser(&self.source, &self.text, adjustments.clone())
+            .map_err(|errors| Error::input(advice.add_to(errors)))?;
         if let Some(file) = &self.declarations {
             scenario.declarations =
                 console::read::load_declarations(file).map_err(|usage| Error::input(usage.0))?;

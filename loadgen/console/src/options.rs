@@ -332,6 +332,10 @@ pub struct ExternalArgs {
 }
 
 impl ExternalArgs {
+    pub(crate) fn has_control(&self) -> bool {
+        self.control.is_some()
+    }
+
     /// Reads the file of `--declarations`. Without that option, nothing is declared.
     #[doc(hidden)]
     pub fn declarations(&self) -> Result<Declarations, Usage> {

@@ -6,9 +6,11 @@ use std::os::unix::fs::FileTypeExt as _;
 use std::path::Path;
 
 use record::internal::Declarations;
+use record::label::Label as _;
 use record::result::Protocol;
+use record::timeline::{Capability, Unavailable};
 use scenario::internal::shipped;
-use scenario::internal::{Adjustments, Scenario, Tempo, parse_declarations};
+use scenario::internal::{Adjustments, DurationAdvice, Scenario, Tempo, parse_declarations};
 use scenario::scenario::BYTES_MAX;
 use scenario::{Overrides, ValidationErrors};
 use serde_json::{Value, json};
@@ -103,13 +105,25 @@ pub fn load_live_scenario(
     pace: PaceOptions,
 ) -> Result<(Scenario, String), Usage> {
     let (mut scenario, source) = if options.portal.is_some() || options.manager.is_some() {
-        load(&options.scenario, pace, Scenario::parse_for_target)?
+        let unavailable = known_unavailable(options.external.has_control());
+        let parse = Scenario::parse_for_target;
+        load_from(shipped::find, &options.scenario, pace, parse, &unavailable)?
     } else {
         load(&options.scenario, pace, Scenario::parse_with)?
     };
     scenario.declarations = options.external.declarations()?;
     scenario.skips_memory_check = options.external.skip_memory_check;
     Ok((scenario, source))
+}
+
+/// The capabilities that an external target is known to lack before the preflight has contacted it.
+#[doc(hidden)]
+pub fn known_unavailable(has_control: bool) -> Unavailable {
+    Capability::all()
+        .iter()
+        .filter(|capability| !has_control && **capability != Capability::ReleaseKey)
+        .map(|capability| (*capability, "needs --control".to_owned()))
+        .collect()
 }
 
 type Parser = fn(&str, &str, Adjustments) -> Result<Scenario, ValidationErrors>;
@@ -120,7 +134,7 @@ fn load(
     pace: PaceOptions,
     parse: Parser,
 ) -> Result<(Scenario, String), LoadError> {
-    load_from(shipped::find, options, pace, parse)
+    load_from(shipped::find, options, pace, parse, &Unavailable::new())
 }
 
 pub(crate) fn load_from(
@@ -128,6 +142,7 @@ pub(crate) fn load_from(
     options: &ScenarioOptions,
     pace: PaceOptions,
     parse: Parser,
+    unavailable: &Unavailable,
 ) -> Result<(Scenario, String), LoadError> {
     let overrides = Overrides {
         agents: options.agents,
@@ -136,7 +151,14 @@ pub(crate) fn load_from(
     };
     let text = read_source(&options.scenario, find).map_err(LoadError::Unreadable)?;
     let adjustments = Adjustments::new(overrides, pace.ramp()).with_real_pace(pace.real_pace());
-    let scenario = parse(&options.scenario, &text, adjustments).map_err(LoadError::Mistakes)?;
+    let advice = DurationAdvice {
+        text: &text,
+        adjustments: &adjustments,
+        tempo: pace.get(),
+        unavailable,
+    };
+    let scenario = parse(&options.scenario, &text, adjustments.clone())
+        .map_err(|errors| LoadError::Mistakes(advice.add_to(errors)))?;
     if pace.real_pace()
         && let Some(tempo) = pace.get()
     {

@@ -51,8 +51,12 @@ fn list_matches_shipped_scenario_files() {
         assert_eq!(entry["about"], scenario.about);
         let is_listed =
             |line: &str| line.starts_with(shipped.name) && line.ends_with(&scenario.about);
-        assert!(text.lines().any(is_listed), "{text}");
+        let line = text.lines().find(|line| is_listed(line)).unwrap();
+        assert!(line.contains(entry["group"].as_str().unwrap()), "{line}");
     }
+    // Scripts read a pipe, which has no headings.
+    assert_eq!(text.lines().count(), listed.len(), "{text}");
+    assert!(text.starts_with("smoke "), "{text}");
 }
 
 #[test]

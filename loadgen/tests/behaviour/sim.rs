@@ -2,6 +2,7 @@
 
 use std::fs;
 
+use protocol::endpoint::Endpoint;
 use record::Outcome;
 use serde_json::Value;
 
@@ -46,6 +47,59 @@ fn every_shipped_scenario_passes() {
         assert_counters_consistent(&result);
         assert_eq!(result.fleet.agents, agents, "{name}");
         assert_eq!(result.samples.connections.total(), 0, "{name}");
+    }
+}
+
+#[test]
+fn every_shipped_scenario_passes_in_the_shortest_duration_that_its_error_names() {
+    let dir = TestDir::new();
+    for name in &shipped(&dir) {
+        let agents = if name == "soak" { "4" } else { "60" };
+        let sim = |duration: &str| {
+            dir.call(&[
+                "sim",
+                name,
+                "--agents",
+                agents,
+                "--duration",
+                duration,
+                "--out",
+                "out",
+            ])
+        };
+        let rejected = sim("1s");
+        // Without a ramp, a warm-up or steps, any duration is accepted.
+        if name == "enrollment-storm" {
+            assert_ne!(rejected.status.code(), Some(2), "{rejected:#?}");
+            continue;
+        }
+        assert_eq!(rejected.status.code(), Some(2), "{rejected:#?}");
+        let advice = rejected.stderr.lines().last().unwrap();
+        let advice = advice
+            .strip_prefix("--duration: the shortest that works is ")
+            .unwrap();
+        assert_eq!(advice.contains("`smoke`"), name != "smoke", "{advice}");
+        let shortest = advice.split([' ', ';']).next().unwrap();
+        sim(shortest).assert_verdict(0, "PASS");
+    }
+}
+
+#[test]
+fn smoke_uses_all_five_endpoints() {
+    let dir = TestDir::new();
+    for (options, agents) in [(&[][..], 100), (&["--agents=10"], 10)] {
+        let output = dir.call(&[&["sim", "smoke", "--out=out"], options].concat());
+        output.assert_verdict(0, "PASS");
+        let account = dir.result().account;
+        for endpoint in [
+            Endpoint::Enroll,
+            Endpoint::Sync,
+            Endpoint::Events,
+            Endpoint::Manifest,
+            Endpoint::RotateKey,
+        ] {
+            assert!(account.endpoint(endpoint).started >= agents, "{endpoint:?}");
+        }
     }
 }
 

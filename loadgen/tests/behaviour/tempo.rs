@@ -75,6 +75,7 @@ fn duration_ignores_only_the_steps_that_are_skipped() {
     let too_short = [
         "--duration: timeline[0].at: 50s is not before the end",
         "--duration: expect[1]",
+        "--duration: the shortest that works is ",
     ];
     run(&[]).assert_usage_error(&too_short);
     run(&[&target, &control]).assert_usage_error(&too_short);

@@ -137,6 +137,10 @@ pub const SHIPPED: &[Shipped] = &[
         name: "rolling-deploy",
         text: include_str!("../../rolling-deploy.toml"),
     },
+    Shipped {
+        name: "smoke",
+        text: include_str!("../../smoke.toml"),
+    },
 ];
 
 /// All shipped scenarios.
@@ -228,7 +232,7 @@ mod tests {
                  operations-mix, two-servers, portal-outage, lost-answers, slow-portal, clock-skew, \
                  wave-429, storm-426, corrected-426, revocation-wave, hostile-portal, operations-under-faults, \
                  restore-and-upgrade, failed-restores, damaged-servers, release-rollout, api-down, replay-after-restart, soak, \
-                 muddled-portal, refused-tokens, large-fleet, rolling-deploy",
+                 muddled-portal, refused-tokens, large-fleet, rolling-deploy, smoke",
             ),
         ];
         for (name, error) in rows {

@@ -2,6 +2,7 @@
 //! its target.
 
 use super::selection::Skips;
+use crate::scenario::short_duration::DurationAdvice;
 use crate::timeline::entry::Action;
 use crate::validation::{PendingError, ValidationErrors};
 
@@ -26,6 +27,22 @@ impl Skips<'_, '_> {
     /// If a step or an expectation that is not skipped does not fit into `--duration`.
     pub fn check_duration(self) -> Result<(), ValidationErrors> {
         let scenario = self.scenario;
+        let errors = self.overruns();
+        if errors.is_empty() {
+            return Ok(());
+        }
+        let advice = DurationAdvice {
+            text: &scenario.text,
+            adjustments: &scenario.adjustments(),
+            tempo: scenario.tempo_override,
+            unavailable: self.unavailable,
+        };
+        Err(advice.add_to(ValidationErrors::new(&scenario.name, "", errors)))
+    }
+
+    /// The errors of the parts that are not skipped and do not fit into `--duration`.
+    pub(crate) fn overruns(self) -> Vec<PendingError> {
+        let scenario = self.scenario;
         let needed = scenario.overruns.iter().filter(|overrun| {
             let skip = match &overrun.part {
                 Part::Step(action) => self.step(action),
@@ -36,12 +53,7 @@ impl Skips<'_, '_> {
             };
             skip.is_none()
         });
-        let errors: Vec<_> = needed.map(|overrun| overrun.error.clone()).collect();
-        if errors.is_empty() {
-            Ok(())
-        } else {
-            Err(ValidationErrors::new(&scenario.name, "", errors))
-        }
+        needed.map(|overrun| overrun.error.clone()).collect()
     }
 }
 
@@ -80,7 +92,9 @@ mod tests {
         let unavailable = Unavailable::from_iter(lacking.iter().map(|it| (*it, String::new())));
         let errors = scenario.skips(&unavailable).check_duration().err();
         let keys = errors.iter().flat_map(|it| it.iter()).map(|it| &it.key);
-        keys.map(|key| key.split('.').next().unwrap().to_owned())
+        // The advice has no key.
+        keys.filter(|key| !key.is_empty())
+            .map(|key| key.split('.').next().unwrap().to_owned())
             .collect()
     }
 

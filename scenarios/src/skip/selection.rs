@@ -29,7 +29,7 @@ impl_keyword!(
 #[derive(Debug, Clone, Copy)]
 pub struct Skips<'s, 'a> {
     pub(super) scenario: &'s Scenario,
-    unavailable: &'a Unavailable,
+    pub(super) unavailable: &'a Unavailable,
 }
 
 /// The reason why a step, expectation or invariant is skipped.

@@ -94,7 +94,12 @@ impl ValidatedTarget {
         let target = target.transpose()?;
         if let Some(target) = &target {
             // An adapter may lack any capability, so `probe` checks again.
-            check_duration(scenario, &unavailable(&target.address, None, scenario))?;
+            let checked = check_duration(scenario, &unavailable(&target.address, None, scenario));
+            if checked.is_err() && external.control.is_some() {
+                // The duration that the error recommends must leave time for the adapter's steps too.
+                check_duration(scenario, &Unavailable::new())?;
+            }
+            checked?;
         }
         Ok(target)
     }

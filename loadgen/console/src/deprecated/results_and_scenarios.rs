@@ -22,6 +22,7 @@ pub fn scenario_with_source(options: &ScenarioOptions) -> Result<(Scenario, Stri
         options,
         PaceOptions::default(),
         scenario::internal::Scenario::parse_with,
+        &record::timeline::Unavailable::new(),
     )?;
     Ok((scenario.try_into().map_err(LoadError::Mistakes)?, source))
 }
