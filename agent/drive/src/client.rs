@@ -130,6 +130,12 @@ impl Client {
         }
     }
 
+    /// The addresses of `--source-address`.
+    #[doc(hidden)]
+    pub fn source_addresses(&self) -> &[IpAddr] {
+        &self.source_addresses
+    }
+
     /// The contents of `--ca-file`.
     pub fn ca_pem(&self) -> Option<&str> {
         self.ca_pem.as_deref()

@@ -165,6 +165,8 @@ impl RawResponse {
 pub struct Transport {
     shared: Arc<Shared>,
     source: Option<IpAddr>,
+    /// Whether `source` overrides the shared list, and excludes the other IP version.
+    is_source_fixed: bool,
     may_go_stale: bool,
 }
 
@@ -242,6 +244,7 @@ impl Transport {
         Ok(Self {
             shared: Arc::new(shared),
             source: None,
+            is_source_fixed: false,
             may_go_stale: true,
         })
     }
@@ -252,6 +255,17 @@ impl Transport {
     pub fn with_source_address(&self, source: Ipv4Addr) -> Self {
         Self {
             source: Some(source.into()),
+            ..self.clone()
+        }
+    }
+
+    /// Returns a transport whose connections all use this source address, and therefore its IP version.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_fixed_source(&self, source: IpAddr) -> Self {
+        Self {
+            source: Some(source),
+            is_source_fixed: true,
             ..self.clone()
         }
     }
@@ -305,10 +319,12 @@ impl Transport {
         let (sources, next_index) = &self.shared.sources;
         Connection {
             shared: Arc::clone(&self.shared),
-            source: match sources.len() {
-                0 => self.source,
-                count => Some(sources[next_index.fetch_add(1, Relaxed) % count]),
+            source: if self.is_source_fixed || sources.is_empty() {
+                self.source
+            } else {
+                Some(sources[next_index.fetch_add(1, Relaxed) % sources.len()])
             },
+            is_source_fixed: self.is_source_fixed || !sources.is_empty(),
             tls: session.map(TlsConnector::from),
             idle_stream: None,
             peer: None,
@@ -331,6 +347,8 @@ impl fmt::Debug for Shared {
 pub struct Connection {
     shared: Arc<Shared>,
     source: Option<IpAddr>,
+    /// Whether addresses of another IP version than that of `source` are excluded.
+    is_source_fixed: bool,
     tls: Option<TlsConnector>,
     /// With the time of its last response.
     idle_stream: Option<(Stream, Instant)>,
@@ -494,7 +512,7 @@ impl Connection {
             return Err(Failure::Dns(io::Error::other(reason)));
         };
         // A source address that the user chose is never replaced silently.
-        if let Some(source) = self.source.filter(|_| !shared.sources.0.is_empty()) {
+        if let Some(source) = self.source.filter(|_| self.is_source_fixed) {
             addresses.retain(|address| address.is_ipv4() == source.is_ipv4());
         }
         if addresses.is_empty() {
