@@ -7,6 +7,7 @@ pub mod headroom;
 mod intent;
 pub mod pressure;
 pub mod report;
+pub mod sites;
 pub mod sum;
 
 use std::time::Duration;

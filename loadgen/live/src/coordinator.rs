@@ -5,6 +5,7 @@
 mod abort;
 mod capacity;
 mod end;
+mod manager;
 mod progress;
 mod result;
 mod steps;
@@ -23,6 +24,7 @@ use fleet_base::metrics::pressure::PressureMeter;
 use fleet_base::metrics::report::timeline;
 use fleet_base::panics::PanicLog;
 use fleet_base::plan::forecast::arrival_duration;
+use fleet_base::setup::host_addresses::ManagerAccess;
 use fleet_base::setup::options::Options;
 use fleet_base::timeline::agenda::Agenda;
 use fleet_base::timeline::interpreter::{StepResult, initial_actions};
@@ -96,6 +98,8 @@ pub(super) struct Coordinator {
     is_searching: bool,
     /// The reason for stopping the run early.
     stop_reason: Option<String>,
+    /// Present if the target is an external Manager.
+    manager: Option<ManagerAccess>,
 }
 
 impl Coordinator {
@@ -121,6 +125,7 @@ impl Coordinator {
             interim: ReportSum::default(),
             is_searching: false,
             stop_reason: None,
+            manager: None,
             notes: Vec::new(),
             files: 0,
             headroom: headroom(&scenario),
@@ -339,6 +344,14 @@ impl Coordinator {
         let reason = outcome.why.first();
         self.notes
             .extend(reason.map(|reason| format!("timeline: {reason}")));
+    }
+
+    /// Ends the run early, on the other machines too.
+    fn stop(&mut self, reason: String) {
+        if let Some(membership) = &self.membership {
+            membership.exchange.stop(reason.clone());
+        }
+        self.stop_reason = Some(reason);
     }
 
     /// Ends the run, because a sum lacks a shard that is not lost. That shard may still deliver its final report.

@@ -16,6 +16,7 @@ use fleet_base::plan::preflight::{self, Requirements, Split, fit_scenario, fit_w
 use fleet_base::plan::preflight_failed;
 use fleet_base::plan::secrets::canaries;
 use fleet_base::setup::external::ValidatedTarget;
+use fleet_base::setup::host_addresses::ManagerAccess;
 use fleet_base::usage::{ThreadGroup, check_thread_capacity, has_loopback_range, runtime_threads};
 use record::exposition::Exposition;
 use record::internal::{Dashboard, ProgressPeriod, RunResult};
@@ -113,7 +114,9 @@ pub(super) fn prepare_part(
         .build()
         .map_err(preflight_failed)?;
     let mut messages = resources.told.clone();
-    if is_loopback && !has_loopback_range() {
+    // A run against a Manager has its own message about addresses.
+    let is_manager = target.as_ref().is_some_and(|it| it.address.is_manager);
+    if is_loopback && !has_loopback_range() && !is_manager {
         messages.push("all agents connect from 127.0.0.1, so limits and faults by address apply to them together".to_owned());
     }
     let scenario = Arc::new(scenario);
@@ -125,12 +128,15 @@ pub(super) fn prepare_part(
         resources,
     };
     let mut directory_lock = None;
+    let mut manager = None;
     let client = target.as_ref().map(|it| it.client.clone());
     let (shards, unavailable) = match target {
         Some(mut target) => {
             directory_lock = target.directory_lock.take();
             let connected =
                 runtime.block_on(target.connect(&scenario, &ranges, options.reach_within))?;
+            manager = runtime.block_on(ManagerAccess::examine(&target, &scenario))?;
+            messages.extend(manager.as_ref().map(ManagerAccess::announcement));
             if connected.unavailable.contains_key(&Capability::ReleaseKey) {
                 messages.push("release keys: none given, so every document will be manifest_rejected (--release-key)".to_owned());
             }
@@ -165,6 +171,9 @@ pub(super) fn prepare_part(
         interrupted,
         panics,
     );
+    if let Some(access) = manager {
+        runtime.block_on(coordinator.use_manager(access));
+    }
     if let Some(error) = runtime
         .block_on(coordinator.set_up())
         .filter(|_| is_external)

@@ -8,6 +8,7 @@ mod content;
 mod evidence;
 mod external;
 mod lifecycle;
+mod manager;
 mod progress;
 mod results;
 pub(crate) mod setup;
@@ -45,6 +46,7 @@ pub(super) use self::evidence::{CollectExchanges, FailedChecks, ShareSecrets};
 pub use self::external::{UpdateRelay, UseExternal};
 pub(super) use self::lifecycle::Drain;
 pub use self::lifecycle::{Begin, End, Hold, Living, SharedInstant, Stop};
+pub(super) use self::manager::{CountSites, UseHostAddresses};
 pub(super) use self::progress::{InterimTotals, ShowWithVersions};
 pub use self::progress::{Look, Scrape, ShardSample, ShardTotals, Show, Violations, Weigh};
 pub use self::results::{ActiveOperations, CountOperations, OnTheirWay, Taken};
@@ -387,5 +389,7 @@ worker_commands! {
         FailedChecks,
         AnnounceStep,
         CollectReactions,
+        UseHostAddresses,
+        CountSites,
     }
 }

@@ -63,6 +63,7 @@ use crate::content::Checker;
 use crate::evidence::Store;
 use crate::metrics::agent_problems::AgentProblems;
 use crate::metrics::intent::Intent;
+use crate::metrics::sites::SiteStatus;
 
 /// Collects the metrics of one part of a fleet.
 #[derive(Debug, Clone)]
@@ -357,6 +358,7 @@ impl MetricsCollector {
             must_wait_until: None,
             site: None,
             site_is_unknown: false,
+            site_status: SiteStatus::default(),
             rejection_expected: false,
             converged: false,
             reports_failure: false,

@@ -34,6 +34,11 @@ pub use crate::deprecated::in_population::*;
 /// The first loopback address of a simulated node.
 const FIRST_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 2);
 const ADDRESS_COUNT: u64 = (1 << 24) - 3;
+
+/// The loopback address with this index. It is never 127.0.0.1.
+pub(crate) fn loopback_address(index: u64) -> Ipv4Addr {
+    Ipv4Addr::from_bits(FIRST_ADDRESS.to_bits() + (index % ADDRESS_COUNT) as u32)
+}
 /// The k3s version of simulated nodes.
 pub(crate) const K3S_VERSION: &str = "v1.34.1+k3s1";
 
@@ -321,8 +326,7 @@ impl PopulationConfig {
     /// interleaved, so an address does not depend on the population sizes.
     pub fn address(&self, spec: &AgentSpec) -> Ipv4Addr {
         let (position, populations) = self.position;
-        let number = (spec.index * populations + position) % ADDRESS_COUNT;
-        Ipv4Addr::from_bits(FIRST_ADDRESS.to_bits() + number as u32)
+        loopback_address(spec.index * populations + position)
     }
 
     /// The facts that the agent receives at its first boot.

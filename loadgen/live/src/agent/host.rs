@@ -67,6 +67,13 @@ pub(super) async fn run_check_ins(
     }));
     let facts = host_facts(site);
     let key = context.kind.api_key(spec.index, context.api_key.as_deref());
+    let source = external
+        .and_then(|external| external.host_addresses.as_ref())
+        .and_then(|addresses| addresses.of_host(site));
+    let transport = match source {
+        Some(source) => context.transport.with_fixed_source(source),
+        None => context.transport.clone(),
+    };
     let mut outages = context.outages.clone();
     outages.mark_unchanged();
     let mut due = arrived_at + context.kind.boot_time(&spec.lineage, 0);
@@ -101,7 +108,7 @@ pub(super) async fn run_check_ins(
                         }
         };
         let recorder = recorder.with_start_delay(context.delay_since(due));
-        let portal = HttpManager::new(&context.transport, key, recorder.clone());
+        let portal = HttpManager::new(&transport, key, recorder.clone());
         let world = World {
             portal: portal
                 .expect("keys are checked before a run")

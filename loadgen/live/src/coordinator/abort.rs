@@ -173,9 +173,6 @@ impl Coordinator {
 
     fn abort(&mut self) {
         let reason = format!("--abort-on-failure ended the run at {}", self.now());
-        if let Some(membership) = &self.membership {
-            membership.exchange.stop(reason.clone());
-        }
-        self.stop_reason = Some(reason);
+        self.stop(reason);
     }
 }

@@ -371,7 +371,7 @@ impl Searcher<'_> {
         }
         self.run.publish_snapshot(self.second, self.snapshot).await;
         let peers = self.run.membership.as_ref().and_then(Membership::peers);
-        self.run.stop_reason = peers.and_then(|it| it.stop);
+        self.run.stop_reason = self.run.stop_reason.take().or(peers.and_then(|it| it.stop));
         let is_running = self.run.lost_shards == 0 && self.run.stop_reason.is_none();
         is_running.then(|| self.snapshot.borrow().gauges.clone())
     }

@@ -98,6 +98,9 @@ impl Coordinator {
         if self.aborts_on_failure {
             self.abort_if_fleet_failed(second, should_evaluate).await;
         }
+        if should_evaluate {
+            self.stop_if_sites_are_missing().await;
+        }
         let agents_shown = self.agent_rows(at).await;
         if self.lost_shards > 0 {
             return;

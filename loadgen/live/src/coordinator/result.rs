@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use fleet_base::metrics::report::{ResultMerger, run_info};
+use fleet_base::metrics::sites::SiteCounts;
 use fleet_base::usage::{self, ThreadGroup};
 use futures_util::future::join_all;
 use protocol::time::Timestamp;
@@ -68,6 +69,7 @@ impl Coordinator {
         let until = elapsed.min(self.window.until);
         let scenario = Arc::clone(&self.scenario);
         let is_interrupted = self.is_interrupted();
+        let sites = SiteCounts::total(&self.count_sites().await);
         let reports = self
             .broadcast(async |shard| shard.report(&scenario, until, clock, is_interrupted).await)
             .await;
@@ -121,6 +123,7 @@ impl Coordinator {
         let mut merged = ResultMerger::new(result);
         parts.into_iter().for_each(|part| merged.add(part));
         let mut result = merged.finish();
+        self.add_manager_notes(sites, &mut result);
         if let Some(lateness) = result.samples.lateness.quantile(0.99) {
             self.headroom.lateness.observe(Some(lateness));
         }

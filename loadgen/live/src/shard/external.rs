@@ -63,6 +63,7 @@ impl Command<Shard> for UseExternal {
             dialect_headers: DialectHeaders::new(shard.transport.base().locate(client.dialect())),
             release_keys: Arc::clone(&shard.release_keys),
             request_ids: RequestIds::new(client.id_headers()?, run_id()),
+            host_addresses: None,
             uses_tls: shard.transport.base().is_secure(),
         }));
         Ok(())

@@ -13,6 +13,7 @@ use record::worst::WorstAgents;
 use record::{Micros, Outcome};
 
 use super::updates::Updates;
+use crate::metrics::sites::SiteStatus;
 
 /// How faults in front of an external target affected a request.
 #[derive(Debug, Clone, Copy, Default)]
@@ -110,6 +111,8 @@ pub(super) struct AgentState {
     pub(super) site: Option<(EntityTag, Generation)>,
     /// Whether the latest snapshot that a check-in agent received has no site.
     pub(super) site_is_unknown: bool,
+    /// What all its snapshots so far show about its site, leaving out any that a fault may have emptied.
+    pub(super) site_status: SiteStatus,
     /// Whether the scenario intends the agent to be rejected.
     pub(super) rejection_expected: bool,
     pub(super) converged: bool,

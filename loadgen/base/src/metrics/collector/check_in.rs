@@ -5,12 +5,13 @@ use agent_core::checkin::log_event::RunOutcome;
 use agent_core::internal;
 use agent_core::log_event::LogEvent;
 use agent_core::machine::{Action, Input};
-use protocol::checkin::{CheckInErrorResponse, EntityTag, LastApply, Reply};
+use protocol::checkin::{CheckInErrorResponse, EntityTag, LastApply, RawSnapshot, Reply, SiteId};
 use record::responses::{ErrorKind, Occurrences};
 use record::series::Gauge;
 use record::{Micros, Outcome};
 
-use super::MetricsCollector;
+use super::{MetricsCollector, Origin};
+use crate::metrics::sites::SiteCounts;
 
 impl MetricsCollector {
     /// Records the start of a check-in run or an agent process. A host that has never synced counts as enrolling.
@@ -31,8 +32,31 @@ impl MetricsCollector {
         if let Input::Reply(_, reply) = input {
             self.list_manager_error(index, reply);
             if let Ok(Reply::Snapshot { snapshot, .. }) = reply {
-                self.agents[index].site_is_unknown = matches!(snapshot.site(), Ok(None));
+                self.record_site_status(index, snapshot);
             }
+        }
+    }
+
+    fn record_site_status(&mut self, index: usize, snapshot: &RawSnapshot) {
+        let agent = &mut self.agents[index];
+        let has_site = !matches!(snapshot.site(), Ok(None));
+        agent.site_is_unknown = !has_site;
+        // A Manager sends an nginx section even for an unknown site. Another server's JSON has neither.
+        if has_site || (agent.interference.origin == Origin::Target && snapshot.nginx().is_ok()) {
+            agent.site_status = agent
+                .site_status
+                .after_snapshot(has_site, agent.request_ended);
+        }
+    }
+
+    /// The counts for the one host at `index`, which checks in for `site`.
+    #[doc(hidden)]
+    pub fn site_counts(&self, index: usize, site: SiteId) -> SiteCounts {
+        let agent = &self.agents[index];
+        if agent.request_ended == Micros::ZERO {
+            SiteCounts::default()
+        } else {
+            SiteCounts::of_host(site, agent.site_status)
         }
     }
 

@@ -31,6 +31,7 @@ use super::inspector::{Finding, Inspector};
 use super::request_ids::RequestIds;
 use crate::metrics::collector::{AgentRecorder, Interference, Origin};
 use crate::plan::population::{AgentSpec, PopulationConfig};
+use crate::setup::host_addresses::HostAddresses;
 use crate::targets::tap::Tap;
 
 /// The state that the interceptors of a shard share.
@@ -42,6 +43,8 @@ pub struct Interception {
     pub release_keys: Arc<ReleaseKeys>,
     pub uses_tls: bool,
     pub request_ids: Option<RequestIds>,
+    /// Present if the target is a Manager.
+    pub host_addresses: Option<HostAddresses>,
 }
 
 /// One agent's interceptor.
