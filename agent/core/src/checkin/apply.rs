@@ -34,6 +34,7 @@ use super::probe::Probe;
 use super::render::DesiredFiles;
 use super::task::{DirectorySpec, File, FileReplacement, Load};
 use super::unit::{Activity, Suspension};
+use crate::machine::TaskFailure;
 
 /// The maximum length of a failure's detail in a report, in characters.
 const DETAIL_CHARS_MAX: usize = 2_000;
@@ -378,10 +379,11 @@ impl Apply {
     /// Advances to the next step, given the result of the current task.
     pub(super) fn advance(
         &mut self,
-        result: Result<TaskOutput, String>,
+        result: Result<TaskOutput, TaskFailure>,
         snapshot: Option<&RawSnapshot>,
         facts: &BootFacts,
     ) -> Progress {
+        let result = result.map_err(|failure| failure.message);
         let result = match (&self.step, result) {
             (Step::Inspect(_), Ok(TaskOutput::Seen(host_state))) => {
                 return self.compare(snapshot, facts, &host_state);

@@ -31,7 +31,7 @@ use super::task::Load;
 use super::volumes::{Directory, resolve_directory};
 use crate::journal::{Journal, Recorded, StepRecord};
 use crate::machine::{
-    Action, Call, Deadline, Input, Machine, TaskFailure, Ticket, Unreachable, Wake,
+    Action, Call, Deadline, Input, Machine, StoreFailure, TaskFailure, Ticket, Unreachable, Wake,
 };
 use crate::seed::{Purpose, Seed};
 use crate::time::{Monotonic, Now};
@@ -153,9 +153,7 @@ impl Machine for Agent {
     fn handle(&mut self, input: Input<Self>, now: Now) {
         self.now = now;
         let (ticket, completion) = match input {
-            Input::Stored(ticket, result) => {
-                (ticket, Completion::Stored(result.map_err(|it| it.message)))
-            }
+            Input::Stored(ticket, result) => (ticket, Completion::Stored(result)),
             Input::Observed(ticket, observation) => (ticket, Completion::Observed(observation)),
             Input::Reply(ticket, reply) => (ticket, Completion::Reply(reply)),
             Input::Performed(ticket, result) => (ticket, Completion::Performed(result)),
@@ -171,14 +169,10 @@ impl Machine for Agent {
         self.pending_ticket = None;
         match completion {
             Completion::Stored(result) => {
-                self.duty_results.insert(Duty::StoreState, result.clone());
-                self.journal.written(
-                    ticket,
-                    result
-                        .clone()
-                        .map_err(|message| crate::machine::StoreFailure { message }),
-                );
-                if let Err(message) = result {
+                let duty_result = result.clone().map_err(|failure| failure.message);
+                self.duty_results.insert(Duty::StoreState, duty_result);
+                self.journal.written(ticket, result.clone());
+                if let Err(StoreFailure { message }) = result {
                     self.log(LogEvent::StoreFailed {
                         message: message.clone(),
                     });
@@ -260,7 +254,7 @@ impl Machine for Agent {
 
 /// The result of the action in flight.
 enum Completion {
-    Stored(Result<(), String>),
+    Stored(Result<(), StoreFailure>),
     Observed(Observation),
     Reply(Result<Reply, Unreachable>),
     Performed(Result<TaskOutput, TaskFailure>),
@@ -588,7 +582,6 @@ impl Agent {
         let Stage::Applying(job, mut jobs) = mem::replace(&mut self.stage, Stage::Exiting) else {
             return;
         };
-        let result = result.map_err(|failure| failure.message);
         match *job {
             Job::Service(_) | Job::ReportVolumes => self.start_next_job(jobs),
             Job::Start(service) => {
@@ -673,7 +666,7 @@ impl Agent {
                             resolve_directory(mounts, volume).map_err(|error| error.to_string())
                         }
                         (Ok(_), Ok(_)) => Err("cannot read the mount table".to_owned()),
-                        (Ok(_), Err(error)) => Err(error.clone()),
+                        (Ok(_), Err(failure)) => Err(failure.message.clone()),
                     };
                     match directory {
                         Ok(directory) => {
@@ -685,17 +678,19 @@ impl Agent {
                             };
                             jobs.push_front(Job::Volume(volume, directory));
                         }
-                        Err(error) => self.record_volume_result(&volume, Err(error)),
+                        Err(error) => self.record_volume_result(&volume, Some(error)),
                     }
                 }
                 self.start_next_job(jobs);
             }
             Job::Volume(volume, _) => {
-                self.record_volume_result(&volume, result.map(drop));
+                let error = result.err().map(|failure| failure.message);
+                self.record_volume_result(&volume, error);
                 self.start_next_job(jobs);
             }
             Job::Disable(managed) => {
                 let service = managed.service;
+                let result = result.map_err(|failure| failure.message);
                 if result.is_ok() && self.journal.enabled.contains(&service) {
                     self.change().enabled.remove(&service);
                     self.log(LogEvent::Ended { service });
@@ -733,7 +728,8 @@ impl Agent {
     }
 
     /// Logs the removed mailboxes, or the error.
-    fn record_collection(&mut self, result: Result<Vec<String>, String>) {
+    fn record_collection(&mut self, result: Result<Vec<String>, TaskFailure>) {
+        let result = result.map_err(|failure| failure.message);
         self.duty_results
             .insert(Duty::CollectMailboxes, result.clone().map(drop));
         match result {
@@ -866,24 +862,24 @@ impl Agent {
     }
 
     /// Persists a volume's result and queues it for the Manager (VOL-3).
-    fn record_volume_result(&mut self, volume: &ListedVolume, outcome: Result<(), String>) {
-        let outcome =
-            outcome.map_err(|error| error.chars().take(MESSAGE_CHARS_MAX).collect::<String>());
+    fn record_volume_result(&mut self, volume: &ListedVolume, error: Option<String>) {
+        let error: Option<String> =
+            error.map(|error| error.chars().take(MESSAGE_CHARS_MAX).collect());
         let previous = self.journal.volumes.get(&volume.id).cloned();
         let spec_hash = volume_hash(volume);
-        let retry = outcome.is_err().then(|| {
+        let retry = error.is_some().then(|| {
             let previous = previous.as_ref().and_then(|status| status.retry);
             Retry::after(previous, spec_hash, self.time())
         });
-        if let Err(error) = &outcome {
+        if let Some(error) = &error {
             self.log(LogEvent::NoVolume {
                 volume: volume.id,
                 why: error.clone(),
             });
         }
         let result = VolumeResult {
-            applied: outcome.is_ok(),
-            message: outcome.err(),
+            applied: error.is_none(),
+            message: error,
         };
         let is_unchanged = previous
             .as_ref()

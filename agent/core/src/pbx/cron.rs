@@ -3,21 +3,66 @@
 //! k3s ignores the parser's error and then takes no snapshots. Rust's cron crates accept other dialects (seconds, `L`, Sunday
 //! as 7), so they would let such schedules through.
 
-/// Name, lowest value, highest value and value names of each field.
-const FIELDS: [(&str, usize, usize, &str); 5] = [
-    ("minute", 0, 59, ""),
-    ("hour", 0, 23, ""),
-    ("day of month", 1, 31, ""),
-    (
-        "month",
-        1,
-        12,
-        "jan feb mar apr may jun jul aug sep oct nov dec",
-    ),
-    ("day of week", 0, 6, "sun mon tue wed thu fri sat"),
+/// One of the five fields of a schedule.
+struct Field {
+    name: &'static str,
+    min: usize,
+    max: usize,
+    /// The names of the values from `min` on, separated by spaces.
+    value_names: &'static str,
+}
+
+const FIELDS: [Field; 5] = [
+    Field {
+        name: "minute",
+        min: 0,
+        max: 59,
+        value_names: "",
+    },
+    Field {
+        name: "hour",
+        min: 0,
+        max: 23,
+        value_names: "",
+    },
+    Field {
+        name: "day of month",
+        min: 1,
+        max: 31,
+        value_names: "",
+    },
+    Field {
+        name: "month",
+        min: 1,
+        max: 12,
+        value_names: "jan feb mar apr may jun jul aug sep oct nov dec",
+    },
+    Field {
+        name: "day of week",
+        min: 0,
+        max: 6,
+        value_names: "sun mon tue wed thu fri sat",
+    },
 ];
 
-pub(super) fn validate(mut schedule: &str) -> Result<(), String> {
+/// Why k3s cannot use a schedule.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum InvalidSchedule {
+    #[error("unknown time zone; use a name such as Europe/Berlin")]
+    TimeZone,
+    #[error("@every needs a duration in h, m and s, such as 1h30m")]
+    Duration,
+    #[error("expected five fields, such as \"0 */6 * * *\"")]
+    FieldCount,
+    #[error("the {name} must be *, or values and ranges from {min} to {max}")]
+    Field {
+        name: &'static str,
+        min: usize,
+        max: usize,
+    },
+}
+
+pub(super) fn validate(mut schedule: &str) -> Result<(), InvalidSchedule> {
     if let Some(rest) = schedule
         .strip_prefix("TZ=")
         .or(schedule.strip_prefix("CRON_TZ="))
@@ -25,7 +70,7 @@ pub(super) fn validate(mut schedule: &str) -> Result<(), String> {
         let (zone, rest) = rest.split_once(' ').unwrap_or((rest, ""));
         if !jiff::tz::TimeZone::get(zone).is_ok_and(|time_zone| time_zone.iana_name() == Some(zone))
         {
-            return Err("unknown time zone; use a name such as Europe/Berlin".to_owned());
+            return Err(InvalidSchedule::TimeZone);
         }
         schedule = rest.trim();
     }
@@ -33,7 +78,7 @@ pub(super) fn validate(mut schedule: &str) -> Result<(), String> {
         return if is_duration(duration) {
             Ok(())
         } else {
-            Err("@every needs a duration in h, m and s, such as 1h30m".to_owned())
+            Err(InvalidSchedule::Duration)
         };
     }
     if matches!(
@@ -43,11 +88,17 @@ pub(super) fn validate(mut schedule: &str) -> Result<(), String> {
         return Ok(());
     }
     if schedule.split_whitespace().count() != FIELDS.len() {
-        return Err("expected five fields, such as \"0 */6 * * *\"".to_owned());
+        return Err(InvalidSchedule::FieldCount);
     }
-    for (field, (name, min, max, names)) in schedule.split_whitespace().zip(FIELDS) {
+    for (field, definition) in schedule.split_whitespace().zip(FIELDS) {
+        let Field {
+            name,
+            min,
+            max,
+            value_names,
+        } = definition;
         let value = |text: &str| {
-            let named = names
+            let named = value_names
                 .split_whitespace()
                 .position(|it| it.eq_ignore_ascii_case(text));
             named
@@ -65,9 +116,7 @@ pub(super) fn validate(mut schedule: &str) -> Result<(), String> {
                         .is_some_and(|(from, to)| from <= to))
         };
         if !field.split_terminator(',').all(is_valid) {
-            return Err(format!(
-                "the {name} must be *, or values and ranges from {min} to {max}"
-            ));
+            return Err(InvalidSchedule::Field { name, min, max });
         }
     }
     Ok(())

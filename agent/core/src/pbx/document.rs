@@ -18,6 +18,7 @@ use super::durable::AcceptedDocument;
 use super::manifest;
 use super::pacing::{BadRequest, RequestHistory, code_or_status};
 
+use super::manifest::ManifestError;
 use super::shared::{Shared, sealed_values};
 use crate::log_event::LogEvent;
 use crate::machine::{FieldPath, Unopenable};
@@ -361,8 +362,8 @@ impl DocumentIntake {
         };
         match verified_floor(shared, &candidate.desired, &signed) {
             Ok(floor) => candidate.manifest = ManifestState::Verified { signed, floor },
-            Err(message) => {
-                self.reject_candidate(shared, DocumentResult::ManifestRejected, message);
+            Err(error) => {
+                self.reject_candidate(shared, DocumentResult::ManifestRejected, error.to_string());
             }
         }
     }
@@ -510,7 +511,7 @@ fn verified_floor(
     shared: &Shared,
     desired: &DesiredState,
     signed: &SignedManifest,
-) -> Result<u64, String> {
+) -> Result<u64, ManifestError> {
     let manifest = manifest::verify(shared, &desired.release, signed)?;
     manifest::check_agent_version(&manifest, &desired.agent_version)?;
     Ok(manifest.floor)

@@ -67,6 +67,19 @@ pub(super) struct Enroller {
     retry_jitter: SeededRng,
 }
 
+/// Why a step of the enrollment has failed.
+#[derive(Debug, thiserror::Error)]
+enum StepError {
+    #[error(transparent)]
+    Task(#[from] TaskFailure),
+    #[error("the enrollment response was lost")]
+    ResponseLost,
+    #[error("the keys are missing")]
+    KeysMissing,
+    #[error("unexpected task result: {name}")]
+    UnexpectedOutput { name: &'static str },
+}
+
 /// The enrollment status at startup.
 pub(super) enum EnrollStatus {
     Complete,
@@ -352,7 +365,7 @@ impl Enroller {
             return;
         };
         let outcome = result
-            .map_err(|failure| failure.message)
+            .map_err(StepError::Task)
             .and_then(|output| self.complete_step(shared, step, output));
         match outcome {
             // The later steps return to these after a failure, so they must not reset the backoff.
@@ -364,7 +377,8 @@ impl Enroller {
                 self.retry.succeed();
                 self.retry_at = None;
             }
-            Err(message) => {
+            Err(error) => {
+                let message = error.to_string();
                 let wait_ms = self
                     .retry
                     .fail(&shared.facts.limits, &mut self.retry_jitter);
@@ -410,7 +424,7 @@ impl Enroller {
         shared: &mut Shared,
         step: EnrollStep,
         output: TaskOutput,
-    ) -> Result<(), String> {
+    ) -> Result<(), StepError> {
         match (step, output) {
             (EnrollStep::MakeKeys, TaskOutput::Keys { handle, .. }) => {
                 let keys = KeyPairs {
@@ -425,10 +439,7 @@ impl Enroller {
                 self.begin_step(shared, EnrollStep::Ask);
             }
             (EnrollStep::StoreAnswer, TaskOutput::Plain) => {
-                let response = self
-                    .response
-                    .take()
-                    .ok_or("the enrollment response was lost")?;
+                let response = self.response.take().ok_or(StepError::ResponseLost)?;
                 let keys = shared
                     .journal
                     .enrollment
@@ -436,7 +447,7 @@ impl Enroller {
                     .and_then(|enrollment| enrollment.keys);
                 shared.journal.change().identity = Some(Identity {
                     agent_id: response.agent_id.clone(),
-                    active: keys.ok_or("the keys are missing")?,
+                    active: keys.ok_or(StepError::KeysMissing)?,
                     other: None,
                 });
                 self.begin_step(shared, EnrollStep::DropToken);
@@ -462,7 +473,11 @@ impl Enroller {
                     shared.log(LogEvent::Enrolled { agent });
                 }
             }
-            (_, output) => return Err(format!("unexpected task result: {}", output.name())),
+            (_, output) => {
+                return Err(StepError::UnexpectedOutput {
+                    name: output.name(),
+                });
+            }
         }
         Ok(())
     }

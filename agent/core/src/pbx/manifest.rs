@@ -13,18 +13,34 @@ use super::shared::Shared;
 /// The size limit for an agent binary, which is downloaded into memory.
 pub const PROGRAM_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
+/// Why an agent cannot use a manifest. Messages refer to the manifest or its add-on as "it".
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ManifestError {
+    #[error(transparent)]
+    Rejected(#[from] ManifestRejected),
+    #[error("its rollback floor {floor} is below {highest}, the highest seen so far")]
+    FloorTooLow { floor: u64, highest: u64 },
+    #[error("it contains agent {contained}, but the document requires {required}")]
+    OtherAgent {
+        contained: AgentVersion,
+        required: AgentVersion,
+    },
+    #[error("its template is written for {engine}, which this agent does not know")]
+    UnknownTemplateEngine { engine: String },
+}
+
 /// The name that an image's boot entry must have.
 pub fn boot_entry(release: &ReleaseVersion, arch: Arch) -> String {
     format!("pbx-{release}-{arch}.efi")
 }
 
 /// Verifies that a built-in key signed the manifest, that it is for `release`, and that its
-/// rollback floor is not below the highest one seen. The error is a message for users.
+/// rollback floor is not below the highest one seen.
 pub(super) fn verify(
     shared: &Shared,
     release: &ReleaseVersion,
     signed: &SignedManifest,
-) -> Result<Verified<Manifest>, String> {
+) -> Result<Verified<Manifest>, ManifestError> {
     let keys = &shared.facts.release_keys;
     let verified = match keys.verify(signed, release) {
         Err(ManifestRejected::OtherRelease { named, .. }) if mutant!("believes-any-release") => {
@@ -32,16 +48,14 @@ pub(super) fn verify(
         }
         verified => verified,
     };
-    let manifest = verified.map_err(|rejected| rejected.to_string())?;
+    let manifest = verified?;
     check_floor(manifest.floor, shared.journal.floor)?;
     Ok(manifest)
 }
 
-pub(super) fn check_floor(floor: u64, highest: u64) -> Result<(), String> {
+pub(super) fn check_floor(floor: u64, highest: u64) -> Result<(), ManifestError> {
     if floor < highest {
-        return Err(format!(
-            "its rollback floor {floor} is below {highest}, the highest seen so far"
-        ));
+        return Err(ManifestError::FloorTooLow { floor, highest });
     }
     Ok(())
 }
@@ -49,21 +63,22 @@ pub(super) fn check_floor(floor: u64, highest: u64) -> Result<(), String> {
 pub(super) fn check_agent_version(
     manifest: &Manifest,
     required: &AgentVersion,
-) -> Result<(), String> {
+) -> Result<(), ManifestError> {
     let version = &manifest.agent.version;
     if version != required {
-        return Err(format!(
-            "it contains agent {version}, but the document requires {required}"
-        ));
+        return Err(ManifestError::OtherAgent {
+            contained: version.clone(),
+            required: required.clone(),
+        });
     }
     Ok(())
 }
 
-pub(super) fn check_template_engine(manifest: &Manifest) -> Result<(), String> {
+pub(super) fn check_template_engine(manifest: &Manifest) -> Result<(), ManifestError> {
     if let TemplateEngine::Unknown(engine) = &manifest.template_engine {
-        return Err(format!(
-            "its template is written for {engine}, which this agent does not know"
-        ));
+        return Err(ManifestError::UnknownTemplateEngine {
+            engine: engine.to_string(),
+        });
     }
     Ok(())
 }

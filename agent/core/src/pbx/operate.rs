@@ -365,13 +365,13 @@ impl OperationRunner {
     pub(super) fn handle_result(
         &mut self,
         shared: &mut Shared,
-        result: Result<TaskOutput, TaskFailure>,
+        mut result: Result<TaskOutput, TaskFailure>,
     ) {
         match &result {
             Ok(_) => shared.duties.succeed(Duty::Operation),
             Err(failure) => shared.fail_duty(Duty::Operation, &failure.message),
         }
-        let result = result.map_err(|TaskFailure { message, log_tail }| {
+        if let Err(TaskFailure { message, log_tail }) = &mut result {
             if let Some(running) = shared.journal.operation.as_deref() {
                 let work = work_of(running);
                 let message = message.clone();
@@ -379,15 +379,14 @@ impl OperationRunner {
             }
             // Prefer the host's log, which survives a crash, to the lines buffered here.
             if !log_tail.is_empty() {
-                self.step_state().log = log_tail;
+                self.step_state().log = std::mem::take(log_tail);
             }
-            message
-        });
+        }
         let time = shared.time();
         let progress = match result {
             result if self.is_testing_k3s(shared) => self.record_replacement_result(shared, result),
             Ok(output) => self.record_output(shared, output, time),
-            Err(message) => Err(message.into()),
+            Err(failure) => Err(failure.message.into()),
         };
         match progress {
             Ok(Progress::Complete) => self.complete_step(shared),
@@ -595,7 +594,8 @@ fn verified_image(
     release: &ReleaseVersion,
     signed: &SignedManifest,
 ) -> Result<(Image, u64), StepFailure> {
-    let manifest = manifest::verify(shared, release, signed).map_err(upgrade::rejected)?;
+    let manifest = manifest::verify(shared, release, signed)
+        .map_err(|error| upgrade::rejected(error.to_string()))?;
     let image = upgrade::image_of(&manifest, shared.facts.arch)?;
     Ok((image, manifest.floor))
 }

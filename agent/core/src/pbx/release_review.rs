@@ -10,8 +10,10 @@ use serde_json::Map;
 
 use super::addon::Requirements;
 use super::addon::object::{Object, ObjectId};
-use super::addon::render::{Inputs, render};
-use super::manifest::{PROGRAM_BYTES_MAX, check_agent_version, check_floor, check_template_engine};
+use super::addon::render::{Inputs, RenderError, render};
+use super::manifest::{
+    ManifestError, PROGRAM_BYTES_MAX, check_agent_version, check_floor, check_template_engine,
+};
 use super::steps::upgrade::{image_of, minor_of};
 use super::update::trust;
 
@@ -46,15 +48,15 @@ impl Rollout<'_> {
 
 /// Checks everything that needs neither the signatures, the downloads nor a cluster.
 pub fn review(manifest: &Manifest, rollout: Rollout<'_>) -> Vec<Finding> {
-    let mut rejections: Vec<_> = check_floor(manifest.floor, rollout.floor)
-        .err()
-        .into_iter()
-        .collect();
-    rejections.extend(
-        rollout
-            .agent_version
-            .and_then(|it| check_agent_version(manifest, it).err()),
-    );
+    let mut rejections = Vec::new();
+    if let Err(error) = check_floor(manifest.floor, rollout.floor) {
+        rejections.push(error.to_string());
+    }
+    if let Some(required) = rollout.agent_version
+        && let Err(error) = check_agent_version(manifest, required)
+    {
+        rejections.push(error.to_string());
+    }
     rejections.extend(artifact_problems(manifest, rollout.archs));
     for spec in rollout.addons.unwrap_or_default() {
         if spec.enabled && !has_addon(manifest, &spec.name) {
@@ -152,7 +154,7 @@ fn review_addons(manifest: &Manifest, rollout: Rollout<'_>) -> Vec<Finding> {
                     ids.join(", ")
                 ))));
             }
-            Err(error) if is_enabled => problems.push(error),
+            Err(error) if is_enabled => problems.push(error.to_string()),
             Err(error) if rollout.addons.is_none() => {
                 problems.push(format!("without the options of a document: {error}"));
             }
@@ -188,11 +190,20 @@ fn relation_problems(
     problems
 }
 
+/// Why an add-on's template yields no objects.
+#[derive(Debug, thiserror::Error)]
+enum TemplateError {
+    #[error(transparent)]
+    Manifest(#[from] ManifestError),
+    #[error(transparent)]
+    Render(#[from] RenderError),
+}
+
 fn render_addon(
     manifest: &Manifest,
     addon: &AddonTemplate,
     rollout: Rollout<'_>,
-) -> Result<Vec<Object>, String> {
+) -> Result<Vec<Object>, TemplateError> {
     check_template_engine(manifest)?;
     let spec = rollout.enabled(&addon.name);
     render(Inputs {
@@ -203,5 +214,5 @@ fn render_addon(
         cluster: rollout.cluster,
         release: &manifest.version,
     })
-    .map_err(|error| error.to_string())
+    .map_err(TemplateError::Render)
 }

@@ -10,6 +10,7 @@ use super::host_task::{Task, TaskOutput};
 use super::steps::common::{Progress, StepFailure};
 use super::verification::StartWatch;
 use crate::limits::Limits;
+use crate::machine::TaskFailure;
 use crate::time::Monotonic;
 
 /// The attempts at [`Task::UndoDatastore`].
@@ -115,7 +116,7 @@ impl Undo {
     /// Records the result of [`Self::task`]. The undo ends with the failure to report.
     pub(super) fn record(
         &mut self,
-        result: Result<TaskOutput, String>,
+        result: Result<TaskOutput, TaskFailure>,
         now: Monotonic,
         limits: &Limits,
     ) -> Result<Progress, StepFailure> {

@@ -27,7 +27,7 @@
 mod too_old;
 pub(super) mod trust;
 
-use protocol::id::{AgentVersion, ReleaseVersion};
+use protocol::id::{AgentVersion, Arch, ReleaseVersion};
 use protocol::mutant;
 use protocol::pbx::release::Manifest;
 use protocol::time::Timestamp;
@@ -52,7 +52,7 @@ use crate::time::Monotonic;
 pub(super) struct Updater {
     /// The binary that the document requires if it differs from the running one, or the reason why
     /// it is unavailable.
-    target: Option<Box<Result<UpdateTarget, String>>>,
+    target: Option<Box<Result<UpdateTarget, MissingBinary>>>,
     /// The release that the latest 426 response named.
     demand: Option<Box<Demand>>,
     retry: Option<Box<Retry>>,
@@ -67,6 +67,15 @@ pub(super) struct Updater {
 struct UpdateTarget {
     release: ReleaseVersion,
     program: Program,
+}
+
+/// A release has no agent for this node's architecture.
+#[derive(Debug, thiserror::Error)]
+#[error("release {release} has no agent {version} for {arch}")]
+struct MissingBinary {
+    release: ReleaseVersion,
+    version: AgentVersion,
+    arch: Arch,
 }
 
 /// The retry state after a failed host task.
@@ -229,7 +238,7 @@ impl Updater {
     /// (UPD-3).
     pub(super) fn error_message(&self, shared: &Shared) -> Option<String> {
         match self.target.as_deref()? {
-            Err(error) => Some(error.clone()),
+            Err(error) => Some(error.to_string()),
             Ok(target) => {
                 let version = &target.program.version;
                 let banned = ban_of(shared, version).map(|ban| ban.reason.to_string());
@@ -305,8 +314,8 @@ impl Updater {
                 return;
             };
             // The version is not banned, so that another release can correct its keys or signatures.
-            if let Err(message) = trust::check_new(&shared.facts.release_keys, trusted, signed) {
-                self.handle_task_failure(shared, step, work, message);
+            if let Err(error) = trust::check_new(&shared.facts.release_keys, trusted, signed) {
+                self.handle_task_failure(shared, step, work, error.to_string());
                 return;
             }
         }
@@ -579,16 +588,15 @@ fn ban_of<'a>(shared: &'a Shared, version: &AgentVersion) -> Option<&'a Ban> {
 }
 
 /// Selects this node's binary from a release (UPD-1).
-fn binary_of(shared: &Shared, manifest: &Manifest) -> Result<Program, String> {
+fn binary_of(shared: &Shared, manifest: &Manifest) -> Result<Program, MissingBinary> {
     let arch = shared.facts.arch;
     let version = &manifest.agent.version;
     let mut artifacts = manifest.agent.artifacts.iter();
     let artifact = artifacts.find(|artifact| artifact.arch == arch);
-    let artifact = artifact.ok_or_else(|| {
-        format!(
-            "release {} has no agent {version} for {arch}",
-            manifest.version
-        )
+    let artifact = artifact.ok_or_else(|| MissingBinary {
+        release: manifest.version.clone(),
+        version: version.clone(),
+        arch,
     })?;
     Ok(Program {
         version: version.clone(),

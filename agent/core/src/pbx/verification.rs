@@ -9,8 +9,9 @@ use protocol::mutant;
 
 use super::events::join_truncated;
 use super::host_task::{Task, TaskOutput};
-use super::steps::common::{Progress, unexpected_output};
+use super::steps::common::{Progress, StepFailure};
 use crate::limits::Limits;
+use crate::machine::TaskFailure;
 use crate::time::Monotonic;
 
 /// The checks that one run of k3s must pass.
@@ -52,6 +53,32 @@ pub struct KubeletStatus {
     pub heartbeat: Option<i64>,
 }
 
+/// Why a start of k3s has failed permanently.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum StartFailure {
+    #[error("k3s has stopped{}", exit_suffix(.exit_reason.as_deref()))]
+    Stopped { exit_reason: Option<String> },
+    #[error("k3s keeps exiting{}", exit_suffix(.exit_reason.as_deref()))]
+    KeepsExiting { exit_reason: Option<String> },
+    #[error("k3s did not become healthy in time: {problem}")]
+    TimedOut { problem: String },
+    #[error("unexpected task result: {name}")]
+    UnexpectedOutput { name: &'static str },
+}
+
+impl From<StartFailure> for StepFailure {
+    fn from(failure: StartFailure) -> Self {
+        failure.to_string().into()
+    }
+}
+
+fn exit_suffix(exit_reason: Option<&str>) -> String {
+    match exit_reason {
+        Some(reason) => format!(": {reason}"),
+        None => "; see `journalctl -u k3s`".to_owned(),
+    }
+}
+
 /// Follows one start of k3s until it is healthy.
 #[derive(Debug, Default)]
 pub(super) struct StartWatch {
@@ -78,10 +105,10 @@ impl StartWatch {
     /// Records the result of a check, and returns whether k3s is healthy. An error is final.
     pub(super) fn record(
         &mut self,
-        result: Result<TaskOutput, String>,
+        result: Result<TaskOutput, TaskFailure>,
         now: Monotonic,
         limits: &Limits,
-    ) -> Result<bool, String> {
+    ) -> Result<bool, StartFailure> {
         let deadline = *self
             .deadline
             .get_or_insert(now.plus_ms(limits.return_after_ms));
@@ -90,13 +117,15 @@ impl StartWatch {
                 self.count_exit(&status)?;
                 self.problem(status.cluster)
             }
-            Ok(output) => return Err(unexpected_output(&output).message),
-            Err(cause) => Some(cause),
+            Ok(output) => {
+                return Err(StartFailure::UnexpectedOutput {
+                    name: output.name(),
+                });
+            }
+            Err(failure) => Some(failure.message),
         };
         match problem {
-            Some(problem) if now >= deadline => {
-                Err(format!("k3s did not become healthy in time: {problem}"))
-            }
+            Some(problem) if now >= deadline => Err(StartFailure::TimedOut { problem }),
             Some(_) => Ok(false),
             None => {
                 self.passes += 1;
@@ -109,14 +138,12 @@ impl StartWatch {
         }
     }
 
-    fn count_exit(&mut self, status: &K3sStatus) -> Result<(), String> {
-        let with_reason = |text: &str| match &status.exit_reason {
-            Some(reason) => format!("{text}: {reason}"),
-            None => format!("{text}; see `journalctl -u k3s`"),
-        };
+    fn count_exit(&mut self, status: &K3sStatus) -> Result<(), StartFailure> {
         // After a power cut, the agent can start before k3s does.
         if !status.is_running && (self.invocation.is_some() || status.invocation.is_some()) {
-            return Err(with_reason("k3s has stopped"));
+            return Err(StartFailure::Stopped {
+                exit_reason: status.exit_reason.clone(),
+            });
         }
         if status.invocation.is_some() && status.invocation != self.invocation {
             self.exits += u32::from(self.invocation.is_some());
@@ -124,7 +151,9 @@ impl StartWatch {
             (self.baseline, self.passes, self.has_kubelet_reported) = (None, 0, false);
         }
         if self.keeps_exiting() {
-            Err(with_reason("k3s keeps exiting"))
+            Err(StartFailure::KeepsExiting {
+                exit_reason: status.exit_reason.clone(),
+            })
         } else {
             Ok(())
         }
@@ -204,26 +233,32 @@ impl Verification {
     /// Records the result of [`Self::task`]. An error fails the operation.
     pub(super) fn record(
         &mut self,
-        result: Result<TaskOutput, String>,
+        result: Result<TaskOutput, TaskFailure>,
         now: Monotonic,
         limits: &Limits,
-    ) -> Result<Progress, String> {
+    ) -> Result<Progress, StepFailure> {
         // The agent restarted during the undo, and this k3s may already run with the previous data.
         if let Ok(TaskOutput::K3sChecked(status)) = &result
             && let Some(cause) = &status.failure
         {
-            return Err(cause.clone());
+            return Err(cause.clone().into());
         }
-        let second = |cause| format!("at its second start, {cause}");
+        let at_second_start = |cause: String| format!("at its second start, {cause}");
         let pending = Ok(Progress::ContinueAfter(limits.health_look_ms));
         *self = match self {
-            Self::FirstStart(watch) => match watch.record(result, now, limits)? {
-                true if mutant!("skips-the-second-start") => Self::Commit(Vec::new()),
-                true => Self::Restart,
-                false => return pending,
-            },
+            Self::FirstStart(watch) => {
+                if !watch.record(result, now, limits)? {
+                    return pending;
+                }
+                if mutant!("skips-the-second-start") {
+                    Self::Commit(Vec::new())
+                } else {
+                    Self::Restart
+                }
+            }
             Self::Restart => {
-                let is_second = result.map_err(second)? != TaskOutput::RestartDeferred;
+                let output = result.map_err(|failure| at_second_start(failure.message))?;
+                let is_second = output != TaskOutput::RestartDeferred;
                 let watch = StartWatch {
                     waits_for_node: true,
                     ..StartWatch::default()
@@ -231,16 +266,26 @@ impl Verification {
                 Self::LastStart { watch, is_second }
             }
             Self::LastStart { watch, is_second } => {
-                let explain = |cause| if *is_second { second(cause) } else { cause };
+                let explain = |failure: StartFailure| {
+                    if *is_second {
+                        at_second_start(failure.to_string())
+                    } else {
+                        failure.to_string()
+                    }
+                };
                 if !watch.record(result, now, limits).map_err(explain)? {
                     return pending;
                 }
                 let is_silent = watch.kubelet().is_some() && !watch.has_kubelet_reported;
-                let finding = is_silent.then(|| "its kubelet does not report".to_owned());
-                Self::Commit(finding.into_iter().collect::<Vec<_>>())
+                let mut findings = Vec::new();
+                if is_silent {
+                    findings.push("its kubelet does not report".to_owned());
+                }
+                Self::Commit(findings)
             }
             Self::Commit(findings) => {
-                if let TaskOutput::Committed(more) = result? {
+                let output = result.map_err(|failure| failure.message)?;
+                if let TaskOutput::Committed(more) = output {
                     findings.extend(more);
                 }
                 return Ok(Progress::Complete);
@@ -291,7 +336,7 @@ mod tests {
             let now = Monotonic::from_ms(check.unsigned_abs() * limits.health_look_ms);
             match watch.record(Ok(TaskOutput::K3sChecked(status.into())), now, &limits) {
                 Ok(false) => None,
-                result => Some((check, result.err())),
+                result => Some((check, result.err().map(|failure| failure.to_string()))),
             }
         });
         end.unwrap()

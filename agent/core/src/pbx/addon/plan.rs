@@ -45,7 +45,7 @@ use crate::log_event::LogEvent;
 use crate::machine::TaskFailure;
 use crate::pbx::durable::AcceptedDocument;
 use crate::pbx::host_task::{PlatformLookupFailure, Task, TaskOutput};
-use crate::pbx::manifest::check_template_engine;
+use crate::pbx::manifest::{ManifestError, check_template_engine};
 use crate::pbx::shared::Shared;
 use crate::pbx::task::DeletionTarget;
 
@@ -863,13 +863,45 @@ impl Round {
     }
 }
 
+/// Why an add-on's objects must not be applied.
+#[derive(Debug, thiserror::Error)]
+enum InvalidAddon {
+    #[error("the release has no manifest")]
+    NoManifest,
+    #[error("the release has no such add-on")]
+    NotInRelease,
+    #[error(transparent)]
+    Manifest(#[from] ManifestError),
+    #[error(transparent)]
+    Render(#[from] RenderError),
+    #[error("the template no longer contains {id}; the object is kept")]
+    ObjectDropped { id: ObjectId },
+    #[error("{id} belongs to add-on {owner}")]
+    OtherOwner { id: ObjectId, owner: AddonName },
+    #[error("its template moves {id} from API group {old} to {new}; it is kept where it is")]
+    ApiGroupChanged {
+        id: ObjectId,
+        old: String,
+        new: String,
+    },
+    #[error(
+        "its template moves the release of {id} from namespace {old} to {new}; it is kept where it is"
+    )]
+    NamespaceChanged {
+        id: ObjectId,
+        old: String,
+        new: String,
+    },
+}
+
+/// Compares, applies and deletes an add-on's objects.
 impl Round {
     /// Renders an add-on's desired objects and compares them with the cluster.
     fn compare(&mut self, shared: &Shared, desired: &DesiredState, name: &AddonName) -> Comparison {
         self.defers_platform = false;
         self.objects = match self.render_objects(shared, desired, name) {
             Ok(objects) => objects,
-            Err(error) => return Comparison::Invalid(error),
+            Err(error) => return Comparison::Invalid(error.to_string()),
         };
         if self.is_up_to_date(shared, name, &self.objects) {
             return Comparison::Same;
@@ -904,17 +936,16 @@ impl Round {
         shared: &Shared,
         desired: &DesiredState,
         name: &AddonName,
-    ) -> Result<Vec<Object>, String> {
+    ) -> Result<Vec<Object>, InvalidAddon> {
         let Some(manifest) = &self.manifest else {
-            return Err("the release has no manifest".to_owned());
+            return Err(InvalidAddon::NoManifest);
         };
         // rule WIRE-5: only the add-ons fail, not the whole document.
         check_template_engine(manifest)?;
         let (Some(template), Some(spec)) = (self.template(name), spec(desired, name)) else {
-            return Err("the release has no such add-on".to_owned());
+            return Err(InvalidAddon::NotInRelease);
         };
-        let mut objects = render_template(shared, manifest, template, Some(spec))
-            .map_err(|error| error.to_string())?;
+        let mut objects = render_template(shared, manifest, template, Some(spec))?;
         for object in &mut objects {
             self.check_ownership(shared, name, object)?;
             self.set_failure_handling(shared, name, object);
@@ -926,10 +957,9 @@ impl Round {
         if let Some((dropped, _)) =
             owned.find(|(observed, _)| !objects.iter().any(|it| it.id == observed.id))
         {
-            return Err(format!(
-                "the template no longer contains {}; the object is kept",
-                dropped.id
-            ));
+            return Err(InvalidAddon::ObjectDropped {
+                id: dropped.id.clone(),
+            });
         }
         Ok(objects)
     }
@@ -941,7 +971,7 @@ impl Round {
         shared: &Shared,
         name: &AddonName,
         object: &Object,
-    ) -> Result<(), String> {
+    ) -> Result<(), InvalidAddon> {
         let id = &object.id;
         let mut others = shared
             .journal
@@ -953,26 +983,31 @@ impl Round {
             theirs.any(|(observed, _)| observed.id == *id)
         });
         if let Some(owner) = owner {
-            return Err(format!("{id} belongs to add-on {}", owner.name));
+            return Err(InvalidAddon::OtherOwner {
+                id: id.clone(),
+                owner: owner.name.clone(),
+            });
         }
         let mut owned = self.objects_of(shared, name);
         let existing = owned.find(|(observed, _)| observed.id == *id);
         if let Some((observed, _)) = existing
             && observed.id.api_group() != id.api_group()
         {
-            return Err(format!(
-                "its template moves {id} from API group {} to {}; it is kept where it is",
-                observed.id.api_group(),
-                id.api_group()
-            ));
+            return Err(InvalidAddon::ApiGroupChanged {
+                id: id.clone(),
+                old: observed.id.api_group().to_owned(),
+                new: id.api_group().to_owned(),
+            });
         }
         let old_namespace = existing.and_then(|(_, record)| record.release_namespace.as_deref());
         // An empty `targetNamespace` means the chart's own.
         let old_namespace = old_namespace.map(|it| if it.is_empty() { NAMESPACE } else { it });
         match (old_namespace, object.release_namespace()) {
-            (Some(old), Some(new)) if old != new => Err(format!(
-                "its template moves the release of {id} from namespace {old} to {new}; it is kept where it is"
-            )),
+            (Some(old), Some(new)) if old != new => Err(InvalidAddon::NamespaceChanged {
+                id: id.clone(),
+                old: old.to_owned(),
+                new: new.to_owned(),
+            }),
             _ => Ok(()),
         }
     }

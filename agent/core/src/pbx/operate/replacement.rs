@@ -6,7 +6,7 @@ use protocol::mutant;
 use protocol::pbx::operation::{Reason, Step};
 
 use super::{OperationRunner, Wait};
-use crate::machine::LogLine;
+use crate::machine::{LogLine, TaskFailure};
 use crate::pbx::durable::StepData;
 use crate::pbx::host_task::{Task, TaskOutput};
 use crate::pbx::shared::Shared;
@@ -78,7 +78,7 @@ impl OperationRunner {
     pub(super) fn record_replacement_result(
         &mut self,
         shared: &mut Shared,
-        result: Result<TaskOutput, String>,
+        result: Result<TaskOutput, TaskFailure>,
     ) -> Result<Progress, StepFailure> {
         let now = shared.now.monotonic;
         let limits = Arc::clone(&shared.facts.limits);

@@ -294,8 +294,7 @@ fn check_preconditions(facts: &NodeFacts, image: &Image) -> Result<(), StepFailu
         let free = facts.boot_bytes_free;
         format!("the boot partition has {free} bytes free, and the image needs {needed}")
     } else {
-        return check_version_step(&facts.k3s_version, &image.k3s_version)
-            .map_err(StepFailure::from);
+        return check_version_step(&facts.k3s_version, &image.k3s_version);
     };
     Err(message.into())
 }
@@ -329,7 +328,7 @@ fn temporary_blocker(facts: &NodeFacts) -> Option<String> {
 
 /// Allows only the same or the next k3s minor version. Other changes are unsupported and cannot be
 /// undone.
-fn check_version_step(from: &str, to: &str) -> Result<(), String> {
+fn check_version_step(from: &str, to: &str) -> Result<(), StepFailure> {
     match (minor_of(from), minor_of(to)) {
         (Some((major, minor)), Some(next))
             if next == (major, minor) || next == (major, minor + 1) =>
@@ -338,7 +337,8 @@ fn check_version_step(from: &str, to: &str) -> Result<(), String> {
         }
         _ => Err(format!(
             "k3s cannot go from {from} to {to}: only to the same minor version or the next"
-        )),
+        )
+        .into()),
     }
 }
 

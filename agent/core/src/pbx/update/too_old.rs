@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
-use protocol::id::ReleaseVersion;
+use protocol::id::{AgentVersion, ReleaseVersion};
 use protocol::mutant;
 use protocol::verified::SignedManifest;
 
-use super::{Updater, ban_of, begin, binary_of, is_past_arming};
+use super::{MissingBinary, Updater, ban_of, begin, binary_of, is_past_arming};
 use crate::log_event::LogEvent;
 use crate::pbx::durable::{BanReason, RejectedRelease};
-use crate::pbx::manifest;
+use crate::pbx::manifest::{self, ManifestError};
 use crate::pbx::shared::Shared;
 use crate::pbx::task::Program;
 use crate::time::Monotonic;
@@ -28,6 +28,22 @@ enum DemandState {
     /// Only a successful sync gives the portal's time, so this block ends by the monotonic clock.
     Blocked {
         until: Monotonic,
+    },
+}
+
+/// Why the agent cannot update to a release that a 426 response named.
+#[derive(Debug, thiserror::Error)]
+enum UnusableRelease {
+    #[error(transparent)]
+    Manifest(#[from] ManifestError),
+    #[error(transparent)]
+    MissingBinary(#[from] MissingBinary),
+    #[error("it contains agent {version}, which is already running")]
+    AlreadyRunning { version: AgentVersion },
+    #[error("it contains agent {version}, which is blocked: {reason}")]
+    Banned {
+        version: AgentVersion,
+        reason: BanReason,
     },
 }
 
@@ -120,7 +136,7 @@ impl Updater {
                     begin(shared, release.clone(), program, true);
                 }
             }
-            Err(error) => self.reject(shared, release, error),
+            Err(error) => self.reject(shared, release, error.to_string()),
         }
     }
 
@@ -172,19 +188,19 @@ fn verified_binary(
     shared: &Shared,
     release: &ReleaseVersion,
     signed: &SignedManifest,
-) -> Result<(Program, u64), String> {
+) -> Result<(Program, u64), UnusableRelease> {
     let manifest = manifest::verify(shared, release, signed)?;
     let version = &manifest.agent.version;
     if *version == shared.facts.agent_version {
-        return Err(format!(
-            "it contains agent {version}, which is already running"
-        ));
+        return Err(UnusableRelease::AlreadyRunning {
+            version: version.clone(),
+        });
     }
     if let Some(ban) = ban_of(shared, version) {
-        return Err(format!(
-            "it contains agent {version}, which is blocked: {}",
-            ban.reason
-        ));
+        return Err(UnusableRelease::Banned {
+            version: version.clone(),
+            reason: ban.reason.clone(),
+        });
     }
     Ok((binary_of(shared, &manifest)?, manifest.floor))
 }

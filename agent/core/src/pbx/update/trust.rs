@@ -3,6 +3,19 @@
 use protocol::id::{KeyId, ReleaseVersion};
 use protocol::verified::{ManifestRejected, ReleaseKeys, SignedManifest};
 
+/// A new binary trusts none of the keys that signed its release.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the new binary trusts no key that signed its release (trusted: {}; signed by: {}), \
+     so it could never be updated; publish a build with a signing key in PBX_RELEASE_KEYS",
+    list(.trusted),
+    list(.signers)
+)]
+pub(in crate::pbx) struct NoTrustedSigner {
+    trusted: Vec<KeyId>,
+    signers: Vec<KeyId>,
+}
+
 /// Before the swap: one of the keys that the new binary trusts must have signed the release.
 ///
 /// A binary prints only the IDs of its keys. For a key that is not among `own`, the envelope's key hint therefore stands in for the
@@ -11,7 +24,7 @@ pub(in crate::pbx) fn check_new(
     own: &ReleaseKeys,
     trusted: &[KeyId],
     signed: &SignedManifest,
-) -> Result<(), String> {
+) -> Result<(), NoTrustedSigner> {
     let hints = signed
         .signatures
         .iter()
@@ -21,12 +34,10 @@ pub(in crate::pbx) fn check_new(
     if signers.iter().any(|signer| trusted.contains(signer)) {
         return Ok(());
     }
-    Err(format!(
-        "the new binary trusts no key that signed its release (trusted: {}; signed by: {}), so it could never be updated; \
-         publish a build with a signing key in PBX_RELEASE_KEYS",
-        list(trusted),
-        list(&signers)
-    ))
+    Err(NoTrustedSigner {
+        trusted: trusted.to_vec(),
+        signers,
+    })
 }
 
 /// Before the commit, by the new binary itself. Its predecessor may have relied on a hint, or been too old to check.
