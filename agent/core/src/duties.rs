@@ -21,10 +21,14 @@ const ERROR_CHARS_MAX: usize = 700;
 
 /// The duties that have failed recently or are taking long. Without any, it is one null pointer.
 #[derive(Debug)]
-pub struct Duties<D>(Option<Box<Histories<D>>>);
+pub struct Duties<D> {
+    histories: Option<Box<Histories<D>>>,
+}
 
 #[derive(Debug)]
-struct Histories<D>(Vec<(D, History)>);
+struct Histories<D> {
+    entries: Vec<(D, History)>,
+}
 
 #[derive(Debug, Default)]
 struct History {
@@ -100,7 +104,7 @@ impl History {
 
 impl<D> Default for Duties<D> {
     fn default() -> Self {
-        Self(None)
+        Self { histories: None }
     }
 }
 
@@ -182,32 +186,40 @@ impl<D: Copy + Eq> Duties<D> {
     }
 
     fn histories(&self) -> &[(D, History)] {
-        self.0.as_deref().map_or(&[], |histories| &histories.0)
+        self.histories
+            .as_deref()
+            .map_or(&[], |histories| &histories.entries)
     }
 
     fn find(&mut self, duty: D) -> Option<&mut History> {
-        let histories = &mut self.0.as_deref_mut()?.0;
+        let histories = &mut self.histories.as_deref_mut()?.entries;
         let (_, history) = histories.iter_mut().find(|(known, _)| *known == duty)?;
         Some(history)
     }
 
     fn find_or_insert(&mut self, duty: D) -> &mut History {
-        let Histories(histories) = &mut **self
-            .0
-            .get_or_insert_with(|| Box::new(Histories(Vec::new())));
+        let Histories { entries: histories } = &mut **self.histories.get_or_insert_with(|| {
+            Box::new(Histories {
+                entries: Vec::new(),
+            })
+        });
         let position = histories.iter().position(|(known, _)| *known == duty);
         let index = position.unwrap_or_else(|| {
             histories.push((duty, History::default()));
             histories.len() - 1
         });
-        &mut histories[index].1
+        let (_, history) = &mut histories[index];
+        history
     }
 
     fn retain_histories(&mut self, mut keeps: impl FnMut(D, &History) -> bool) {
-        if let Some(histories) = &mut self.0 {
-            histories.0.retain(|(duty, history)| keeps(*duty, history));
+        if let Some(histories) = &mut self.histories {
+            histories
+                .entries
+                .retain(|(duty, history)| keeps(*duty, history));
         }
-        self.0.take_if(|histories| histories.0.is_empty());
+        self.histories
+            .take_if(|histories| histories.entries.is_empty());
     }
 }
 
@@ -289,6 +301,6 @@ mod tests {
         duties.expire(minute(34), LIMITS);
         assert!(duties.is_failing(()));
         duties.expire(minute(35), LIMITS);
-        assert!(duties.0.is_none());
+        assert!(duties.histories.is_none());
     }
 }

@@ -512,7 +512,7 @@ impl Apply {
                 .expiry(domain)
                 .filter(|it| self.skipped.contains(it))
             {
-                let (file, _) = host_state.certificate_files(domain);
+                let file = host_state.certificate_path(domain);
                 self.expired_certificates.insert(file, problem);
             }
         }

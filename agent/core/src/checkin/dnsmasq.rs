@@ -99,7 +99,7 @@ pub(super) fn desired_files(
         Some(forwarders) => servers(forwarders, &mut skipped),
         None => Some(String::new()),
     };
-    let [leases, hosts] = hosts(&site.get("nodes").items()?, &domain, &mut skipped);
+    let HostLists { leases, hosts } = hosts(&site.get("nodes").items()?, &domain, &mut skipped);
     let lists = LISTS
         .into_iter()
         .zip([Some(leases), Some(hosts), gateway, servers])
@@ -113,7 +113,7 @@ pub(super) fn desired_files(
         files: std::iter::once(File::world_readable(PATH, main))
             .chain(lists)
             .collect(),
-        lacking: skipped.0,
+        lacking: skipped.reasons,
         ..DesiredFiles::default()
     })
 }
@@ -162,8 +162,15 @@ fn servers(field: &Field<'_>, skipped: &mut Skipped) -> Option<String> {
         .ok_or_else(|| field.error("it has no valid name server")))
 }
 
-/// The static leases and the host names.
-fn hosts(nodes: &[Field<'_>], domain: &str, skipped: &mut Skipped) -> [String; 2] {
+/// The content of the list files that have an entry for each node and container.
+struct HostLists {
+    /// The static DHCP leases.
+    leases: String,
+    /// The addresses of the host names.
+    hosts: String,
+}
+
+fn hosts(nodes: &[Field<'_>], domain: &str, skipped: &mut Skipped) -> HostLists {
     let containers: Vec<_> = nodes
         .iter()
         .filter_map(|node| skipped.ok(node.get("containers").items()))
@@ -191,5 +198,5 @@ fn hosts(nodes: &[Field<'_>], domain: &str, skipped: &mut Skipped) -> [String; 2
             leases += &format!("{mac},{address}\n");
         }
     }
-    [leases, hosts]
+    HostLists { leases, hosts }
 }

@@ -119,7 +119,9 @@ impl<'a> Field<'a> {
 
 /// The reasons for which entries were skipped.
 #[derive(Default)]
-pub(super) struct Skipped(pub(super) Vec<String>);
+pub(super) struct Skipped {
+    pub(super) reasons: Vec<String>,
+}
 
 impl Skipped {
     /// Returns the value, or records the error.
@@ -135,7 +137,7 @@ impl Skipped {
                     RenderError::Part(part) => part.to_string(),
                     other => other.to_string(),
                 };
-                self.0.push(if name.is_empty() {
+                self.reasons.push(if name.is_empty() {
                     reason
                 } else {
                     format!("{reason} ({name})")

@@ -201,12 +201,18 @@ impl HostState {
         )
     }
 
+    /// The path of a domain's certificate.
+    pub(super) fn certificate_path(&self, domain: &str) -> String {
+        let (certificate, _) = self.certificate_files(domain);
+        certificate
+    }
+
     /// Describes a certificate that has expired.
     pub(super) fn expiry(&self, domain: &str) -> Option<String> {
         let at = self.certificate_details.get(domain)?.expired_at?;
         Some(format!(
             "{} expired at {at}, and is served until you renew it",
-            self.certificate_files(domain).0
+            self.certificate_path(domain)
         ))
     }
 

@@ -36,16 +36,22 @@ use super::render::{DesiredFiles, RenderError, render_template};
 use super::task::{DirectorySpec, File};
 use super::values::{self, has_implicit_tls, name, pem, plain, printable, relay};
 
-/// The files and queries of the tables that Postfix always needs.
-const ACCOUNT_TABLES: [(&str, &str); 2] = [
-    (
-        "/etc/postfix/sql/senders.cf",
-        "SELECT login FROM mail_senders_v WHERE sender = '%s'",
-    ),
-    (
-        "/etc/postfix/sql/mailboxes.cf",
-        "SELECT 1 FROM mail_recipients_v WHERE recipient = '%s'",
-    ),
+/// One of Postfix's SQL lookup tables.
+struct AccountTable {
+    path: &'static str,
+    query: &'static str,
+}
+
+/// The tables that Postfix always needs.
+const ACCOUNT_TABLES: [AccountTable; 2] = [
+    AccountTable {
+        path: "/etc/postfix/sql/senders.cf",
+        query: "SELECT login FROM mail_senders_v WHERE sender = '%s'",
+    },
+    AccountTable {
+        path: "/etc/postfix/sql/mailboxes.cf",
+        query: "SELECT 1 FROM mail_recipients_v WHERE recipient = '%s'",
+    },
 ];
 
 pub(super) const OPENDKIM_CONF: &str = "/etc/opendkim.conf";
@@ -94,7 +100,7 @@ pub(super) fn inspect_request(
             request.probes.push(Probe::SaslModules);
             request
                 .probes
-                .extend(ACCOUNT_TABLES.map(|(_, query)| tables.probe(query)));
+                .extend(ACCOUNT_TABLES.map(|table| tables.probe(table.query)));
         }
         _ => {}
     }
@@ -138,7 +144,7 @@ pub(super) fn desired_files(
     };
     let mut desired = render(&mail, facts, host_state)?;
     let skipped = skipped.remove(&service).unwrap_or_default();
-    desired.lacking.splice(..0, skipped.0);
+    desired.lacking.splice(..0, skipped.reasons);
     Ok(desired)
 }
 
@@ -384,8 +390,8 @@ pub(super) fn postfix(
         secret("/etc/postfix/sasl_passwd", relay.credentials),
     ];
     let mut problems = [certificates.problems, relay.problems, forwarding.problems].concat();
-    for (_, query) in ACCOUNT_TABLES {
-        if let Some(Err(error)) = host_state.probe_result(&tables.probe(query)) {
+    for table in ACCOUNT_TABLES {
+        if let Some(Err(error)) = host_state.probe_result(&tables.probe(table.query)) {
             problems.push(format!("cannot query the mail database: {error}"));
         }
     }
@@ -393,7 +399,7 @@ pub(super) fn postfix(
     Ok(DesiredFiles {
         files: files
             .into_iter()
-            .chain(ACCOUNT_TABLES.map(|(path, query)| tables.file(path, query)))
+            .chain(ACCOUNT_TABLES.map(|table| tables.file(table.path, table.query)))
             .chain(forwarding.files)
             .chain(chains.into_values())
             .collect(),

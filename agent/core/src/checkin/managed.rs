@@ -22,9 +22,7 @@ pub struct ManagedService {
     idle_reason: fn(&RawSnapshot) -> Option<String>,
     /// Renders the service's files.
     pub wants: fn(&RawSnapshot, &BootFacts, &HostState) -> Result<DesiredFiles, RenderError>,
-    /// The file to test before it is replaced, and the test command without its final path argument
-    /// (SVC-5).
-    test: Option<(&'static str, &'static [&'static str])>,
+    test: Option<FileTest>,
     /// Commands that must succeed once the files are at their final paths. They also run after a
     /// rollback.
     pub settles: &'static [&'static [&'static str]],
@@ -37,6 +35,14 @@ pub struct ManagedService {
     pub is_switched: bool,
 }
 
+/// The test that a service's main file must pass before it is replaced (SVC-5).
+#[derive(Debug, Clone, Copy)]
+struct FileTest {
+    path: &'static str,
+    /// The command without its last argument, which is the path of the staged file.
+    command: &'static [&'static str],
+}
+
 /// All managed services, in the order in which they are applied.
 pub const MANAGED: &[ManagedService] = &[
     ManagedService {
@@ -46,7 +52,10 @@ pub const MANAGED: &[ManagedService] = &[
         looks: nginx::inspect_request,
         idle_reason: |_| None,
         wants: nginx::desired_files,
-        test: Some((nginx::PATH, &["nginx", "-q", "-t", "-c"])),
+        test: Some(FileTest {
+            path: nginx::PATH,
+            command: &["nginx", "-q", "-t", "-c"],
+        }),
         settles: &[],
         load: |_| Load::Reload,
         after: None,
@@ -59,7 +68,10 @@ pub const MANAGED: &[ManagedService] = &[
         looks: dnsmasq::inspect_request,
         idle_reason: dnsmasq::idle_reason,
         wants: dnsmasq::desired_files,
-        test: Some((dnsmasq::PATH, &["dnsmasq", "--test", "-C"])),
+        test: Some(FileTest {
+            path: dnsmasq::PATH,
+            command: &["dnsmasq", "--test", "-C"],
+        }),
         settles: &[],
         load: |changed| {
             let main = changed.iter().any(|file| file.path == dnsmasq::PATH);
@@ -107,7 +119,10 @@ pub const MANAGED: &[ManagedService] = &[
         wants: |snapshot, facts, host_state| {
             mail::desired_files(snapshot, facts, host_state, Service::Dovecot, mail::dovecot)
         },
-        test: Some(("/etc/dovecot/dovecot.conf", &["doveconf", "-n", "-c"])),
+        test: Some(FileTest {
+            path: "/etc/dovecot/dovecot.conf",
+            command: &["doveconf", "-n", "-c"],
+        }),
         settles: &[],
         load: |_| Load::Command,
         after: Some(&["doveadm", "auth", "cache", "flush"]),
@@ -188,10 +203,10 @@ impl ManagedService {
     /// The command that tests the staged main file; `None` if that file is unchanged or the service
     /// has no such test.
     pub fn test_command(&self, changed: &[File]) -> Option<Vec<String>> {
-        let (main, args) = self.test?;
-        changed.iter().find(|file| file.path == main)?;
-        let args = args.iter().map(|arg| (*arg).to_owned());
-        Some(args.chain([staged(main)]).collect())
+        let test = self.test?;
+        changed.iter().find(|file| file.path == test.path)?;
+        let args = test.command.iter().map(|arg| (*arg).to_owned());
+        Some(args.chain([staged(test.path)]).collect())
     }
 }
 

@@ -104,7 +104,7 @@ pub(super) fn desired_files(
             .map(|domain| {
                 (
                     domain.as_str(),
-                    recorded_mark(loaded, &host_state.certificate_files(domain).0),
+                    recorded_mark(loaded, &host_state.certificate_path(domain)),
                 )
             })
             .collect::<BTreeMap<_, _>>();
@@ -140,9 +140,9 @@ pub(super) fn desired_files(
     let keep_current =
         host_state.nginx_runs && is_degraded && host_state.has_file(&render(&current)?);
     let loaded = if keep_current { &current } else { "" };
-    let mut problems = [entries.skipped.0.clone(), port_problems].concat();
+    let mut problems = [entries.skipped.reasons.clone(), port_problems].concat();
     for (domain, reason) in &host_state.no_certificate {
-        let suffix = recorded_mark(loaded, &host_state.certificate_files(domain).0).map_or(
+        let suffix = recorded_mark(loaded, &host_state.certificate_path(domain)).map_or(
             "",
             |_| "; nginx keeps the loaded certificate until it restarts",
         );

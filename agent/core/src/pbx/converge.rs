@@ -60,6 +60,13 @@ pub(super) struct Converger {
     retry_jitter: SeededRng,
 }
 
+/// A host task, with the document and the step that it belongs to.
+pub(super) struct DocumentTask {
+    pub(super) accepted: Arc<AcceptedDocument>,
+    pub(super) step: DocumentStep,
+    pub(super) task: Recorded<Task>,
+}
+
 /// The progress of applying a document.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct ApplyProgress {
@@ -451,10 +458,7 @@ impl Converger {
     }
 
     /// The next host task, if the document is on disk and no wait is in progress.
-    pub(super) fn task(
-        &mut self,
-        shared: &Shared,
-    ) -> Option<(Arc<AcceptedDocument>, DocumentStep, Recorded<Task>)> {
+    pub(super) fn task(&mut self, shared: &Shared) -> Option<DocumentTask> {
         if self.retry_at.is_some() || !self.is_manifest_trusted() {
             return None;
         }
@@ -496,7 +500,11 @@ impl Converger {
             work,
             attempt: self.retry.failures() + 1,
         };
-        Some((accepted, step, shared.journal.recorded(record, task)?))
+        Some(DocumentTask {
+            accepted,
+            step,
+            task: shared.journal.recorded(record, task)?,
+        })
     }
 
     /// Handles a task's result by advancing to the next step or scheduling a retry.

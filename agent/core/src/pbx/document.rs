@@ -31,13 +31,19 @@ pub(super) struct DocumentIntake {
     candidate: Option<Box<Candidate>>,
     /// The last rejected document.
     rejected: Option<RejectedDocument>,
-    /// The release whose manifest request the portal has permanently rejected, and the error code
-    /// (ANS-2).
-    abandoned: Option<Box<(ReleaseVersion, String)>>,
+    abandoned: Option<Box<AbandonedRequest>>,
     /// The attempt history of the manifest request, and its release. Several documents may name the
     /// same release.
     pub(super) history: RequestHistory,
     history_release: Option<ReleaseVersion>,
+}
+
+/// A manifest request that the portal has permanently rejected (ANS-2).
+#[derive(Debug)]
+struct AbandonedRequest {
+    release: ReleaseVersion,
+    /// The problem code, or the HTTP status if there was none.
+    code: String,
 }
 
 /// The document status for reports.
@@ -277,7 +283,7 @@ impl DocumentIntake {
         raw: &RawJson,
         desired: DesiredState,
     ) {
-        if let Some((release, code)) = self.abandoned.as_deref() {
+        if let Some(AbandonedRequest { release, code }) = self.abandoned.as_deref() {
             if *release == desired.release {
                 let message = format!("the manifest of release {release} was refused: {code}");
                 self.set_status(
@@ -330,13 +336,14 @@ impl DocumentIntake {
     /// Handles a release named by a 426 response. A different release that was abandoned may then
     /// be requested again (ANS-2).
     pub(super) fn handle_named_release(&mut self, release: &ReleaseVersion) {
-        self.abandoned.take_if(|abandoned| abandoned.0 != *release);
+        self.abandoned
+            .take_if(|abandoned| abandoned.release != *release);
     }
 
     /// The error code, if requests for this release's manifest were abandoned (ANS-2).
     pub(super) fn abandoned_code(&self, release: &ReleaseVersion) -> Option<&str> {
-        let (abandoned, code) = self.abandoned.as_deref()?;
-        (abandoned == release).then_some(code)
+        let abandoned = self.abandoned.as_deref()?;
+        (abandoned.release == *release).then_some(&abandoned.code)
     }
 
     /// The release whose manifest must be requested.
@@ -411,7 +418,10 @@ impl DocumentIntake {
                 "the manifest of release {release} was refused: {}",
                 bad_request.code
             );
-            self.abandoned = Some(Box::new((release.clone(), bad_request.code)));
+            self.abandoned = Some(Box::new(AbandonedRequest {
+                release: release.clone(),
+                code: bad_request.code,
+            }));
             if self
                 .candidate
                 .as_deref()

@@ -42,9 +42,16 @@ pub(super) struct Shared {
     /// Set for a host that knows only the released tasks, and so can neither verify nor undo a restore or a rejoin.
     pub(super) has_released_host: bool,
     /// The portal's time in the last sync response, and when that arrived.
-    pub(super) last_portal_time: Option<(Timestamp, Monotonic)>,
+    pub(super) last_portal_time: Option<PortalTime>,
     /// The recent failures of recurring work (FAIL-8).
     pub(super) duties: Duties<Duty>,
+}
+
+/// The portal's time in a sync response.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct PortalTime {
+    pub(super) time: Timestamp,
+    pub(super) received_at: Monotonic,
 }
 
 /// Whether this agent is the leader.
@@ -133,8 +140,8 @@ impl Shared {
     /// The portal's time, advanced by the monotonic clock so that wall-clock changes do not affect
     /// it. `None` if it is unknown or stale (SYNC-5).
     pub(super) fn portal_time(&self) -> Option<Timestamp> {
-        let (time, at) = self.last_portal_time?;
-        let since_ms = u64::try_from(self.now.monotonic.since(at).as_millis()).ok()?;
+        let PortalTime { time, received_at } = self.last_portal_time?;
+        let since_ms = u64::try_from(self.now.monotonic.since(received_at).as_millis()).ok()?;
         (since_ms <= self.facts.limits.portal_time_ms_max)
             .then(|| Timestamp::from_unix_ms(time.unix_ms().saturating_add_unsigned(since_ms)))
     }

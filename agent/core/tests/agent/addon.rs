@@ -206,7 +206,7 @@ fn file_11_skips_first_start_manifests_before_applying_add_ons() {
         }
         world.node.block_on = Some("LetGoOfManifests");
         world.set_addons(1, &release, "a -b");
-        let (_, task, _) = world.node.blocked.as_ref().unwrap();
+        let task = &world.node.blocked.as_ref().unwrap().task;
         let Task::LetGoOfManifests(addons) = &**task else {
             panic!("{task:?}");
         };

@@ -109,9 +109,16 @@ fn ops_8_events_reach_slow_portal() {
         delay(&mut world);
         world.respond_ok();
     }
-    let sync = Endpoint::Sync;
-    let events = Endpoint::Events;
-    assert_eq!(endpoints, [sync, events, sync, events, sync]);
+    assert_eq!(
+        endpoints,
+        [
+            Endpoint::Sync,
+            Endpoint::Events,
+            Endpoint::Sync,
+            Endpoint::Events,
+            Endpoint::Sync
+        ]
+    );
 }
 
 // rule OPS-8: an event that was never sent does not count as acknowledged, regardless of the

@@ -279,7 +279,7 @@ fn sync_6_cluster_change_deadline_precedes_lease_expiry() {
     world.sync();
     world.respond_to_sync(Some(&document(1)), None);
     world.respond_ok();
-    let (_, _, deadline) = world.node.blocked.as_ref().expect("it leads");
+    let deadline = world.node.blocked.as_ref().expect("it leads").deadline;
     // The last renewal began up to 26 s before.
     let remaining = deadline.0.since(started_at).as_secs();
     assert!((60..=137).contains(&remaining), "{remaining} s");

@@ -222,7 +222,7 @@ fn ops_3_failed_step_reports_name_and_log_tail() {
         world.node.block_on = Some("SaveSnapshot");
         world.offer(&save("op_1"));
         world.settle();
-        let ticket = world.node.blocked.as_ref().unwrap().0;
+        let ticket = world.node.blocked.as_ref().unwrap().ticket;
         for chunk in 0..30 {
             let lines = (0..10)
                 .map(|line| LogLine::new(format!("heard {}", chunk * 10 + line)))

@@ -63,7 +63,7 @@ fn sync_5_restarts_k3s_once_inside_window() {
     );
     world.node.block_on = Some("RestartK3s");
     world.sync_until(31);
-    let (_, task, _) = world.node.blocked.as_ref().expect("a restart");
+    let task = &world.node.blocked.as_ref().expect("a restart").task;
     assert_eq!(task.record().attempt, 1);
     let opens = Monotonic::from_ms(1_000 + 30 * 60_000);
     assert!(
@@ -148,7 +148,7 @@ fn sync_5_successful_restart_clears_failure() {
     world.node.another_leads();
     world.node.observation.restart_pending = true;
     world.apply_document(&document("00:10"));
-    let failures = [(); 6].map(|()| ("RestartK3s", failure("it was cut off")));
+    let failures = vec![("RestartK3s", failure("it was cut off")); 6];
     world.node.failures.extend(failures);
     let mut results = Vec::new();
     while world.minute() < 20 {
@@ -217,7 +217,7 @@ fn failed_restart_is_retried_only_inside_window() {
     world
         .node
         .failures
-        .extend([(); 100].map(|()| ("RestartK3s", failure("the unit failed"))));
+        .extend(vec![("RestartK3s", failure("the unit failed")); 100]);
     let attempts = |tasks: &[&str]| tasks.iter().filter(|task| **task == "RestartK3s").count();
     let inside = world.sync_until(89);
     assert!(attempts(&inside) > 5, "{inside:?}");

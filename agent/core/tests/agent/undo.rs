@@ -50,10 +50,10 @@ fn failure_is_reported_with_the_state_after_the_undo() {
         ),
         (false, false, false, "it stays stopped, as it was"),
     ] {
-        let mut world = restore_until("UndoDatastore", |it| {
-            it.node.failures = vec![("StartK3sAgain", failure("it exits"))];
+        let mut world = restore_until("UndoDatastore", |world| {
+            world.node.failures = vec![("StartK3sAgain", failure("it exits"))];
         });
-        let task = &world.node.blocked.as_ref().unwrap().1;
+        let task = &world.node.blocked.as_ref().unwrap().task;
         assert!(format!("{task:?}").contains("at its second start, it exits"));
         assert_eq!(world.disk.operation.as_ref().unwrap().step, Step::WaitApi);
         world.node.is_healthy = is_healthy;

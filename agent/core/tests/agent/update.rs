@@ -310,7 +310,7 @@ fn failed_download_blocks_nothing() {
     world
         .node
         .failures
-        .extend([(); 3].map(|()| ("FetchProgram", failure("404 Not Found"))));
+        .extend(vec![("FetchProgram", failure("404 Not Found")); 3]);
     world.offer_1_5_0();
     world.settle();
     assert_eq!(
@@ -441,7 +441,7 @@ fn upd_2_commit_precedes_all_other_work() {
 #[test]
 fn failure_to_arm_timer_blocks_nothing() {
     let mut world = World::enrolled();
-    let failures = [(); 9].map(|()| ("ArmRollback", failure("systemd does not answer")));
+    let failures = vec![("ArmRollback", failure("systemd does not answer")); 9];
     world.node.failures.extend(failures);
     world.offer_1_5_0();
     world.settle();

@@ -100,10 +100,22 @@ fn rebooted(into: Booted) -> World {
     world
 }
 
-fn outcome(events: &[OperationEvent]) -> (EventState, Option<Reason>, Option<Step>) {
+fn outcome(events: &[OperationEvent]) -> Outcome {
     let last = events.last().unwrap();
     let step = events.iter().rev().find_map(|event| event.step);
-    (last.state, last.reason.clone(), step)
+    Outcome {
+        state: last.state,
+        reason: last.reason.clone(),
+        step,
+    }
+}
+
+/// The state and reason of an operation's final event, and its last step.
+#[derive(Debug, PartialEq)]
+struct Outcome {
+    state: EventState,
+    reason: Option<Reason>,
+    step: Option<Step>,
 }
 
 // rules OP-5, OP-6: the order is manifest, snapshot, image, slot, reboot, three health checks 10 s
@@ -127,7 +139,7 @@ fn op_5_upgrades_node() {
     );
     let Task::Reboot {
         return_after_ms, ..
-    } = &*world.node.blocked.as_ref().unwrap().1
+    } = &*world.node.blocked.as_ref().unwrap().task
     else {
         panic!("{:?}", world.node.blocked)
     };
@@ -179,7 +191,11 @@ fn op_5_upgrades_node() {
 fn op_6_rollback_fails_upgrade_permanently() {
     // The new entry never booted.
     let mut world = rebooted(old_image());
-    let returned = |step| (EventState::Failed, Some(Reason::Returned), Some(step));
+    let returned = |step| Outcome {
+        state: EventState::Failed,
+        reason: Some(Reason::Returned),
+        step: Some(step),
+    };
     let events = world.run_operation();
     assert_eq!(outcome(&events), returned(Step::Reboot));
     let message = events.last().unwrap().message.clone().unwrap();
@@ -237,11 +253,11 @@ fn op_6_image_that_cannot_reach_the_portal_is_not_committed() {
         let events = world.run_operation();
         assert_eq!(
             outcome(&events),
-            (
-                EventState::Failed,
-                Some(Reason::Returned),
-                Some(Step::HealthGate)
-            )
+            Outcome {
+                state: EventState::Failed,
+                reason: Some(Reason::Returned),
+                step: Some(Step::HealthGate)
+            }
         );
         let message = events.last().unwrap().message.clone().unwrap();
         assert!(
@@ -268,7 +284,7 @@ fn op_6_commit_follows_the_first_sync_after_an_outage() {
     }
     world.call();
     assert!(!world.tasks().contains(&"Commit"));
-    assert_eq!(outcome(&world.run_operation()).0, EventState::Succeeded);
+    assert_eq!(outcome(&world.run_operation()).state, EventState::Succeeded);
     assert_eq!(world.tasks().last(), Some(&"Commit"));
 }
 
@@ -290,7 +306,7 @@ fn op_6_reboot_waits_for_the_portal() {
     let mut world = staged_in_an_outage();
     world.sync();
     world.respond_ok();
-    let (_, task, _) = world.node.blocked.as_ref().unwrap();
+    let task = &world.node.blocked.as_ref().unwrap().task;
     assert!(matches!(**task, Task::Reboot { .. }), "{task:?}");
     // A reboot that logind delays is not given up.
     outage(&mut world, 60);
@@ -306,7 +322,11 @@ fn op_6_long_outage_fails_the_upgrade_before_its_reboot() {
     let events = world.run_operation();
     assert_eq!(
         outcome(&events),
-        (EventState::Failed, None, Some(Step::Reboot))
+        Outcome {
+            state: EventState::Failed,
+            reason: None,
+            step: Some(Step::Reboot)
+        }
     );
     let message = events.last().unwrap().message.clone().unwrap();
     assert!(message.contains("was not rebooted"), "{message}");
@@ -324,7 +344,7 @@ fn op_5_preflight_warns_of_an_image_without_a_deadline() {
             .push(("FetchImage", failure("no space")));
         world.respond(ResponseBody::Manifest(signed(&release())));
         let mut events = world.run_operation();
-        assert_eq!(outcome(&events).2, Some(Step::FetchImage));
+        assert_eq!(outcome(&events).step, Some(Step::FetchImage));
         events.retain(|it| it.state != EventState::Failed && it.message.is_some());
         assert_eq!(events.len(), usize::from(obstacle.is_some()), "{events:?}");
         for (event, obstacle) in events.iter().zip(obstacle) {
@@ -354,11 +374,11 @@ fn upd_6_upgrade_rejects_invalid_manifest() {
         signed(&other_entry),
         signed(&other_arch),
     ];
-    let expected = (
-        EventState::Failed,
-        Some(Reason::ManifestRejected),
-        Some(Step::Preflight),
-    );
+    let expected = Outcome {
+        state: EventState::Failed,
+        reason: Some(Reason::ManifestRejected),
+        step: Some(Step::Preflight),
+    };
     for manifest in manifests {
         let mut world = awaiting_manifest();
         world.respond(ResponseBody::Manifest(Arc::clone(&manifest)));
@@ -394,7 +414,11 @@ fn upd_4_rejects_upgrade_without_release_keys() {
     let mut world = World::with_facts(enrolled(), facts, 1);
     world.offer(&upgrade());
     let events = world.run_operation();
-    let expected = (EventState::Refused, Some(Reason::ManifestRejected), None);
+    let expected = Outcome {
+        state: EventState::Refused,
+        reason: Some(Reason::ManifestRejected),
+        step: None,
+    };
     assert_eq!(outcome(&events), expected);
 }
 
@@ -411,11 +435,11 @@ fn ans_2_rejected_manifest_request_fails_upgrade() {
                 world.call_of(Endpoint::Manifest);
             }
         }
-        let expected = (
-            EventState::Failed,
-            Some(Reason::ManifestRejected),
-            Some(Step::Preflight),
-        );
+        let expected = Outcome {
+            state: EventState::Failed,
+            reason: Some(Reason::ManifestRejected),
+            step: Some(Step::Preflight),
+        };
         let events = world.run_operation();
         assert_eq!(outcome(&events), expected, "{code}");
         let message = events.last().unwrap().message.clone().unwrap();

@@ -125,7 +125,7 @@ pub(crate) struct Node {
     pub(crate) failures: Vec<(&'static str, TaskFailure)>,
     /// Tasks with this name do not complete until the test unblocks them.
     pub(crate) block_on: Option<&'static str>,
-    pub(crate) blocked: Option<(Ticket, Recorded<Task>, Deadline)>,
+    pub(crate) blocked: Option<BlockedTask>,
     pub(crate) evidence: Option<Evidence<TaskOutput>>,
     pub(crate) undecryptable: Option<&'static str>,
     pub(crate) performed: Vec<Recorded<Task>>,
@@ -468,7 +468,11 @@ impl World {
                 );
                 self.assert_names_are_stored(&task);
                 if self.node.block_on == Some(task_name(&task)) {
-                    self.node.blocked = Some((ticket, task, deadline));
+                    self.node.blocked = Some(BlockedTask {
+                        ticket,
+                        task,
+                        deadline,
+                    });
                 } else {
                     let result = self.node.perform(&task);
                     self.node.performed.push(task);
@@ -691,7 +695,7 @@ impl World {
         result: Result<TaskOutput, TaskFailure>,
     ) {
         self.node.block_on = next;
-        let (ticket, task, _) = self.node.blocked.take().expect("a task is blocked");
+        let BlockedTask { ticket, task, .. } = self.node.blocked.take().expect("a task is blocked");
         self.node.performed.push(task);
         self.send_input(Input::Performed(ticket, result));
     }
@@ -703,9 +707,17 @@ impl World {
 
     /// Like `unblock_ok`, and then blocks the next task with the name `next`.
     pub(crate) fn unblock_ok_and_block(&mut self, next: Option<&'static str>) {
-        let (ticket, task, deadline) = self.node.blocked.take().expect("a task is blocked");
+        let BlockedTask {
+            ticket,
+            task,
+            deadline,
+        } = self.node.blocked.take().expect("a task is blocked");
         let result = self.node.perform(&task);
-        self.node.blocked = Some((ticket, task, deadline));
+        self.node.blocked = Some(BlockedTask {
+            ticket,
+            task,
+            deadline,
+        });
         self.unblock_and_block(next, result);
     }
 
@@ -819,7 +831,8 @@ impl Node {
             .iter()
             .position(|(failing, _)| *failing == task_name(task))
         {
-            return Err(self.failures.remove(at).1);
+            let (_, failure) = self.failures.remove(at);
+            return Err(failure);
         }
         Ok(match task {
             Task::MakeKeys(KeySlot::First) => TaskOutput::Keys {
@@ -1225,4 +1238,12 @@ pub(crate) fn broken_reply() -> Reply {
         status: 200,
         why: BrokenBody::TooLarge(300_000),
     }
+}
+
+/// A task that the node has not completed yet.
+#[derive(Debug)]
+pub(crate) struct BlockedTask {
+    pub(crate) ticket: Ticket,
+    pub(crate) task: Recorded<Task>,
+    pub(crate) deadline: Deadline,
 }

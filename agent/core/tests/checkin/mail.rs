@@ -356,13 +356,13 @@ fn vol_3_new_volume_is_reported_before_mail_is_applied() {
     world.failing_tasks.insert("postfix command");
     world.run();
     let reports = world.requests.iter().map(|it| &it.report);
-    let reports = reports.map(|it| {
-        let postfix = it.services[&Service::Postfix].last_apply.to_string();
-        (it.volumes.contains_key(&VolumeId(7)), postfix)
+    let reports = reports.map(|report| {
+        let postfix = report.services[&Service::Postfix].last_apply.to_string();
+        (report.volumes.contains_key(&VolumeId(7)), postfix)
     });
     let expected = [(false, "success"), (true, "success"), (false, "failure")];
     assert_eq!(
-        reports.into_iter().collect::<Vec<_>>(),
+        reports.collect::<Vec<_>>(),
         expected.map(|(a, b)| (a, b.to_owned()))
     );
 

@@ -253,7 +253,9 @@ impl World {
             || self.fails_once.take_if(|it| *it == description).is_some()
             || matches!(&**task, Task::Load(service, _) if self.has_fatal_text(*service));
         self.performed.push(description.clone());
-        if let Some((_, service)) = self.stops_after.filter(|it| it.0 == description) {
+        if let Some((task, service)) = self.stops_after
+            && task == description
+        {
             self.take_down(service, Activity::Stopped, Enablement::Enabled);
         }
         self.disk_is_full |= self.disk_fills_after == Some(&*description);

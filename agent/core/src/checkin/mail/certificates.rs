@@ -10,10 +10,8 @@ use crate::checkin::task::File;
 use crate::checkin::values;
 
 /// The fallback certificate and key for names without a certificate.
-const FALLBACK_CERTIFICATE: (&str, &str) = (
-    "/etc/ssl/certs/ssl-cert-snakeoil.pem",
-    "/etc/ssl/private/ssl-cert-snakeoil.key",
-);
+const FALLBACK_CERTIFICATE: &str = "/etc/ssl/certs/ssl-cert-snakeoil.pem";
+const FALLBACK_KEY: &str = "/etc/ssl/private/ssl-cert-snakeoil.key";
 
 /// The domains whose certificates may cover `names`: those names and their parents.
 pub(super) fn candidates(names: &BTreeSet<String>) -> BTreeSet<String> {
@@ -28,7 +26,7 @@ pub(super) fn candidates(names: &BTreeSet<String>) -> BTreeSet<String> {
 }
 
 fn parent(name: &str) -> Option<&str> {
-    Some(name.split_once('.')?.1)
+    name.split_once('.').map(|(_, parent)| parent)
 }
 
 /// The reordered copy of a pair that Postfix cannot read as it is.
@@ -158,8 +156,8 @@ impl Certificates {
             own: own.unwrap_or_else(|| Certificate {
                 name: String::new(),
                 domain: String::new(),
-                file: FALLBACK_CERTIFICATE.0.to_owned(),
-                key: FALLBACK_CERTIFICATE.1.to_owned(),
+                file: FALLBACK_CERTIFICATE.to_owned(),
+                key: FALLBACK_KEY.to_owned(),
                 mark: String::new(),
             }),
             others,

@@ -16,8 +16,10 @@ use crate::checkin::probe::{Probe, ProbeCause};
 use crate::checkin::render::{RenderError, render_template};
 use crate::checkin::task::File;
 
+const SRS_FORWARD_PORT: u16 = 10_001;
+const SRS_REVERSE_PORT: u16 = 10_002;
 /// postsrsd's loopback ports for rewriting a sender and for reversing that.
-pub const SRS_PORTS: [u16; 2] = [10_001, 10_002];
+pub const SRS_PORTS: [u16; 2] = [SRS_FORWARD_PORT, SRS_REVERSE_PORT];
 
 #[doc(hidden)]
 pub const POSTSRSD_UNIT: &str = "postsrsd.service";
@@ -34,7 +36,7 @@ const FORWARD_ONLY_QUERY: &str = "SELECT 'OK' FROM mail_forwards_v WHERE source 
 
 /// Whether a `main.cf` depends on postsrsd.
 pub fn uses_postsrsd(main_cf: &str) -> bool {
-    main_cf.contains(&format!("tcp:127.0.0.1:{}", SRS_PORTS[0]))
+    main_cf.contains(&format!("tcp:127.0.0.1:{SRS_FORWARD_PORT}"))
 }
 
 pub(crate) fn postsrsd_is_down(desired: &[File], host_state: &HostState) -> bool {

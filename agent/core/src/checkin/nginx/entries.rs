@@ -64,7 +64,7 @@ impl Entries {
             if names.insert(host.name.clone()) {
                 entries.hosts.push(host);
             } else {
-                skipped.0.push(format!(
+                skipped.reasons.push(format!(
                     "{}.externalHostname: another service already uses {}",
                     service.path, host.name
                 ));

@@ -14,22 +14,31 @@ pub(super) fn adapt(objects: &mut [Object], offers_retry: bool) {
     if offers_retry {
         force_conflicts(objects);
     }
-    for (kind, _, spec) in specs(objects) {
+    for HelmObject { kind, spec, .. } in helm_objects(objects) {
         if kind == ObjectKind::HelmChart {
             normalize(spec);
         }
     }
 }
 
-/// The kind, name and spec of each HelmChart and HelmChartConfig.
-fn specs(
-    objects: &mut [Object],
-) -> impl Iterator<Item = (ObjectKind, &str, &mut Map<String, Value>)> {
+/// A HelmChart or HelmChartConfig whose spec can be changed.
+struct HelmObject<'a> {
+    kind: ObjectKind,
+    name: &'a str,
+    spec: &'a mut Map<String, Value>,
+}
+
+/// The HelmCharts and HelmChartConfigs among `objects`.
+fn helm_objects(objects: &mut [Object]) -> impl Iterator<Item = HelmObject<'_>> {
     objects
         .iter_mut()
         .filter_map(|object| match (object.id.kind(), &mut object.content) {
             (kind @ (ObjectKind::HelmChart | ObjectKind::HelmChartConfig), Content::Spec(spec)) => {
-                Some((kind, object.id.name(), spec))
+                Some(HelmObject {
+                    kind,
+                    name: object.id.name(),
+                    spec,
+                })
             }
             _ => None,
         })
@@ -38,12 +47,15 @@ fn specs(
 /// A HelmChartConfig overrides its chart's failure policy, and the API server defaults it to `reinstall`, which uninstalls a
 /// release after a failed upgrade. So it gets the policy of the add-on's chart, or a safe one for a chart of k3s.
 fn inherit_failure_policy(objects: &mut [Object], offers_retry: bool) {
-    let policies: BTreeMap<String, Value> = specs(objects)
-        .filter(|(kind, ..)| *kind == ObjectKind::HelmChart)
-        .filter_map(|(_, name, spec)| Some((name.to_owned(), spec.get("failurePolicy")?.clone())))
+    let policies: BTreeMap<String, Value> = helm_objects(objects)
+        .filter(|object| object.kind == ObjectKind::HelmChart)
+        .filter_map(|chart| {
+            let policy = chart.spec.get("failurePolicy")?;
+            Some((chart.name.to_owned(), policy.clone()))
+        })
         .collect();
     let safe = Value::from(if offers_retry { "retry" } else { "abort" });
-    for (kind, name, spec) in specs(objects) {
+    for HelmObject { kind, name, spec } in helm_objects(objects) {
         if kind == ObjectKind::HelmChartConfig {
             let policy = policies.get(name).unwrap_or(&safe);
             spec.insert("failurePolicy".to_owned(), policy.clone());
@@ -54,15 +66,15 @@ fn inherit_failure_policy(objects: &mut [Object], offers_retry: bool) {
 /// Helm 4 applies on the server, so every upgrade fails once another client, such as `kubectl scale`, has changed a field
 /// of the chart. The template's own choice is kept, and Helm rejects the option together with client-side apply.
 fn force_conflicts(objects: &mut [Object]) {
-    let exempt: BTreeSet<String> = specs(objects)
-        .filter(|(_, _, spec)| {
+    let exempt: BTreeSet<String> = helm_objects(objects)
+        .filter(|HelmObject { spec, .. }| {
             spec.contains_key("forceConflicts")
                 || spec.get("serverSide").is_some_and(|it| it == "false")
         })
-        .map(|(_, name, _)| name.to_owned())
+        .map(|object| object.name.to_owned())
         .collect();
-    for (_, _, spec) in specs(objects).filter(|(_, name, _)| !exempt.contains(*name)) {
-        spec.insert("forceConflicts".to_owned(), true.into());
+    for object in helm_objects(objects).filter(|object| !exempt.contains(object.name)) {
+        object.spec.insert("forceConflicts".to_owned(), true.into());
     }
 }
 

@@ -38,7 +38,8 @@ use super::observed::{
 use super::order::Requirements;
 use super::render::{Inputs, RenderError, render};
 use super::table::{
-    AddonAction, ClusterState, Comparison, Decision, Facts, Platform, RelatedAddon, decide,
+    AddonAction, ClusterState, Comparison, Decision, Facts, Platform, RelatedAddon, ReleaseFailure,
+    decide,
 };
 use super::wait::HelmWait;
 use crate::log_event::LogEvent;
@@ -788,14 +789,17 @@ impl Round {
                 is_cleared: true,
             });
         }
-        let orphan = self.release_without_chart(shared, name);
-        cluster_state.failed_uninstall = orphan.map(|Release { name, namespace }| {
+        if let Some(Release { name, namespace }) = self.release_without_chart(shared, name) {
             let cause = format!(
-                "it remains after its HelmChart was deleted, for example because a pre-delete hook failed; \
-                 switch the add-on on and off to try again, or run `helm uninstall --no-hooks -n {namespace} {name}`"
+                "it remains after its HelmChart was deleted, for example because a pre-delete \
+                 hook failed; switch the add-on on and off to try again, or run \
+                 `helm uninstall --no-hooks -n {namespace} {name}`"
             );
-            (name, cause)
-        });
+            cluster_state.failed_uninstall = Some(ReleaseFailure {
+                release: name,
+                cause,
+            });
+        }
         for (observed, _) in self.objects_of(shared, name) {
             if observed.is_deleting {
                 cluster_state.deleting = Some(observed.id.to_string());
@@ -815,7 +819,10 @@ impl Round {
                     },
                     _,
                 ) => {
-                    let failure = Some((observed.id.name().to_owned(), cause.clone()));
+                    let failure = Some(ReleaseFailure {
+                        release: observed.id.name().to_owned(),
+                        cause: cause.clone(),
+                    });
                     if observed.is_deleting {
                         cluster_state.failed_uninstall = failure;
                     } else {

@@ -53,10 +53,10 @@ pub(super) struct ClusterState {
     pub(super) deleting: Option<String>,
     /// Two consecutive observations found nothing of it.
     pub(super) is_removal_confirmed: bool,
-    /// The name of a failed release, and the cause.
-    pub(super) failed_release: Option<(String, String)>,
-    /// The name of a release that could not be uninstalled, and the cause.
-    pub(super) failed_uninstall: Option<(String, String)>,
+    /// A release whose installation or upgrade has failed.
+    pub(super) failed_release: Option<ReleaseFailure>,
+    /// A release that could not be uninstalled.
+    pub(super) failed_uninstall: Option<ReleaseFailure>,
     /// Helm has not deployed the current version of one of its charts.
     pub(super) is_installing: bool,
     /// Its health check passes, or it has none.
@@ -65,6 +65,13 @@ pub(super) struct ClusterState {
     pub(super) lookup_error: Option<String>,
     /// Its Platform, if it has one.
     pub(super) platform: Option<Platform>,
+}
+
+/// The name of a Helm release, and the cause of its failure.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(super) struct ReleaseFailure {
+    pub(super) release: String,
+    pub(super) cause: String,
 }
 
 /// The Platform's state in the cluster (ADD-15).
@@ -168,7 +175,7 @@ fn decide_enabled(facts: &Facts) -> Decision {
             None => with_action(AddonAction::Apply, pending("applying")),
         },
         Comparison::Same | Comparison::PlatformWaits => match &cluster_state.failed_release {
-            Some((release, cause)) => {
+            Some(ReleaseFailure { release, cause }) => {
                 failed_transiently(format!("release {release} is failed, needs retry: {cause}"))
             }
             None if facts.comparison == Comparison::PlatformWaits => pending(WAITING_FOR_CHARTS),
@@ -238,7 +245,7 @@ fn decide_disabled(facts: &Facts) -> Decision {
 /// Waits for a deletion, unless the uninstall has failed.
 fn uninstalling(cluster_state: &ClusterState, waiting: impl Into<String>) -> Decision {
     match &cluster_state.failed_uninstall {
-        Some((release, cause)) => {
+        Some(ReleaseFailure { release, cause }) => {
             failed_transiently(format!("cannot uninstall release {release}: {cause}"))
         }
         None => pending(waiting),
@@ -479,7 +486,10 @@ mod tests {
                 ON,
                 &|f| {
                     f.comparison = Comparison::PlatformWaits;
-                    f.cluster_state.failed_release = Some(("x".into(), "timeout".into()));
+                    f.cluster_state.failed_release = Some(ReleaseFailure {
+                        release: "x".into(),
+                        cause: "timeout".into(),
+                    });
                 },
                 "failed: release x is failed, needs retry: timeout",
                 Nothing,
@@ -622,7 +632,12 @@ mod tests {
             (
                 "a release that is stuck",
                 ON,
-                &|f| f.cluster_state.failed_release = Some(("x".into(), "timeout".into())),
+                &|f| {
+                    f.cluster_state.failed_release = Some(ReleaseFailure {
+                        release: "x".into(),
+                        cause: "timeout".into(),
+                    });
+                },
                 "failed: release x is failed, needs retry: timeout",
                 Nothing,
             ),

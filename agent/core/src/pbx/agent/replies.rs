@@ -12,6 +12,7 @@ use crate::machine::{Ticket, Unreachable};
 use crate::pbx::durable::Days;
 use crate::pbx::events;
 use crate::pbx::pacing::{Disposition, code_or_status};
+use crate::pbx::shared::PortalTime;
 use crate::pbx::update;
 
 impl Agent {
@@ -81,7 +82,10 @@ impl Agent {
         match disposition {
             Disposition::Success(ResponseBody::Sync(response)) => {
                 self.has_synced = true;
-                shared.last_portal_time = Some((response.portal_time, shared.now.monotonic));
+                shared.last_portal_time = Some(PortalTime {
+                    time: response.portal_time,
+                    received_at: shared.now.monotonic,
+                });
                 self.sync.handle_success(shared);
                 let is_trusted = self.converge.is_manifest_trusted();
                 let offer = response.desired.as_ref();

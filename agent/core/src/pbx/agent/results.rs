@@ -73,11 +73,11 @@ impl Agent {
     }
 
     pub(super) fn handle_open_result(&mut self, ticket: Ticket, result: Result<(), Unopenable>) {
-        let Some((_, source)) = self.slots.open.take_if(|it| it.0 == ticket).map(|it| *it) else {
+        let Some(pending) = self.slots.open.take_if(|pending| pending.ticket == ticket) else {
             return;
         };
         let shared = &mut self.shared;
-        match (source, self.enroll.as_deref_mut()) {
+        match (pending.source, self.enroll.as_deref_mut()) {
             (SecretSource::Enrollment, Some(enroll)) => {
                 if result.is_err() {
                     // An unusable response counts as a malformed one (ANS-9).

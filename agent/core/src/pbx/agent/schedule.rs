@@ -2,10 +2,11 @@
 
 use protocol::pbx::call::Request;
 
-use super::slots::{SecretSource, TaskOwner};
+use super::slots::{PendingDecryption, SecretSource, TaskOwner};
 use super::state::Agent;
 use crate::journal::Resume;
 use crate::machine::{Action, Ticket, Wake};
+use crate::pbx::converge::DocumentTask;
 use crate::pbx::enroll::Enroller;
 use crate::pbx::update;
 use crate::time::Monotonic;
@@ -84,7 +85,10 @@ impl Agent {
             && let Some(values) = enroll.secrets_to_check(&self.shared)
         {
             let ticket = self.ticket();
-            self.slots.open = Some(Box::new((ticket, SecretSource::Enrollment)));
+            self.slots.open = Some(Box::new(PendingDecryption {
+                ticket,
+                source: SecretSource::Enrollment,
+            }));
             return Some(Action::Open(ticket, values));
         }
         if let Some(action) = self.start_enroll_task() {
@@ -136,7 +140,10 @@ impl Agent {
         }
         let (raw, values) = self.document.secrets_to_check()?;
         let ticket = self.ticket();
-        self.slots.open = Some(Box::new((ticket, SecretSource::Document(raw))));
+        self.slots.open = Some(Box::new(PendingDecryption {
+            ticket,
+            source: SecretSource::Document(raw),
+        }));
         Some(Action::Open(ticket, values))
     }
 
@@ -145,7 +152,11 @@ impl Agent {
         if self.slots.host.is_some() || self.operate.is_testing_k3s(&self.shared) {
             return None;
         }
-        let (accepted, step, task) = self.converge.task(&self.shared)?;
+        let DocumentTask {
+            accepted,
+            step,
+            task,
+        } = self.converge.task(&self.shared)?;
         let lease_deadline = if step.changes_cluster() {
             self.election.lease_deadline(&self.shared)
         } else {

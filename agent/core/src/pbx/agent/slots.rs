@@ -16,7 +16,7 @@ use crate::time::Monotonic;
 pub(super) struct Slots {
     pub(super) observe: Option<Ticket>,
     pub(super) call: Option<Box<PendingCall>>,
-    pub(super) open: Option<Box<(Ticket, SecretSource)>>,
+    pub(super) open: Option<Box<PendingDecryption>>,
     pub(super) host: Option<Box<RunningTask>>,
     /// When the last request ended. Requests that became due earlier had to wait until then.
     pub(super) last_call_ended_at: Monotonic,
@@ -29,6 +29,13 @@ pub(super) struct PendingCall {
     pub(super) request: Request,
     /// The keys that signed it.
     pub(super) key: Option<KeyHandle>,
+}
+
+/// The decryption check in flight.
+#[derive(Debug)]
+pub(super) struct PendingDecryption {
+    pub(super) ticket: Ticket,
+    pub(super) source: SecretSource,
 }
 
 /// The source of the secrets in a decryption check.

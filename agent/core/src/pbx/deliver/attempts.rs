@@ -28,9 +28,10 @@ impl Attempts {
         if previous == Some(request) {
             return;
         }
-        let index = self.rejected.iter().position(|(it, _)| *it == request);
+        let index = self.rejected.iter().position(|(hash, _)| *hash == request);
         let known = index.and_then(|index| self.rejected.remove(index));
-        let replaced = mem::replace(history, known.map(|it| it.1).unwrap_or_default());
+        let known_history = known.map(|(_, history)| history);
+        let replaced = mem::replace(history, known_history.unwrap_or_default());
         if let Some(previous) = previous.filter(|_| replaced.rejections() > 0) {
             if self.rejected.len() == REMEMBERED_MAX {
                 self.rejected.pop_front();

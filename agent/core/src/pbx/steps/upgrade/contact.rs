@@ -62,5 +62,5 @@ pub(in crate::pbx) fn may_reboot(shared: &Shared) -> bool {
     let recent_ms = shared.facts.limits.heard_ms_max;
     shared
         .last_portal_time
-        .is_some_and(|(_, at)| shared.now.monotonic <= at.plus_ms(recent_ms))
+        .is_some_and(|last| shared.now.monotonic <= last.received_at.plus_ms(recent_ms))
 }
