@@ -42,7 +42,7 @@ impl Backoff {
 /// The minimum and maximum delay in milliseconds after `failures` consecutive failures (at least
 /// 1).
 pub fn bounds_ms(limits: &Limits, failures: u32) -> (u64, u64) {
-    let doublings = failures.saturating_sub(1).min(63);
+    let doublings = failures.saturating_sub(1).min(u64::BITS - 1);
     let base = limits
         .backoff_first_ms
         .saturating_mul(1 << doublings)

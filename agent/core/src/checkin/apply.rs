@@ -143,6 +143,16 @@ enum Step {
     Clear,
 }
 
+/// The work that is left when an apply ends.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum RemainingWork {
+    Nothing,
+    /// The staged and backup files must be removed.
+    Cleanup,
+    /// The rollback has failed, and the next run continues it.
+    Rollback,
+}
+
 /// The state of an apply after a step.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Progress {
@@ -209,9 +219,9 @@ impl ApplyOutcome {
 
 /// A detail that ends with `suffix`, within the limit of its length.
 pub(super) fn with_suffix(detail: Option<&str>, suffix: &str) -> String {
-    let room = DETAIL_CHARS_MAX.saturating_sub(suffix.chars().count() + "; ".len());
+    let chars_max = DETAIL_CHARS_MAX.saturating_sub(suffix.chars().count() + "; ".len());
     match detail {
-        Some(detail) => format!("{detail:.room$}; {suffix}"),
+        Some(detail) => format!("{detail:.chars_max$}; {suffix}"),
         None => suffix.to_owned(),
     }
 }
@@ -389,12 +399,9 @@ impl Apply {
                 return self.compare(snapshot, facts, &host_state);
             }
             (Step::Verify(probe), Ok(TaskOutput::Seen(host_state))) => {
-                self.skipped.extend(
-                    host_state
-                        .probe_result(probe)
-                        .and_then(Result::err)
-                        .map(|it| it.message),
-                );
+                if let Some(Err(failure)) = host_state.probe_result(probe) {
+                    self.skipped.push(failure.message);
+                }
                 return self.follow_up();
             }
             (Step::Verify(_) | Step::ReleaseLeases, Err(error)) => {
@@ -426,7 +433,9 @@ impl Apply {
             }
             (_, result) => result,
         };
-        if let (Err(error), None) = (&result, &self.error) {
+        if self.error.is_none()
+            && let Err(error) = &result
+        {
             self.error = Some(error.clone());
         }
         let succeeded = result.is_ok();
@@ -450,7 +459,7 @@ impl Apply {
             Step::Verify(_) | Step::ReleaseLeases => return self.follow_up(),
             Step::Replace | Step::Settle(_) | Step::Load => Step::RollBack,
 
-            Step::RollBack if !succeeded => return self.finish(true, false),
+            Step::RollBack if !succeeded => return self.finish(RemainingWork::Rollback),
             Step::RollBack if has_settle_commands => Step::SettleAgain(0),
             Step::SettleAgain(index) if has_next(index) => Step::SettleAgain(index + 1),
             // A mail service is not started with files from before its claim.
@@ -459,15 +468,12 @@ impl Apply {
             {
                 Step::LoadAgain
             }
-            Step::Enable => {
-                let has_replaced = !self.replacements.is_empty();
-                return self.finish(false, has_replaced);
-            }
+            Step::Enable => return self.finish_without_rollback(),
             Step::Inspect(_) | Step::Sweep(_) | Step::CreateDirectories | Step::Clear => {
-                return self.finish(false, false);
+                return self.finish(RemainingWork::Nothing);
             }
             Step::Stage | Step::Test | Step::RollBack | Step::SettleAgain(_) | Step::LoadAgain => {
-                return self.finish(false, true);
+                return self.finish(RemainingWork::Cleanup);
             }
         };
         Progress::Running
@@ -487,7 +493,7 @@ impl Apply {
                     let error = error.to_string();
                     self.content_hash = Sha256Hex::of(error.as_bytes());
                     self.error = Some(error);
-                    return self.finish(false, false);
+                    return self.finish(RemainingWork::Nothing);
                 }
                 None => DesiredFiles::default(),
             };
@@ -543,7 +549,7 @@ impl Apply {
             self.replacements.clear();
             // A mail service is not started with files from before its claim.
             if self.managed.is_switched && !self.is_claimed {
-                return self.finish(false, false);
+                return self.finish(RemainingWork::Nothing);
             }
         } else if has_blocking_leases {
             self.follow_ups.push_front(Step::ReleaseLeases);
@@ -602,7 +608,7 @@ impl Apply {
                 self.step = step;
                 Progress::Running
             }
-            _ => self.finish(false, !self.replacements.is_empty()),
+            _ => self.finish_without_rollback(),
         }
     }
 
@@ -622,7 +628,18 @@ impl Apply {
         }
     }
 
-    fn finish(&mut self, rollback_incomplete: bool, needs_cleanup: bool) -> Progress {
+    /// Ends an apply whose new files, if it has any, stay in place.
+    fn finish_without_rollback(&mut self) -> Progress {
+        if self.replacements.is_empty() {
+            self.finish(RemainingWork::Nothing)
+        } else {
+            self.finish(RemainingWork::Cleanup)
+        }
+    }
+
+    fn finish(&mut self, remaining: RemainingWork) -> Progress {
+        let rollback_incomplete = remaining == RemainingWork::Rollback;
+        let needs_cleanup = remaining == RemainingWork::Cleanup;
         let cleanup = Self {
             step: Step::Clear,
             replacements: self.replacements.clone(),
@@ -668,15 +685,12 @@ impl Apply {
                 !problems.is_empty() && problems.len() == own_conditions;
         }
         problems.extend(self.warnings);
-        let (detail, overflow) = match problems.join("; ") {
-            all if all.chars().count() <= DETAIL_CHARS_MAX => (all, Vec::new()),
-            all => (
-                format!("{} problems, all in the host's log: {all}", problems.len())
-                    .chars()
-                    .take(DETAIL_CHARS_MAX)
-                    .collect(),
-                problems,
-            ),
+        let all = problems.join("; ");
+        let (detail, overflow) = if all.chars().count() <= DETAIL_CHARS_MAX {
+            (all, Vec::new())
+        } else {
+            let summary = format!("{} problems, all in the host's log: {all}", problems.len());
+            (summary.chars().take(DETAIL_CHARS_MAX).collect(), problems)
         };
         ApplyOutcome {
             overflow,

@@ -12,6 +12,11 @@ use super::durable::Retry;
 /// The delay after the second failure. The first has none.
 const DELAY_SECONDS_MIN: u64 = 30;
 
+const HARMLESS_DELAY_SECONDS_MAX: u64 = 15 * 60;
+const DISRUPTIVE_DELAY_SECONDS_MAX: u64 = 60 * 60;
+/// Keeps the shift from overflowing. Both maximum delays are reached earlier.
+const DOUBLINGS_MAX: u32 = 16;
+
 /// The schedule for a kind of failure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Backoff {
@@ -24,12 +29,12 @@ pub(super) enum Backoff {
 impl Backoff {
     fn delay_seconds(self, failures: u32) -> u64 {
         let delay_max = match self {
-            Self::Harmless => 15 * 60,
-            Self::Disruptive => 60 * 60,
+            Self::Harmless => HARMLESS_DELAY_SECONDS_MAX,
+            Self::Disruptive => DISRUPTIVE_DELAY_SECONDS_MAX,
         };
         match failures.checked_sub(2) {
             None => 0,
-            Some(doublings) => (DELAY_SECONDS_MIN << doublings.min(16)).min(delay_max),
+            Some(doublings) => (DELAY_SECONDS_MIN << doublings.min(DOUBLINGS_MAX)).min(delay_max),
         }
     }
 

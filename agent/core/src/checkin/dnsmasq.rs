@@ -58,7 +58,12 @@ pub(super) fn inspect_request(
 pub(super) fn idle_reason(snapshot: &RawSnapshot) -> Option<String> {
     let site = Field::section(snapshot, "site");
     let unset = unset(&site).join(", ");
-    (!site.is_null() && !unset.is_empty()).then(|| format!("unchanged because the site's network settings are incomplete; set {unset} in the Manager"))
+    if site.is_null() || unset.is_empty() {
+        return None;
+    }
+    Some(format!(
+        "unchanged because the site's network settings are incomplete; set {unset} in the Manager"
+    ))
 }
 
 pub(super) fn desired_files(
@@ -119,9 +124,9 @@ pub(super) fn desired_files(
 }
 
 pub(super) fn has_blocking_leases(desired: &[File], host_state: &HostState) -> bool {
-    desired.iter().any(|it| {
-        it.path == RESERVATIONS
-            && without_blocking_leases(&host_state.text(LEASES), &it.content).is_some()
+    desired.iter().any(|file| {
+        file.path == RESERVATIONS
+            && without_blocking_leases(&host_state.text(LEASES), &file.content).is_some()
     })
 }
 
@@ -153,13 +158,14 @@ fn servers(field: &Field<'_>, skipped: &mut Skipped) -> Option<String> {
     let entries = text
         .split(|c: char| c.is_whitespace() || ",;".contains(c))
         .filter(|it| !it.is_empty());
-    let valid = entries.filter_map(|it| {
-        skipped.ok(forwarder(|| field.path.clone(), it).map_err(RenderError::from))
+    let valid = entries.filter_map(|entry| {
+        skipped.ok(forwarder(|| field.path.clone(), entry).map_err(RenderError::from))
     });
     let lines: String = valid.map(|it| format!("server={it}\n")).collect();
-    skipped.ok(Some(lines)
-        .filter(|it| !it.is_empty())
-        .ok_or_else(|| field.error("it has no valid name server")))
+    if lines.is_empty() {
+        return skipped.ok(Err(field.error("it has no valid name server")));
+    }
+    Some(lines)
 }
 
 /// The content of the list files that have an entry for each node and container.

@@ -24,6 +24,9 @@ const RETRY_SECONDS_FIRST: u64 = 30;
 /// A volume's maximum delay, in seconds (CHK-6).
 const RETRY_SECONDS_MAX: u64 = 15 * 60;
 
+/// Keeps the shift from overflowing. The maximum delay is reached earlier.
+const RETRY_DOUBLINGS_MAX: u32 = 16;
+
 /// The check-in agent's persisted state.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -128,7 +131,7 @@ impl Retry {
     pub fn after(previous: Option<Self>, content_hash: Sha256Hex, now: Seconds) -> Self {
         let same = previous.filter(|previous| previous.of == content_hash);
         let failures = same.map_or(0, |same| same.failures).saturating_add(1);
-        let doublings = (failures - 1).min(16);
+        let doublings = (failures - 1).min(RETRY_DOUBLINGS_MAX);
         let wait = (RETRY_SECONDS_FIRST << doublings).min(RETRY_SECONDS_MAX);
         Self {
             failures,

@@ -13,6 +13,14 @@ use super::task::{DirectorySpec, File, FileReplacement, FileState, Load};
 use super::unit::{Suspension, UnitStatus};
 use super::volumes::Directory;
 
+const FILE_TASK_MS_MAX: u64 = 10_000;
+/// nginx builds a TLS context per service whenever it reads its configuration: for the test, for a
+/// reload, and twice for a start.
+const CHECK_MS_MAX: u64 = 120_000;
+const NGINX_LOAD_MS_MAX: u64 = 2 * CHECK_MS_MAX;
+/// systemd allows a service 90 s to start or stop, and a mailbox may have a million files.
+const SERVICE_TASK_MS_MAX: u64 = 100_000;
+
 /// A task for the host.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Task {
@@ -60,17 +68,14 @@ impl Task {
             | Self::Clear(_)
             | Self::ReadMounts
             | Self::ReadMailboxes
-            | Self::MakeDirectory(_) => 10_000,
-            // nginx builds a TLS context per service whenever it reads its configuration: for the test, for a reload, and twice for a start.
-            Self::Look(_) | Self::Run(_) => 120_000,
-            Self::Load(Service::Nginx, _) => 240_000,
-            // systemd allows a service 90 s to start or stop, and a mailbox may have a million
-            // files.
+            | Self::MakeDirectory(_) => FILE_TASK_MS_MAX,
+            Self::Look(_) | Self::Run(_) => CHECK_MS_MAX,
+            Self::Load(Service::Nginx, _) => NGINX_LOAD_MS_MAX,
             Self::Load(..)
             | Self::ReleaseLeases
             | Self::Enable(_)
             | Self::Disable(_)
-            | Self::CollectMailboxes(_) => 100_000,
+            | Self::CollectMailboxes(_) => SERVICE_TASK_MS_MAX,
         }
     }
 }

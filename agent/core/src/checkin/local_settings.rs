@@ -122,19 +122,20 @@ impl LocalSettings {
 
     /// The name of a parameter, or the name and type of a service. The error is the expected form.
     fn postfix_key(self, line: &str) -> Result<Vec<&str>, &'static str> {
-        let (key, length, expected) = match self {
-            Self::PostfixMaster => (line, 2, "service; start the line with its name and type"),
-            _ => (
-                line.split_once('=').map_or("", |(name, _)| name),
-                1,
-                "parameter; start the line with `NAME =`",
-            ),
+        let is_service = self == Self::PostfixMaster;
+        let key = if is_service {
+            line
+        } else {
+            line.split_once('=').map_or("", |(name, _)| name)
         };
         let words: Vec<_> = key.split_whitespace().take(2).collect();
-        if words.len() == length && !is_continuation(line) {
+        let expected_words = if is_service { 2 } else { 1 };
+        if words.len() == expected_words && !is_continuation(line) {
             Ok(words)
+        } else if is_service {
+            Err("service; start the line with its name and type")
         } else {
-            Err(expected)
+            Err("parameter; start the line with `NAME =`")
         }
     }
 }

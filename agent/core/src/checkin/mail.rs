@@ -365,12 +365,12 @@ pub(super) fn postfix(
     domains.extend(forwarding.srs_domain.map(str::to_owned));
     let domains = domains.into_iter().map(|domain| domain + " ok\n");
     let by_name = certificates.others.iter();
-    let by_name = by_name.map(|it| {
-        let files = it.postfix_files(host_state);
+    let by_name = by_name.map(|certificate| {
+        let files = certificate.postfix_files(host_state);
         format!(
             "# {}\n{} {files}\n",
-            it.mark,
-            it.name.trim_start_matches('*')
+            certificate.mark,
+            certificate.name.trim_start_matches('*')
         )
     });
     let chains = certificates

@@ -48,6 +48,9 @@ const PAGES_PATH: &str = "/.opensource-agent/";
 /// Up to this many old workers are usual after a reload.
 const OLD_WORKERS_USUAL: usize = 2;
 
+const HTTP_PORT: u16 = 80;
+const HTTPS_PORT: u16 = 443;
+
 /// The inputs that the configuration depends on.
 pub(super) fn inspect_request(
     snapshot: &RawSnapshot,
@@ -98,16 +101,14 @@ pub(super) fn desired_files(
     // Everything in `loaded`, the running configuration, still works even if it could not be loaded
     // again.
     let render = |loaded: &str| -> Result<File, RenderError> {
-        let loaded_marks = host_state
+        let loaded_marks: BTreeMap<_, _> = host_state
             .no_certificate
             .keys()
             .map(|domain| {
-                (
-                    domain.as_str(),
-                    recorded_mark(loaded, &host_state.certificate_path(domain)),
-                )
+                let path = host_state.certificate_path(domain);
+                (domain.as_str(), recorded_mark(loaded, &path))
             })
-            .collect::<BTreeMap<_, _>>();
+            .collect();
         let mark = |domain: &str| match loaded_marks.get(domain) {
             Some(mark) => mark.map(str::to_owned),
             None => Some(
@@ -142,10 +143,12 @@ pub(super) fn desired_files(
     let loaded = if keep_current { &current } else { "" };
     let mut problems = [entries.skipped.reasons.clone(), port_problems].concat();
     for (domain, reason) in &host_state.no_certificate {
-        let suffix = recorded_mark(loaded, &host_state.certificate_path(domain)).map_or(
-            "",
-            |_| "; nginx keeps the loaded certificate until it restarts",
-        );
+        let is_loaded = recorded_mark(loaded, &host_state.certificate_path(domain)).is_some();
+        let suffix = if is_loaded {
+            "; nginx keeps the loaded certificate until it restarts"
+        } else {
+            ""
+        };
         problems.push(format!("no certificate for {domain}: {reason}{suffix}"));
     }
     problems.extend(host_state.bad_auth_servers.iter().map(|(server, reason)| {
@@ -202,8 +205,9 @@ pub(super) fn old_workers_warning(host_state: &HostState) -> Option<String> {
 /// certificate.
 fn recorded_mark<'a>(content: &'a str, certificate: &str) -> Option<&'a str> {
     let line = format!("ssl_certificate {certificate};");
-    let rest = content.split_once(&line)?.1.lines().next()?;
-    Some(rest.trim_start_matches([' ', '#']))
+    let (_, rest) = content.split_once(&line)?;
+    let comment = rest.lines().next()?;
+    Some(comment.trim_start_matches([' ', '#']))
 }
 
 /// Returns the streams whose ports can be opened, and a reason for each of the others. One unusable
@@ -219,9 +223,9 @@ fn open_ports<'a>(
         let reason = "nginx lacks the stream module; install libnginx-mod-stream";
         return (open, vec![reason.to_owned()]);
     }
-    let mut used_ports = BTreeSet::from([(80, false), (443, false)]);
+    let mut used_ports = BTreeSet::from([(HTTP_PORT, false), (HTTPS_PORT, false)]);
     if build.http3 {
-        used_ports.insert((443, true));
+        used_ports.insert((HTTPS_PORT, true));
     }
     for stream in &entries.streams {
         let field = &stream.field;

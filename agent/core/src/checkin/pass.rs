@@ -562,8 +562,8 @@ impl Agent {
                 self.stage = Stage::Applying(Box::new(Job::Disable(managed)), jobs);
             }
             other => {
-                if let (true, Some(reason)) =
-                    (self.has_new_snapshot, managed.idle(snapshot.as_deref()))
+                if self.has_new_snapshot
+                    && let Some(reason) = managed.idle(snapshot.as_deref())
                 {
                     self.log(LogEvent::Idle {
                         service,

@@ -43,7 +43,7 @@ pub struct ProbeFailure {
     pub message: String,
 }
 
-/// The causes that the agent tells apart.
+/// The causes that the agent distinguishes.
 #[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ProbeCause {
@@ -57,13 +57,12 @@ pub enum ProbeCause {
 impl ProbeFailure {
     /// Parses the error of [`Probe::SqlLookup`]. `postmap` has one exit code for all errors, and prints the database's message.
     pub fn of_postmap(message: &str) -> Self {
-        let cause = match (
-            message.contains(VIEW),
-            message.contains("permission denied"),
-        ) {
-            (true, true) => ProbeCause::ForwardsDenied,
-            (true, false) => ProbeCause::ForwardsMissing,
-            (false, _) => ProbeCause::Other,
+        let cause = if !message.contains(VIEW) {
+            ProbeCause::Other
+        } else if message.contains("permission denied") {
+            ProbeCause::ForwardsDenied
+        } else {
+            ProbeCause::ForwardsMissing
         };
         let message = message.to_owned();
         Self { cause, message }

@@ -8,6 +8,21 @@ use protocol::text::mask_urls;
 
 pub use crate::deprecated::in_checkin_values::*;
 
+/// The length at which an error truncates the value.
+const SHOWN_CHARS_MAX: usize = 80;
+/// The limits of DNS for one label and for a whole name.
+const LABEL_BYTES_MAX: usize = 63;
+const HOST_NAME_BYTES_MAX: usize = 253;
+/// The length of a URL after its scheme.
+const URL_BYTES_MAX: usize = 1024;
+/// dnsmasq reads the rest of a line above 1,024 bytes as another option.
+const FORWARDER_BYTES_MAX: usize = 1000;
+/// The length of a database or account name.
+const PLAIN_NAME_BYTES_MAX: usize = 128;
+const PASSWORD_BYTES_MAX: usize = 1024;
+/// The port for mail submission with implicit TLS (RFC 8314).
+const SUBMISSIONS_PORT: u16 = 465;
+
 /// A value that is not safe to write to a file.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{field} is {value:?}, which is not a valid {expected}")]
@@ -26,7 +41,7 @@ fn invalid(field: String, value: &str, expected: &'static str) -> InvalidValue {
         Some((credentials, rest)) if credentials.contains(':') => format!("{REDACTED}@{rest}"),
         _ => value.to_owned(),
     };
-    let value = mask_urls(&value).chars().take(80).collect();
+    let value = mask_urls(&value).chars().take(SHOWN_CHARS_MAX).collect();
     InvalidValue {
         field,
         value,
@@ -39,11 +54,11 @@ fn invalid(field: String, value: &str, expected: &'static str) -> InvalidValue {
 pub fn name(field: impl Fn() -> String, text: &str) -> Result<String, InvalidValue> {
     let is_label = |label: &str| {
         let in_alphabet = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
-        (1..=63).contains(&label.len()) && label.bytes().all(in_alphabet)
+        (1..=LABEL_BYTES_MAX).contains(&label.len()) && label.bytes().all(in_alphabet)
     };
     let bare = text.trim();
     let bare = bare.strip_suffix('.').unwrap_or(bare);
-    if bare.len() <= 253 && bare.split('.').all(is_label) {
+    if bare.len() <= HOST_NAME_BYTES_MAX && bare.split('.').all(is_label) {
         Ok(bare.to_ascii_lowercase())
     } else {
         Err(invalid(field(), text, "host name"))
@@ -117,11 +132,10 @@ fn in_brackets(text: &str) -> Option<&str> {
 /// A MAC address with colons or hyphens; returned with colons.
 pub fn mac(field: impl Fn() -> String, text: &str) -> Result<String, InvalidValue> {
     let bytes: Vec<_> = text.trim().split([':', '-']).collect();
-    if bytes.len() == 6
-        && bytes
-            .iter()
-            .all(|it| (1..=2).contains(&it.len()) && it.bytes().all(|b| b.is_ascii_hexdigit()))
-    {
+    let is_hex_byte = |byte: &&str| {
+        (1..=2).contains(&byte.len()) && byte.bytes().all(|digit| digit.is_ascii_hexdigit())
+    };
+    if bytes.len() == 6 && bytes.iter().all(is_hex_byte) {
         Ok(bytes.join(":"))
     } else {
         Err(invalid(field(), text, "MAC address"))
@@ -143,7 +157,7 @@ pub fn server(field: impl Fn() -> String, text: &str) -> Result<String, InvalidV
     if matches!(&*scheme, "http" | "https")
         && is_host
         && port.is_none_or(is_port)
-        && rest.len() <= 1024
+        && rest.len() <= URL_BYTES_MAX
         && consists_of(path, "/._~%-")
     {
         Ok(format!("{scheme}://{rest}"))
@@ -190,8 +204,7 @@ pub fn forwarder(field: impl Fn() -> String, text: &str) -> Result<String, Inval
         }
         None => is_server(text),
     };
-    // dnsmasq reads the rest of a line above 1,024 bytes as another option.
-    if is_valid && text.len() <= 1000 {
+    if is_valid && text.len() <= FORWARDER_BYTES_MAX {
         Ok(text.to_owned())
     } else {
         Err(invalid(field(), text, "name server address"))
@@ -203,7 +216,7 @@ pub fn plain(field: impl Fn() -> String, text: &str) -> Result<String, InvalidVa
     let in_alphabet =
         |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'-' | b'.' | b'@' | b'+');
     let text = text.trim();
-    if (1..=128).contains(&text.len()) && text.bytes().all(in_alphabet) {
+    if (1..=PLAIN_NAME_BYTES_MAX).contains(&text.len()) && text.bytes().all(in_alphabet) {
         Ok(text.to_owned())
     } else {
         Err(invalid(field(), text, "name"))
@@ -216,7 +229,7 @@ const REDACTED: &str = "(not shown)";
 /// A password that is written as the last value on a line.
 pub fn printable(field: impl Fn() -> String, secret: &str) -> Result<String, InvalidValue> {
     let is_one_line = !secret.chars().any(char::is_control) && secret.trim() == secret;
-    if is_one_line && (1..=1024).contains(&secret.len()) {
+    if is_one_line && (1..=PASSWORD_BYTES_MAX).contains(&secret.len()) {
         Ok(secret.to_owned())
     } else {
         Err(invalid(field(), REDACTED, "single-line password"))
@@ -240,8 +253,9 @@ pub fn pem(field: impl Fn() -> String, secret: &str) -> Result<String, InvalidVa
 pub fn relay(field: impl Fn() -> String, text: &str) -> Result<String, InvalidValue> {
     let is_relay = |text: &&str| {
         let (host, port) = split_port(text);
-        let is_ipv6 = |it: &str| {
-            it.to_ascii_lowercase()
+        let is_ipv6 = |address: &str| {
+            address
+                .to_ascii_lowercase()
                 .trim_start_matches("ipv6:")
                 .parse::<Ipv6Addr>()
                 .is_ok()
@@ -273,8 +287,9 @@ pub fn relay(field: impl Fn() -> String, text: &str) -> Result<String, InvalidVa
 
 /// Whether a relay from [`relay`] expects TLS from the first byte (RFC 8314).
 pub(super) fn has_implicit_tls(relay: &str) -> bool {
-    let port = split_port(relay).1.unwrap_or_default();
-    port.parse() == Ok(465) || ["submissions", "smtps", "ssmtp"].contains(&port)
+    let (_, port) = split_port(relay);
+    let port = port.unwrap_or_default();
+    port.parse() == Ok(SUBMISSIONS_PORT) || ["submissions", "smtps", "ssmtp"].contains(&port)
 }
 
 /// A SASL user name, which ends at the first colon.

@@ -9,6 +9,9 @@ use protocol::checkin::snapshot::Volume;
 
 pub use crate::deprecated::in_checkin_volumes::*;
 
+/// The length at which an error truncates an invalid path.
+const SHOWN_PATH_CHARS_MAX: usize = 200;
+
 /// A directory below a mount.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Directory {
@@ -81,7 +84,7 @@ pub fn resolve_directory(mounts: &str, volume: &Volume) -> Result<Directory, Vol
     let is_name = |name: &&str| !matches!(*name, "." | "..") && !name.contains(char::is_control);
     let names = names
         .filter(|names| names.iter().all(is_name))
-        .ok_or_else(|| VolumePathError::Path(path.chars().take(200).collect()))?;
+        .ok_or_else(|| VolumePathError::Path(path.chars().take(SHOWN_PATH_CHARS_MAX).collect()))?;
 
     // A later mount at the same point hides an earlier one.
     let mounted = mounts.lines().filter_map(Mount::parse);

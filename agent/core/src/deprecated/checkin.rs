@@ -232,8 +232,8 @@ impl From<HostState> for internal::HostState {
             .extract_if(.., |key, _| key.starts_with(PROBE_PREFIX));
         let probes = probes.filter_map(|(key, state)| {
             let probe = probe_of(&key)?;
-            let error = state.content.map(|it| {
-                let message = String::from_utf8_lossy(&it);
+            let error = state.content.map(|content| {
+                let message = String::from_utf8_lossy(&content);
                 match probe {
                     Probe::SqlLookup { .. } => internal::ProbeFailure::of_postmap(&message),
                     _ => message.into_owned().into(),

@@ -158,11 +158,8 @@ impl Machine for Agent {
             Input::Stored(ticket, result) => self.handle_store_result(ticket, result),
             Input::Opened(ticket, result) => self.handle_open_result(ticket, result),
             Input::Progress(ticket, lines) => {
-                if self
-                    .slots
-                    .host
-                    .as_ref()
-                    .is_some_and(|running_task| running_task.ticket == ticket)
+                if let Some(running_task) = &self.slots.host
+                    && running_task.ticket == ticket
                 {
                     self.operate.append_log(lines);
                 }

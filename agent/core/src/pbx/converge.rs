@@ -284,8 +284,10 @@ impl Converger {
     fn wake_at_window(&self, shared: &Shared) -> Option<Wake> {
         let pending_restart = self.pending_restart.as_deref()?;
         let time = shared.portal_time()?;
-        let opens =
-            Some(pending_restart.closed.end).filter(|_| pending_restart.closed.contains(&time))?;
+        if !pending_restart.closed.contains(&time) {
+            return None;
+        }
+        let opens = pending_restart.closed.end;
         let wait_ms = opens.unix_ms().saturating_sub(time.unix_ms());
         Some(Wake {
             at: shared.now.monotonic.plus_ms(wait_ms.max(0).unsigned_abs()),
@@ -466,12 +468,7 @@ impl Converger {
             return None;
         };
         let accepted = shared.journal.on_disk().document.clone()?;
-        if !shared
-            .journal
-            .document
-            .as_ref()
-            .is_some_and(|latest| Arc::ptr_eq(latest, &accepted))
-        {
+        if !is_latest(shared, &accepted) {
             return None;
         }
         let task = match step {
@@ -516,12 +513,7 @@ impl Converger {
         step: DocumentStep,
         result: Result<TaskOutput, TaskFailure>,
     ) {
-        if !shared
-            .journal
-            .document
-            .as_ref()
-            .is_some_and(|latest| Arc::ptr_eq(latest, accepted))
-        {
+        if !is_latest(shared, accepted) {
             return;
         }
         if let Err(failure) = &result {
@@ -580,12 +572,9 @@ impl Converger {
                     | DocumentStep::LetGoOfManifests
                     | DocumentStep::WriteSecrets
                     | DocumentStep::Addons => {
-                        let completed = self.progress.filter(|_| is_complete);
-                        self.progress = completed
-                            .map(|_| ApplyProgress {
-                                last_step: Some(step),
-                            })
-                            .or(self.progress);
+                        if is_complete && let Some(progress) = &mut self.progress {
+                            progress.last_step = Some(step);
+                        }
                     }
                 }
                 self.plan(shared, document);
@@ -658,6 +647,12 @@ impl Converger {
         };
         document.set_accepted_status(shared, accepted, result, failed);
     }
+}
+
+/// Whether no other document has been accepted since this one.
+fn is_latest(shared: &Shared, accepted: &Arc<AcceptedDocument>) -> bool {
+    let latest = shared.journal.document.as_ref();
+    latest.is_some_and(|latest| Arc::ptr_eq(latest, accepted))
 }
 
 /// Parses the accepted document and caches the result. It was validated against KEY-2 before it was

@@ -104,7 +104,8 @@ impl EventSender {
     /// Chooses the next batch, and selects its history.
     fn next_batch(&mut self, shared: &Shared) -> Option<Batch> {
         let one_by_one = self.attempts.as_ref().is_some_and(|it| it.one_by_one);
-        let mut batch = Batch::next(shared, if one_by_one { 1 } else { EVENTS_PER_CALL_MAX })?;
+        let count_max = if one_by_one { 1 } else { EVENTS_PER_CALL_MAX };
+        let mut batch = Batch::next(shared, count_max)?;
         let attempts = self.attempts.get_or_insert_default();
         attempts.select(batch.hash(), &mut self.history);
         if self.history.rejections() >= SAME_REQUEST_SENT_MAX {

@@ -98,6 +98,20 @@ pub fn without_secret(line: LogLine) -> String {
     }
 }
 
+/// The offsets of the fields in a ustar header.
+mod ustar {
+    pub(super) const NAME: usize = 0;
+    pub(super) const MODE: usize = 100;
+    pub(super) const UID: usize = 108;
+    pub(super) const GID: usize = 116;
+    pub(super) const SIZE: usize = 124;
+    pub(super) const MTIME: usize = 136;
+    pub(super) const CHECKSUM: usize = 148;
+    pub(super) const TYPE_FLAG: usize = 156;
+    pub(super) const MAGIC: usize = 257;
+    pub(super) const VERSION: usize = 263;
+}
+
 /// Builds a POSIX ustar archive of regular files with mode 0600 and a zero timestamp.
 fn tar(sections: &[(Section, Vec<String>)]) -> Vec<u8> {
     const BLOCK: usize = 512;
@@ -109,18 +123,19 @@ fn tar(sections: &[(Section, Vec<String>)]) -> Vec<u8> {
         let mut put = |offset: usize, text: &str| {
             header[offset..offset + text.len()].copy_from_slice(text.as_bytes());
         };
-        put(0, section.file());
-        put(100, "0000600\0");
-        put(108, "0000000\0");
-        put(116, "0000000\0");
-        put(124, &format!("{:011o}\0", content.len()));
-        put(136, "00000000000\0");
-        put(148, "        ");
-        put(156, "0");
-        put(257, "ustar\0");
-        put(263, "00");
+        put(ustar::NAME, section.file());
+        put(ustar::MODE, "0000600\0");
+        put(ustar::UID, "0000000\0");
+        put(ustar::GID, "0000000\0");
+        put(ustar::SIZE, &format!("{:011o}\0", content.len()));
+        put(ustar::MTIME, "00000000000\0");
+        put(ustar::CHECKSUM, "        ");
+        put(ustar::TYPE_FLAG, "0");
+        put(ustar::MAGIC, "ustar\0");
+        put(ustar::VERSION, "00");
         let sum: u32 = header.iter().map(|byte| u32::from(*byte)).sum();
-        header[148..156].copy_from_slice(format!("{sum:06o}\0 ").as_bytes());
+        header[ustar::CHECKSUM..ustar::TYPE_FLAG]
+            .copy_from_slice(format!("{sum:06o}\0 ").as_bytes());
         tar.extend_from_slice(&header);
         tar.extend_from_slice(content.as_bytes());
         tar.resize(tar.len().next_multiple_of(BLOCK), 0);
@@ -206,7 +221,7 @@ mod tests {
         let mut header = bytes[..512].to_vec();
         let checksum = std::str::from_utf8(&header[148..154]).unwrap();
         let checksum = u32::from_str_radix(checksum, 8).unwrap();
-        header[148..156].fill(b' ');
+        header[ustar::CHECKSUM..ustar::TYPE_FLAG].fill(b' ');
         assert_eq!(
             checksum,
             header.iter().map(|byte| u32::from(*byte)).sum::<u32>()

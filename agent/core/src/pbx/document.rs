@@ -422,10 +422,8 @@ impl DocumentIntake {
                 release: release.clone(),
                 code: bad_request.code,
             }));
-            if self
-                .candidate
-                .as_deref()
-                .is_some_and(|candidate| candidate.desired.release == *release)
+            if let Some(candidate) = &self.candidate
+                && candidate.desired.release == *release
             {
                 self.reject_candidate(shared, DocumentResult::ManifestRejected, message);
             }
@@ -466,11 +464,8 @@ impl DocumentIntake {
         raw: &RawJson,
         result: Result<(), Unopenable>,
     ) {
-        if !self
-            .candidate
-            .as_deref()
-            .is_some_and(|candidate| candidate.raw.is_same_as(raw))
-        {
+        let candidate = self.candidate.as_deref();
+        if !candidate.is_some_and(|candidate| candidate.raw.is_same_as(raw)) {
             return;
         }
         if let Err(unopenable) = result {

@@ -182,11 +182,8 @@ impl Enroller {
     }
 
     fn set_rejection_count(&self, shared: &mut Shared, rejections: u32) {
-        if shared
-            .journal
-            .enrollment
-            .as_deref()
-            .is_some_and(|enrollment| enrollment.refusals != rejections)
+        if let Some(enrollment) = &shared.journal.enrollment
+            && enrollment.refusals != rejections
         {
             change(shared, |enrollment| enrollment.refusals = rejections);
         }
@@ -273,10 +270,8 @@ impl Enroller {
     ) -> bool {
         self.reset_attempt();
         let code = error_response.and_then(|error_response| error_response.code);
-        match (
-            error_response.map(|error_response| error_response.status),
-            code,
-        ) {
+        let status = error_response.map(|error_response| error_response.status);
+        match (status, code) {
             // rule ENR-7
             (
                 Some(401),

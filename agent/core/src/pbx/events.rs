@@ -26,6 +26,11 @@ use crate::machine::LogLine;
 /// The length at which an event's message is truncated.
 const MESSAGE_BYTES_MAX: usize = 4 * 1024;
 
+/// The space for one list in a message. Two lists leave a fifth for the text around them.
+const LIST_BYTES_MAX: usize = MESSAGE_BYTES_MAX * 2 / 5;
+/// The length at which a message truncates the name of an ignored parameter.
+const PARAMETER_CHARS_MAX: usize = 64;
+
 #[derive(Debug, PartialEq)]
 pub(super) struct OperationOutcome {
     state: EventState,
@@ -198,7 +203,7 @@ fn record_outcome(
     if !ignored.is_empty() {
         let names: Vec<String> = ignored
             .iter()
-            .map(|name| escape_controls(&format!("{name:.64}")))
+            .map(|name| escape_controls(&format!("{name:.PARAMETER_CHARS_MAX$}")))
             .collect();
         // This goes first, because a long message is truncated.
         let prefix = format!("ignored parameters: {}", join_truncated(&names, ", "));
@@ -302,7 +307,7 @@ pub(super) fn join_truncated(items: &[String], separator: &str) -> String {
     let mut bytes = 0;
     let fitting = items.iter().take_while(|item| {
         bytes += item.len() + separator.len();
-        bytes <= MESSAGE_BYTES_MAX * 2 / 5
+        bytes <= LIST_BYTES_MAX
     });
     let count = fitting.count();
     let text = items[..count].join(separator);

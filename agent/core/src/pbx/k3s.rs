@@ -13,6 +13,9 @@ use super::task::DropIns;
 
 pub use crate::deprecated::in_pbx_k3s::*;
 
+/// The number of hex digits in k3s's hash of a token.
+const TOKEN_HASH_DIGITS: usize = 12;
+
 /// A complete file in k3s's configuration directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DropIn {
@@ -129,10 +132,10 @@ pub fn snapshot_interval_seconds_max(schedule: &str) -> Option<u64> {
 pub fn token_hash(token: &str) -> String {
     let long = token.strip_prefix("K10").and_then(|it| it.split_once("::"));
     let password = long.map_or(token, |(_, user)| {
-        user.split_once(':').map_or(user, |it| it.1)
+        user.split_once(':').map_or(user, |(_, password)| password)
     });
     let mut hash = Sha256Hex::of(password.as_bytes()).to_string();
-    hash.truncate(12);
+    hash.truncate(TOKEN_HASH_DIGITS);
     hash
 }
 

@@ -92,10 +92,7 @@ fn admit(offer: &OperationOffer, shared: &Shared) -> Result<(Step, StepData), Op
     let data = steps::begin(offer, &params, &shared.facts, shared.time())?;
     let first = offer.kind.steps().first();
     let first = first.expect("every supported operation kind has steps");
-    let api_is_up = shared
-        .conditions
-        .is_some_and(|conditions| conditions.api_is_up);
-    if !api_is_up && !shared.is_k3s_starting() && !offer.kind.runs_without_api() {
+    if !shared.api_is_up() && !shared.is_k3s_starting() && !offer.kind.runs_without_api() {
         let message = "the Kubernetes API is down".to_owned();
         return Err(OperationOutcome::refused(message, Reason::ApiDown));
     }
@@ -288,9 +285,6 @@ impl OperationRunner {
     /// time, the task runs anyway and fails with the host's error.
     fn must_wait(&self, shared: &Shared, task: &Task) -> bool {
         let now = shared.now.monotonic;
-        let is_up = shared
-            .conditions
-            .is_some_and(|conditions| conditions.api_is_up);
         // The health gate needs the hash of the booted image, which the first observation brings.
         if *task == Task::CheckHealth && shared.conditions.is_none() {
             return true;
@@ -303,7 +297,7 @@ impl OperationRunner {
             Wait::Nothing | Wait::Poll(_) => shared.is_k3s_starting(),
             Wait::Api(until) => now < until,
         };
-        is_starting && task.needs_api() && !is_up
+        is_starting && task.needs_api() && !shared.api_is_up()
     }
 
     /// The time of the step's next poll.
@@ -407,12 +401,12 @@ impl OperationRunner {
         output: TaskOutput,
         time: Timestamp,
     ) -> Result<Progress, StepFailure> {
-        if matches!(output, TaskOutput::Health(_))
-            && shared
-                .conditions
-                .is_some_and(|conditions| conditions.is_wrong_image)
-        {
-            let message = "the booted image does not match image_sha256 of the release; the node will return to the previous image";
+        let is_wrong_image = shared
+            .conditions
+            .is_some_and(|conditions| conditions.is_wrong_image);
+        if matches!(output, TaskOutput::Health(_)) && is_wrong_image {
+            let message = "the booted image does not match image_sha256 of the release; \
+                           the node will return to the previous image";
             return Err(message.to_owned().into());
         }
         let limits = Arc::clone(&shared.facts.limits);
@@ -431,9 +425,9 @@ impl OperationRunner {
         events::step_started(shared.journal.change(), time, step);
         let running = shared.journal.operation.as_deref();
         let limits = &shared.facts.limits;
-        if running.is_some_and(|it| {
-            steps::next_action(&shared.journal, it, limits) == StepAction::Nothing
-        }) {
+        if let Some(running) = running
+            && steps::next_action(&shared.journal, running, limits) == StepAction::Nothing
+        {
             self.complete_step(shared);
         }
     }

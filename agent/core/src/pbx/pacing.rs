@@ -558,11 +558,12 @@ fn requested_delay(shared: &Shared, error_response: &ErrorResponse) -> Option<Re
 /// The portal's time in a response: `portal_time`, or else the `Date` header unless the response
 /// came from a cache (ANS-5).
 fn response_time(error_response: &ErrorResponse) -> Option<Timestamp> {
-    error_response.portal_time.or(if error_response.has_age {
+    let fresh_date = if error_response.has_age {
         None
     } else {
         error_response.date
-    })
+    };
+    error_response.portal_time.or(fresh_date)
 }
 
 /// Whether the response to a revoked agent's startup recheck lifts the revocation: a 200, or an

@@ -65,18 +65,25 @@ pub enum Resolution {
 }
 
 pub fn resolve(situation: Situation) -> Resolution {
-    use {Before as B, NewData as N, Resolution as R};
     match (situation.new_data, situation.before) {
-        _ if situation.works => R::Commit,
-        (N::MemberOfOtherCluster, _) if mutant!("abandons-its-etcd-member") => R::Revert,
-        (N::UnremovableMember, _) => R::KeepVoting,
-        (N::MemberOfOwnCluster, B::Working | B::FailingWithPeers | B::Failing) => R::JoinAgain,
-        (N::MemberOfOwnCluster | N::MemberOfOtherCluster, _) => R::Leave,
-        (N::Restored, _) if mutant!("undoes-a-restore-that-works") => R::Revert,
-        (N::Shared, _) | (N::Restored, B::Failing | B::FailingAsNewMember) => R::KeepBoth,
-        (N::Restored | N::Unusable, _) if !situation.lost_membership => R::Revert,
-        (N::Unusable, B::FailingAsNewMember) => R::StayOut,
-        (N::Restored | N::Unusable, _) => R::JoinAgain,
+        _ if situation.works => Resolution::Commit,
+        (NewData::MemberOfOtherCluster, _) if mutant!("abandons-its-etcd-member") => {
+            Resolution::Revert
+        }
+        (NewData::UnremovableMember, _) => Resolution::KeepVoting,
+        (
+            NewData::MemberOfOwnCluster,
+            Before::Working | Before::FailingWithPeers | Before::Failing,
+        ) => Resolution::JoinAgain,
+        (NewData::MemberOfOwnCluster | NewData::MemberOfOtherCluster, _) => Resolution::Leave,
+        (NewData::Restored, _) if mutant!("undoes-a-restore-that-works") => Resolution::Revert,
+        (NewData::Shared, _)
+        | (NewData::Restored, Before::Failing | Before::FailingAsNewMember) => Resolution::KeepBoth,
+        (NewData::Restored | NewData::Unusable, _) if !situation.lost_membership => {
+            Resolution::Revert
+        }
+        (NewData::Unusable, Before::FailingAsNewMember) => Resolution::StayOut,
+        (NewData::Restored | NewData::Unusable, _) => Resolution::JoinAgain,
     }
 }
 

@@ -23,6 +23,9 @@ pub use crate::deprecated::in_pbx_task::*;
 #[expect(clippy::disallowed_types, reason = "released path")]
 pub use crate::deprecated::pbx::{Task, TaskOutput};
 
+/// The number of hex digits in a [`SubjectHash`].
+const SUBJECT_HASH_DIGITS: usize = 16;
+
 /// The purpose of stopping k3s, which determines the preconditions to check first. A step that cannot succeed must
 /// not cause an outage.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -70,7 +73,7 @@ impl SubjectHash {
     /// Hashes the subject exactly as written.
     pub fn of(subject: &str) -> Self {
         let mut hash = Sha256Hex::of(subject.as_bytes()).to_string();
-        hash.truncate(16);
+        hash.truncate(SUBJECT_HASH_DIGITS);
         Self(hash)
     }
 }
@@ -79,8 +82,8 @@ impl AccountName {
     /// Parses a name; `None` if it is not that of an access account.
     pub fn read(name: &str) -> Option<Self> {
         let (subject, role) = name.strip_prefix("pbx-access-")?.rsplit_once('-')?;
-        let is_hash =
-            subject.len() == 16 && subject.bytes().all(|it| b"0123456789abcdef".contains(&it));
+        let is_hash = subject.len() == SUBJECT_HASH_DIGITS
+            && subject.bytes().all(|it| b"0123456789abcdef".contains(&it));
         Some(Self {
             subject: is_hash.then(|| SubjectHash(subject.to_owned()))?,
             role: role.parse().ok()?,

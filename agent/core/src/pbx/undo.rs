@@ -108,7 +108,7 @@ impl Undo {
         }
     }
 
-    /// The failure without any word about the undo.
+    /// The operation's original failure, without the result of the undo.
     pub(super) fn cause(&self) -> StepFailure {
         self.failure(self.cause.clone())
     }
@@ -130,7 +130,9 @@ impl Undo {
                         && watch.keeps_exiting()
                         && !self.must_leave =>
                 {
-                    (self.reverted, self.must_leave, self.attempts) = (None, true, 0);
+                    self.reverted = None;
+                    self.must_leave = true;
+                    self.attempts = 0;
                     return Ok(Progress::Continue);
                 }
                 Err(problem) => describe(undone, &format!("it does not work, because {problem}")),

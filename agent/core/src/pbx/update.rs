@@ -110,11 +110,8 @@ impl Updater {
         if let Some(document) = shared.journal.document.clone() {
             updater.set_target(shared, &document.release, &document.manifest);
             // An update that a 426 began is newer than the stored document.
-            if shared
-                .journal
-                .update
-                .as_deref()
-                .is_some_and(|it| !it.too_old)
+            if let Some(update) = &shared.journal.update
+                && !update.too_old
             {
                 updater.cancel_unless_target(shared);
             }
@@ -148,10 +145,12 @@ impl Updater {
     }
 
     fn cancel_unless_target(&mut self, shared: &mut Shared) {
-        let is_target = matches!(
-            (self.target.as_deref(), shared.journal.update.as_deref()),
-            (Some(Ok(target)), Some(update)) if target.release == update.release && target.program == update.program
-        );
+        let is_target = match (self.target.as_deref(), shared.journal.update.as_deref()) {
+            (Some(Ok(target)), Some(update)) => {
+                target.release == update.release && target.program == update.program
+            }
+            _ => false,
+        };
         if !is_target {
             self.cancel_if(shared, |_| true);
         }
@@ -293,7 +292,7 @@ impl Updater {
         shared.journal.recorded(record_of(update), task)
     }
 
-    /// Handles a task's result by advancing to the next step or scheduling a retry. `is_late` says that its deadline has passed.
+    /// Handles a task's result by advancing to the next step or scheduling a retry. `is_late` is set if its deadline has passed.
     pub(super) fn handle_result(
         &mut self,
         shared: &mut Shared,
@@ -347,13 +346,11 @@ impl Updater {
         work: Work,
         message: String,
     ) {
+        let update = shared.journal.update.as_deref();
+        let has_resumed = update.is_some_and(|update| update.resumes > 0);
         // The process survived this step, so its restarts were not caused by the update.
         if step <= UpdateStep::Keep
-            && shared
-                .journal
-                .update
-                .as_deref()
-                .is_some_and(|it| it.resumes > 0)
+            && has_resumed
             && let Some(update) = &mut shared.journal.change().update
         {
             update.resumes = 0;
@@ -426,10 +423,10 @@ impl Updater {
             .tried
             .as_deref()
             .map(|rejected| rejected.until);
-        if !bans
+        let needs_change = bans
             .chain(rejected)
-            .any(|until| is_expired(until) || needs_clamping(until))
-        {
+            .any(|until| is_expired(until) || needs_clamping(until));
+        if !needs_change {
             return;
         }
         let durable = shared.journal.change();

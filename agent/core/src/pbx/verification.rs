@@ -133,7 +133,8 @@ impl StartWatch {
                     .kubelet()
                     .is_none_or(|it| it.is_ready && self.has_kubelet_reported);
                 let waits = self.waits_for_node && !is_node_ready;
-                Ok(self.passes >= PASSES + if waits { NODE_CHECKS } else { 0 })
+                let passes_needed = if waits { PASSES + NODE_CHECKS } else { PASSES };
+                Ok(self.passes >= passes_needed)
             }
         }
     }
@@ -148,7 +149,9 @@ impl StartWatch {
         if status.invocation.is_some() && status.invocation != self.invocation {
             self.exits += u32::from(self.invocation.is_some());
             self.invocation.clone_from(&status.invocation);
-            (self.baseline, self.passes, self.has_kubelet_reported) = (None, 0, false);
+            self.baseline = None;
+            self.passes = 0;
+            self.has_kubelet_reported = false;
         }
         if self.keeps_exiting() {
             Err(StartFailure::KeepsExiting {
@@ -168,11 +171,10 @@ impl StartWatch {
             self.baseline = Some(cluster);
             return Some("its API has only just become ready".to_owned());
         };
-        let mut leases = cluster.leases.iter();
-        if let Some((component, _)) =
-            leases.find(|it| it.1.is_none() || baseline.leases.contains(it))
-        {
-            return Some(format!("{component} does not renew its Lease"));
+        for lease @ (component, renewed_at) in &cluster.leases {
+            if renewed_at.is_none() || baseline.leases.contains(lease) {
+                return Some(format!("{component} does not renew its Lease"));
+            }
         }
         if mutant!("undoes-a-restore-that-works") && cluster.kubelet.is_some_and(|it| !it.is_ready)
         {
@@ -354,7 +356,8 @@ mod tests {
             (
                 |check, it| {
                     if check <= 10 {
-                        (it.invocation, it.is_running) = (None, false);
+                        it.invocation = None;
+                        it.is_running = false;
                         it.cluster = Err("refused".to_owned());
                     }
                 },

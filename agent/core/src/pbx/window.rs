@@ -58,10 +58,8 @@ impl Window {
         for day in &spec.days {
             days[monday_first(*day)] = true;
         }
-        let hour = spec.start.hour();
-        let minute = spec.start.minute();
-        let hour = hour.cast_signed();
-        let minute = minute.cast_signed();
+        let hour = spec.start.hour().cast_signed();
+        let minute = spec.start.minute().cast_signed();
         Ok(Self {
             days,
             start: civil::time(hour, minute, 0, 0),

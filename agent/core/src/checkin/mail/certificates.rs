@@ -80,11 +80,9 @@ impl Certificate {
 
 /// Prefers a certificate that covers the name, then one that has not expired, then the one in the name's own file.
 fn choose(name: &str, host_state: &HostState) -> Option<Certificate> {
-    let matches = |it: &String| {
-        it == name
-            || it
-                .strip_prefix("*.")
-                .is_some_and(|it| parent(name) == Some(it))
+    let matches = |pattern: &String| {
+        let wildcard_domain = pattern.strip_prefix("*.");
+        pattern == name || wildcard_domain.is_some_and(|domain| parent(name) == Some(domain))
     };
     let ranked = host_state.certificates.iter().filter_map(|(domain, mark)| {
         let details = host_state.certificate_details.get(domain);

@@ -8,6 +8,9 @@ use crate::checkin::render::RenderError;
 use crate::checkin::task::File;
 use crate::checkin::values::{name, one_of, plain, printable};
 
+const MYSQL_PORT: u16 = 3306;
+const POSTGRESQL_PORT: u16 = 5432;
+
 /// Validated database settings.
 #[derive(Serialize)]
 pub(super) struct Database {
@@ -38,8 +41,8 @@ impl Database {
             "database type (postgres, mysql or mariadb)",
         )?;
         let (driver, default_port, socket) = match dialect {
-            "mysql" => ("mysql", 3306, "/var/run/mysqld/mysqld.sock"),
-            _ => ("pgsql", 5432, "/var/run/postgresql"),
+            "mysql" => ("mysql", MYSQL_PORT, "/var/run/mysqld/mysqld.sock"),
+            _ => ("pgsql", POSTGRESQL_PORT, "/var/run/postgresql"),
         };
         let server = database.host.as_deref().filter(|host| !host.is_empty());
         let server = server

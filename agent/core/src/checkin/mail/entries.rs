@@ -17,6 +17,9 @@ use crate::checkin::values::{name, pem};
 /// Replaces an invalid message size limit.
 const DEFAULT_SIZE_MB: u32 = 25;
 
+/// A key's file name, with the suffixes for staging, must fit into 255 bytes.
+const DKIM_DOMAIN_BYTES_MAX: usize = 200;
+
 /// Skipped entries, by the service that reports them.
 type Problems = BTreeMap<Service, Skipped>;
 
@@ -25,19 +28,28 @@ pub(super) fn read(snapshot: &RawSnapshot) -> Result<Option<(Mail, Problems)>, R
     let mail = Field::section(snapshot, "mail");
     if mail.is_null() {
         // Only a status that is known to end the claim may stop the mail services.
-        return match (snapshot.mail_status(), Field::section(snapshot, "mailStatus").text()) {
-(Ok(_), _) => Ok(None),
-(_, Ok(status)) if status == INSECURE_TRANSPORT => Err(mail.error("the Manager withholds it without TLS, so MANAGER_URL must use https; this host keeps the claim and its files")),
-(Err(error), _) => Err(error.into()), };
+        let Err(error) = snapshot.mail_status() else {
+            return Ok(None);
+        };
+        let status = Field::section(snapshot, "mailStatus").text();
+        if status.is_ok_and(|status| status == INSECURE_TRANSPORT) {
+            return Err(mail.error(
+                "the Manager withholds it without TLS, so MANAGER_URL must use https; \
+                 this host keeps the claim and its files",
+            ));
+        }
+        return Err(error.into());
     }
-    let [mut postfix, mut opendkim, mut helper] = <[Skipped; 3]>::default();
+    let mut postfix = Skipped::default();
+    let mut opendkim = Skipped::default();
+    let mut helper = Skipped::default();
     let mut dkim = Vec::new();
     for entry in mail.get("dkim").items()? {
         dkim.extend(opendkim.ok(dkim_key(&entry, &dkim)));
     }
     let size = mail.get("messageSizeLimitMb");
-    let size = size.text().and_then(|it| {
-        it.trim()
+    let size = size.text().and_then(|text| {
+        text.trim()
             .parse()
             .map_err(|_| size.error("expected a whole number"))
     });
@@ -67,15 +79,12 @@ pub(super) fn read(snapshot: &RawSnapshot) -> Result<Option<(Mail, Problems)>, R
             keys: keys.iter().filter_map(|it| helper.ok(it.parse())).collect(),
         },
     };
-    Ok(Some((
-        parsed,
-        [
-            (Service::Postfix, postfix),
-            (Service::Opendkim, opendkim),
-            (Service::MailHelper, helper),
-        ]
-        .into(),
-    )))
+    let problems = Problems::from([
+        (Service::Postfix, postfix),
+        (Service::Opendkim, opendkim),
+        (Service::MailHelper, helper),
+    ]);
+    Ok(Some((parsed, problems)))
 }
 
 fn dkim_key(entry: &Field<'_>, earlier: &[DkimKey]) -> Result<DkimKey, RenderError> {
@@ -83,9 +92,9 @@ fn dkim_key(entry: &Field<'_>, earlier: &[DkimKey]) -> Result<DkimKey, RenderErr
     if earlier.iter().any(|it| it.domain == domain) {
         return Err(entry.error(format!("{domain} already has a key")));
     }
-    // The key's file name, with the suffixes for staging, must fit into 255 bytes.
-    if domain.len() > 200 {
-        return Err(entry.error("the domain is longer than 200 characters"));
+    if domain.len() > DKIM_DOMAIN_BYTES_MAX {
+        let reason = format!("the domain is longer than {DKIM_DOMAIN_BYTES_MAX} characters");
+        return Err(entry.error(reason));
     }
     Ok(DkimKey {
         domain,

@@ -116,7 +116,7 @@ impl Capacity {
             .filter(|it| it.limit == limit.per_worker)
             .map(|it| it.port.to_string())
             .collect();
-        let place = match ports.len() {
+        let port_list = match ports.len() {
             0 => return None,
             1 => format!("port {}", ports[0]),
             2..=LISTED_PORTS_MAX => format!("ports {}", ports.join(", ")),
@@ -127,7 +127,7 @@ impl Capacity {
             sessions += &format!(", {per_service} for one service");
         }
         Some(format!(
-            "within the last {UDP_DROP_MINUTES} minutes, nginx dropped datagrams of new clients on UDP {place} at its limit ({sessions}); {}",
+            "within the last {UDP_DROP_MINUTES} minutes, nginx dropped datagrams of new clients on UDP {port_list} at its limit ({sessions}); {}",
             self.remedy(limit)
         ))
     }

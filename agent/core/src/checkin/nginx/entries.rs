@@ -105,10 +105,9 @@ fn host(service: &Field<'_>, skipped: &mut Skipped) -> Option<HostEntry> {
             "*" => Ok(format!("*.{domain}")),
             text => {
                 let (wildcard, host) = text.split_at(if text.starts_with("*.") { 2 } else { 0 });
-                Ok(
-                    wildcard.to_owned()
-                        + &name(field, &format!("{}.{domain}", name(field, host)?))?,
-                )
+                let host = name(field, host)?;
+                let full_name = name(field, &format!("{host}.{domain}"))?;
+                Ok(format!("{wildcard}{full_name}"))
             }
         });
     let name = skipped.ok(full_name)?;
@@ -145,16 +144,13 @@ fn id(service: &Field<'_>) -> Option<u64> {
 }
 
 fn access(service: &Field<'_>) -> Result<Access, RenderError> {
-    Ok(
-        match (
-            service.get("authRequired").flag()?,
-            service.get("externalDomain").optional("authServer"),
-        ) {
-            (false, _) => Access::Public,
-            (true, Some(url)) => Access::Authenticated(url.read(server)?),
-            (true, None) => Access::Closed,
-        },
-    )
+    if !service.get("authRequired").flag()? {
+        return Ok(Access::Public);
+    }
+    match service.get("externalDomain").optional("authServer") {
+        Some(url) => Ok(Access::Authenticated(url.read(server)?)),
+        None => Ok(Access::Closed),
+    }
 }
 
 fn backend(service: &Field<'_>) -> Result<SocketAddr, RenderError> {

@@ -41,6 +41,8 @@ pub(super) fn labels_of(addon: &AddonName) -> [(String, String); 2] {
 const SECRET_PREFIX: &str = "pbx-addon-";
 /// The maximum length of a Kubernetes name (RFC 1123 subdomain).
 const NAME_BYTES_MAX: usize = 253;
+/// The length at which an error truncates an invalid name.
+const SHOWN_CHARS_MAX: usize = 80;
 
 /// A kind of object that an add-on may have (ADD-2).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -183,7 +185,7 @@ impl ObjectId {
     /// Validates a name for the given kind.
     pub fn new(kind: ObjectKind, name: &str) -> Result<Self, InvalidObjectId> {
         if !is_kubernetes_name(name) {
-            let name = name.chars().take(80).collect();
+            let name = name.chars().take(SHOWN_CHARS_MAX).collect();
             return Err(InvalidObjectId::Name { name });
         }
         if kind == ObjectKind::Secret && !name.starts_with(SECRET_PREFIX) {
@@ -278,7 +280,7 @@ impl FromStr for ObjectId {
             Some((kind, name))
         });
         let (kind, name) = named.ok_or_else(|| InvalidObjectId::Text {
-            text: text.chars().take(80).collect(),
+            text: text.chars().take(SHOWN_CHARS_MAX).collect(),
         })?;
         Self::new(kind, name)
     }
@@ -423,8 +425,9 @@ impl SecretText {
 /// Writes a JSON string that is also a valid YAML scalar. YAML requires more characters to be
 /// escaped.
 fn write_json_string(text: &str, quotes: bool, out: &mut Vec<u8>) {
-    let quote = |out: &mut Vec<u8>| out.extend(quotes.then_some(b'"'));
-    quote(out);
+    if quotes {
+        out.push(b'"');
+    }
     for char in text.chars() {
         match char {
             '"' | '\\' => out.extend_from_slice(&[b'\\', char as u8]),
@@ -438,7 +441,9 @@ fn write_json_string(text: &str, quotes: bool, out: &mut Vec<u8>) {
             _ => out.extend_from_slice(char.encode_utf8(&mut [0; 4]).as_bytes()),
         }
     }
-    quote(out);
+    if quotes {
+        out.push(b'"');
+    }
 }
 
 #[cfg(test)]

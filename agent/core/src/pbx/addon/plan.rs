@@ -284,7 +284,9 @@ impl Round {
 
     /// The charts and Deployments of the waiting add-ons, if no other change can end their wait.
     fn helm_wait(&self, shared: &Shared, desired: &DesiredState) -> Option<HelmWait> {
-        self.settled_hash().filter(|_| !self.waiting.is_empty())?;
+        if self.waiting.is_empty() || self.settled_hash().is_none() {
+            return None;
+        }
         let mut charts = Vec::new();
         let mut query = AddonQuery::default();
         for name in &self.waiting {
@@ -353,12 +355,9 @@ impl Round {
         };
         self.has_acted = true;
         self.objects = Vec::new();
-        let decision = self.names.get(self.next).cloned().map(|name| {
+        if let Some(name) = self.names.get(self.next).cloned() {
             let facts = self.facts_after(shared, desired, &name, action_result);
-            (name, decide(&facts))
-        });
-        if let Some((name, decision)) = decision {
-            self.record_decision(desired, name, decision);
+            self.record_decision(desired, name, decide(&facts));
         }
         TaskEffect::Acted
     }
@@ -426,9 +425,9 @@ impl Round {
             let manifest = self.manifest.as_deref()?;
             let installs_it = |template: &&AddonTemplate| {
                 match render_template(shared, manifest, template, spec(desired, &template.name)) {
-                    Ok(objects) => objects.iter().any(|it| {
-                        it.id.name() == release.name
-                            && it.release_namespace() == Some(&release.namespace)
+                    Ok(objects) => objects.iter().any(|object| {
+                        object.id.name() == release.name
+                            && object.release_namespace() == Some(&release.namespace)
                     }),
                     // A disabled add-on may lack the options that its template needs.
                     Err(_) => template.name.as_str() == release.name,
@@ -488,12 +487,10 @@ impl Round {
             }
         }
         let order = Requirements::new(self.addons()).order(&all);
-        let (on, mut off): (Vec<_>, Vec<_>) = order
+        let (enabled, disabled): (Vec<_>, Vec<_>) = order
             .into_iter()
             .partition(|name| is_enabled(desired, name));
-        off.reverse();
-        off.extend(on);
-        self.names = off;
+        self.names = disabled.into_iter().rev().chain(enabled).collect();
     }
 
     /// Evaluates add-ons until one needs a task, and returns whether one does.
@@ -594,7 +591,7 @@ impl Round {
         comparison: Comparison,
     ) -> Facts {
         let template = self.template(name);
-        let mut listed = desired.addons.iter();
+        let mut entries = desired.addons.iter().filter(|addon| addon.name == *name);
         let is_enabled = is_enabled(desired, name);
         let related = |name: &AddonName| self.related_addon(shared, desired, name);
         let lists_conflict =
@@ -612,11 +609,7 @@ impl Round {
             |addon: &&AddonTemplate| addon.name != *name && addon.requires.contains(name);
         Facts {
             is_enabled,
-            is_duplicate: listed
-                .by_ref()
-                .filter(|addon| addon.name == *name)
-                .nth(1)
-                .is_some(),
+            is_duplicate: entries.nth(1).is_some(),
             is_in_release: template.is_some(),
             cycle: is_enabled
                 .then(|| Requirements::new(self.addons()).cycle(name))
@@ -662,7 +655,8 @@ impl Round {
             }
             ActionResult::Emptied => {
                 if let Some(platform) = &mut cluster_state.platform {
-                    (platform.is_empty, platform.is_cleared) = (true, false);
+                    platform.is_empty = true;
+                    platform.is_cleared = false;
                 }
             }
             ActionResult::HasApplications(applications) => {
@@ -698,11 +692,7 @@ impl Round {
         shared: &'a Shared,
         name: &'a AddonName,
     ) -> impl Iterator<Item = (&'a ObservedObject, &'a ObjectRecord)> {
-        let record = shared
-            .journal
-            .addons
-            .iter()
-            .find(|record| record.name == *name);
+        let record = record_of(shared, name);
         let record = record.map_or(&[][..], |record| &record.objects);
         // Editing the labels manually does not change an object's owner. The names of add-on
         // Secrets are reserved.
@@ -838,7 +828,8 @@ impl Round {
                     Some(platform),
                 ) => {
                     platform.removal_blocker.clone_from(refuses);
-                    (platform.is_empty, platform.is_cleared) = (*is_empty, *is_cleared);
+                    platform.is_empty = *is_empty;
+                    platform.is_cleared = *is_cleared;
                 }
                 _ => {}
             }
@@ -852,11 +843,7 @@ impl Round {
         let Some(health) = self.template(name).and_then(|it| it.health.as_ref()) else {
             return true;
         };
-        let record = shared
-            .journal
-            .addons
-            .iter()
-            .find(|record| record.name == *name);
+        let record = record_of(shared, name);
         let were_queried = record.is_some_and(|record| record.deployments == health.deployments);
         let mut unavailable = health.deployments.iter();
         were_queried
@@ -1052,11 +1039,7 @@ impl Round {
 
     /// Whether every object is unchanged since it was applied, and renders the same as it did then.
     fn is_up_to_date(&self, shared: &Shared, name: &AddonName, objects: &[Object]) -> bool {
-        let record = shared
-            .journal
-            .addons
-            .iter()
-            .find(|record| record.name == *name);
+        let record = record_of(shared, name);
         let deployments = self.template(name).and_then(|it| it.health.as_ref());
         let deployments = deployments.map_or(&[][..], |health| &health.deployments);
         let has_none = objects.is_empty() && deployments.is_empty();
@@ -1148,14 +1131,13 @@ impl Round {
         let mut owned = self.objects_of(shared, name);
         let (platform, _) =
             owned.find(|(observed, _)| observed.id.kind() == ObjectKind::Platform)?;
+        let mut spec = Map::new();
+        spec.insert("components".to_owned(), Value::Array(Vec::new()));
         Some(Object {
             id: platform.id.clone(),
             labels: labels_of(name).into(),
             annotations: BTreeMap::new(),
-            content: Content::Spec(Map::from_iter([(
-                "components".to_owned(),
-                Value::Array(Vec::new()),
-            )])),
+            content: Content::Spec(spec),
         })
     }
 
@@ -1206,6 +1188,14 @@ fn spec<'a>(desired: &'a DesiredState, name: &AddonName) -> Option<&'a AddonSpec
 
 fn is_enabled(desired: &DesiredState, name: &AddonName) -> bool {
     spec(desired, name).is_some_and(|addon| addon.enabled)
+}
+
+fn record_of<'a>(shared: &'a Shared, name: &AddonName) -> Option<&'a AddonRecord> {
+    shared
+        .journal
+        .addons
+        .iter()
+        .find(|record| record.name == *name)
 }
 
 /// Returns an add-on's record for modification, creating it if necessary.

@@ -115,7 +115,7 @@ pub fn render(inputs: Inputs<'_>) -> Result<Vec<Object>, RenderError> {
 
 /// Runs the template and returns its output.
 fn run_template(inputs: Inputs<'_>) -> Result<String, RenderError> {
-    let placeholders = inputs
+    let placeholders: BTreeMap<_, _> = inputs
         .secret_options
         .keys()
         .enumerate()
@@ -125,7 +125,7 @@ fn run_template(inputs: Inputs<'_>) -> Result<String, RenderError> {
                 format!("{PLACEHOLDER_BEGIN}{index}{PLACEHOLDER_END}"),
             )
         })
-        .collect::<BTreeMap<_, _>>();
+        .collect();
     let context = BTreeMap::from([
         ("addon", TemplateValue::from(inputs.addon.as_str())),
         ("cluster_id", TemplateValue::from(inputs.cluster.as_str())),
@@ -219,12 +219,9 @@ fn parse_object(inputs: Inputs<'_>, document: Value) -> Result<Object, RenderErr
             kind.name()
         )));
     };
-    let name = match metadata.remove("name") {
-        Some(Value::String(name)) => name,
-        _ => {
-            let kind = kind.name();
-            return Err(RenderError::Yaml(format!("a {kind} has no name")));
-        }
+    let Some(Value::String(name)) = metadata.remove("name") else {
+        let kind = kind.name();
+        return Err(RenderError::Yaml(format!("a {kind} has no name")));
     };
     let id = ObjectId::new(kind, &name)?.served_at(&api_version);
     if kind == ObjectKind::Platform && name != platform_name(inputs.cluster) {
@@ -404,7 +401,8 @@ fn secret_text(inputs: Inputs<'_>, id: &ObjectId, text: &str) -> Result<SecretTe
             sealed: sealed.clone(),
             form,
         });
-        (rest, previous) = (tail, Some(PLACEHOLDER_END));
+        rest = tail;
+        previous = Some(PLACEHOLDER_END);
     }
     if rest.contains(PLACEHOLDER_END) {
         return Err(altered());

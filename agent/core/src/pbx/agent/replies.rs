@@ -15,6 +15,8 @@ use crate::pbx::pacing::{Disposition, code_or_status};
 use crate::pbx::shared::PortalTime;
 use crate::pbx::update;
 
+const SECONDS_PER_DAY: i64 = 86_400;
+
 impl Agent {
     /// Classifies a response with the pacer, and passes the result to the sub-state machine that
     /// sent the request.
@@ -206,7 +208,7 @@ impl Agent {
     /// that ended more than 30 such days ago (OPS-7). The node's clock is not used, and a jump of
     /// the portal's clock counts as at most one day.
     fn count_running_days(&mut self, portal_time: Timestamp) {
-        let today = portal_time.unix_seconds().div_euclid(86_400);
+        let today = portal_time.unix_seconds().div_euclid(SECONDS_PER_DAY);
         let Days {
             seen: days_seen,
             last,

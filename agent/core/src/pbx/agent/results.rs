@@ -22,14 +22,10 @@ use crate::pbx::update;
 
 impl Agent {
     pub(super) fn handle_observation(&mut self, ticket: Ticket, mut observation: Observation) {
-        if self
-            .slots
-            .observe
-            .take_if(|pending| *pending == ticket)
-            .is_none()
-        {
+        if self.slots.observe != Some(ticket) {
             return;
         }
+        self.slots.observe = None;
         let was_api_up = self.shared.api_is_up();
         self.shared.conditions = Some(Conditions::of(&observation, &self.shared.journal));
         if observation.api_is_up() {
@@ -173,12 +169,8 @@ impl Agent {
     }
 
     pub(super) fn handle_probe_result(&mut self, ticket: Ticket, evidence: Evidence<TaskOutput>) {
-        if self
-            .slots
-            .host
-            .take_if(|running_task| running_task.ticket == ticket)
-            .is_some()
-        {
+        let probe = self.slots.host.take_if(|task| task.ticket == ticket);
+        if probe.is_some() {
             self.operate.handle_probe_result(&mut self.shared, evidence);
         }
     }

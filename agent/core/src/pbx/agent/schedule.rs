@@ -16,7 +16,10 @@ impl Agent {
     pub(super) fn next_action(&mut self) -> Option<Action<Self>> {
         if self.pacer.is_closed() {
             // rule FAIL-6: nothing is sent, and only a restore or a rejoin that would leave k3s down goes on.
-            return self.winds_down().then(|| self.start_operation_task())?;
+            if !self.winds_down() {
+                return None;
+            }
+            return self.start_operation_task();
         }
         if self.exclusive_enrollment().is_some() {
             return self.next_enroll_action();
@@ -215,9 +218,12 @@ impl Agent {
     /// When a request that is sent now became due: when the gate opened, if that was after the
     /// previous input, and otherwise at the current input.
     fn due_since(&self) -> Monotonic {
-        let opened_at = Some(self.pacer.opened_at())
-            .filter(|opened_at| *opened_at > self.shared.previous_input_at);
-        opened_at.unwrap_or(self.shared.now.monotonic)
+        let opened_at = self.pacer.opened_at();
+        if opened_at > self.shared.previous_input_at {
+            opened_at
+        } else {
+            self.shared.now.monotonic
+        }
     }
 
     /// Whether a request may be sent now. An observation counts as the start of a request.

@@ -21,6 +21,9 @@ const PAUSE_SYNCS_MAX: u32 = 10;
 /// The others are complete, so that an error that passes rarely costs the result.
 const BARE_ATTEMPT_INTERVAL: u32 = 4;
 
+/// A step has one event for its start and one for its end.
+const EVENTS_PER_STEP: u64 = 2;
+
 /// The recovery state of the operation that the portal offered in the last sync.
 #[derive(Debug)]
 pub(super) struct Recovery {
@@ -79,11 +82,7 @@ impl Recovery {
         });
         // If the portal acknowledged the result but offers the operation again, the result collided
         // with the only event from before the state was lost.
-        let was_acknowledged = shared
-            .journal
-            .undeliverable
-            .iter()
-            .all(|it| it.operation != *id);
+        let was_acknowledged = !has_undeliverable_events(shared, id);
         if !(was_acknowledged && events::requeue_lost_outcome(shared, id, finished.end.sequence)) {
             let event = self.final_event(shared, finished.end.clone());
             events::enqueue(shared.journal.change(), id, event);
@@ -136,14 +135,17 @@ impl Recovery {
         if end.is_some_and(|end| end.reason == Some(Reason::StateLost)) {
             return None;
         }
-        let index = usize::try_from((sequence - 1) / 2).ok()?;
+        let index = usize::try_from((sequence - 1) / EVENTS_PER_STEP).ok()?;
         let step = *kind.steps().get(index)?;
         let failure =
             end.filter(|end| end.state == EventState::Failed && end.sequence - 1 == sequence);
-        let state = match (sequence.is_multiple_of(2), failure) {
-            (false, _) => EventState::Started,
-            (true, None) => EventState::Succeeded,
-            (true, Some(_)) => EventState::Failed,
+        let is_step_start = !sequence.is_multiple_of(EVENTS_PER_STEP);
+        let state = if is_step_start {
+            EventState::Started
+        } else if failure.is_some() {
+            EventState::Failed
+        } else {
+            EventState::Succeeded
         };
         let time = shared.time();
         Some(OperationEvent {
@@ -175,8 +177,9 @@ impl Recovery {
     /// The final event to send again. After a rejection it differs from every earlier request,
     /// which must not be repeated (ANS-2).
     fn final_event(&self, shared: &Shared, mut end: OperationEvent) -> OperationEvent {
-        let was_rejected = shared.journal.undeliverable.iter().any(|it| {
-            it.operation == self.operation && matches!(it.cause, Undeliverable::Refused { .. })
+        let was_rejected = shared.journal.undeliverable.iter().any(|entry| {
+            entry.operation == self.operation
+                && matches!(entry.cause, Undeliverable::Refused { .. })
         });
         if !was_rejected {
             return end;
@@ -207,12 +210,7 @@ impl Recovery {
 /// Handles the acknowledgement of a final event. No events of the operation are missing any more,
 /// and a later offer gets the event in the form that the portal stored.
 pub(super) fn handle_delivery(shared: &mut Shared, operation: &OperationId, end: &OperationEvent) {
-    if shared
-        .journal
-        .undeliverable
-        .iter()
-        .all(|it| it.operation != *operation)
-    {
+    if !has_undeliverable_events(shared, operation) {
         return;
     }
     let durable = shared.journal.change();
@@ -223,4 +221,9 @@ pub(super) fn handle_delivery(shared: &mut Shared, operation: &OperationId, end:
     if let Some(finished) = finished.find(|it| it.id == *operation) {
         finished.end.clone_from(end);
     }
+}
+
+fn has_undeliverable_events(shared: &Shared, operation: &OperationId) -> bool {
+    let entries = &shared.journal.undeliverable;
+    entries.iter().any(|entry| entry.operation == *operation)
 }

@@ -92,7 +92,8 @@ impl OperationRunner {
             if progress == Progress::Complete {
                 let remark = replacement.verification.remark();
                 let state = self.step_state();
-                (state.warning, state.remark) = (remark.clone(), remark);
+                state.warning.clone_from(&remark);
+                state.remark = remark;
             }
             return Ok(revocation.map_or(progress, |_| Progress::Continue));
         }
@@ -124,7 +125,7 @@ impl OperationRunner {
         &mut self,
         shared: &Shared,
         cause: String,
-        may_go_on: bool,
+        may_continue: bool,
     ) -> Option<String> {
         let running = shared.journal.operation.as_deref()?;
         let durable = &shared.journal;
@@ -133,7 +134,7 @@ impl OperationRunner {
             && !restore::has_forgotten_nodes(data);
         let cause = match self.revocation_failure(shared) {
             Some(earlier) => format!("{earlier}; {cause}"),
-            None if may_go_on && is_first_revocation => {
+            None if may_continue && is_first_revocation => {
                 self.step_state().replacement.revocation_failure = Some(cause);
                 return None;
             }
@@ -164,7 +165,8 @@ impl OperationRunner {
         }
         let state = self.step_state();
         state.replacement.undo = Some(Undo::new(message, reason));
-        (state.log, state.wait) = (log, Wait::Nothing);
+        state.log = log;
+        state.wait = Wait::Nothing;
     }
 
     /// Whether k3s would be left stopped or unverified if the operation paused here.

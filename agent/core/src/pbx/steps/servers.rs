@@ -83,7 +83,10 @@ pub(super) fn handle_drain_output(
     };
     match (step, output) {
         (Step::Cordon, TaskOutput::Cordoned { pods: running_pods }) => *pods = Some(running_pods),
-        (Step::Cordon, TaskOutput::Plain) => (*pods, *left) = (Some(Vec::new()), Some(Vec::new())),
+        (Step::Cordon, TaskOutput::Plain) => {
+            *pods = Some(Vec::new());
+            *left = Some(Vec::new());
+        }
         (Step::Cordon, TaskOutput::Evicted { left }) => {
             let count = left.len();
             let named = join_truncated(&left, "; ");

@@ -52,9 +52,8 @@ pub(super) fn next_action(
     let StepData::ClusterUpgrade(upgrade) = data else {
         return None;
     };
-    let image = match &upgrade.image {
-        Some(image) => image,
-        None => return Some(StepAction::Call(Request::Manifest(params.release))),
+    let Some(image) = &upgrade.image else {
+        return Some(StepAction::Call(Request::Manifest(params.release)));
     };
     let entry = image.entry.clone();
     Some(StepAction::Task(match step {
@@ -162,10 +161,10 @@ pub(super) fn handle_output(
             check_preconditions(&facts, image)?;
             if let Some(problem) = temporary_blocker(&facts) {
                 upgrade.looks += 1;
-                return match upgrade.looks {
-                    PREFLIGHT_LOOKS_MAX.. => Err(problem.into()),
-                    _ => Ok(Progress::ContinueAfter(limits.health_look_ms)),
-                };
+                if upgrade.looks >= PREFLIGHT_LOOKS_MAX {
+                    return Err(problem.into());
+                }
+                return Ok(Progress::ContinueAfter(limits.health_look_ms));
             }
             upgrade.looks = 0;
             let deployments = facts.deployments.into_iter().map(|it| it.name);
@@ -209,9 +208,10 @@ pub(super) fn handle_output(
         (Step::HealthGate, TaskOutput::Health(health)) => {
             check_new_entry(&health.booted, upgrade)?;
             record_health_check(&health, sync_problem, upgrade);
-            match (upgrade.passes, &upgrade.unwell) {
-                (HEALTH_PASSES.., None) => Ok(Progress::Complete),
-                _ => Ok(Progress::ContinueAfter(limits.health_look_ms)),
+            if upgrade.passes >= HEALTH_PASSES && upgrade.unwell.is_none() {
+                Ok(Progress::Complete)
+            } else {
+                Ok(Progress::ContinueAfter(limits.health_look_ms))
             }
         }
         (_, output) => Err(unexpected_output(&output)),
@@ -282,13 +282,14 @@ fn check_preconditions(facts: &NodeFacts, image: &Image) -> Result<(), StepFailu
             reason: Some(Reason::NoPersistentEfiVariables),
         });
     }
-    let needed = image.size.saturating_add(image.size / 10);
+    let margin = image.size / 10;
+    let needed = image.size.saturating_add(margin);
     let message = if !facts.knows_one_shot {
         "the boot loader does not support one-shot entries".to_owned()
     } else if is_unknown(&facts.booted) {
         // The remaining checks need the ESP, which the upgrade waits for.
         return Ok(());
-    } else if [&facts.booted.entry, &facts.default_entry] == [&image.entry; 2] {
+    } else if facts.booted.entry == image.entry && facts.default_entry == image.entry {
         format!("{} is already running", image.entry)
     } else if facts.boot_bytes_free < needed {
         let free = facts.boot_bytes_free;

@@ -66,11 +66,11 @@ impl Updater {
         let Some(release) = release.filter(|_| !is_past_arming(shared)) else {
             return;
         };
-        let is_under_way =
+        let is_in_progress =
             shared.journal.update.as_deref().is_some_and(|update| {
                 update.release == *release || mutant!("ignores-a-corrected-426")
             });
-        if is_under_way && self.manifest(shared).is_some() {
+        if is_in_progress && self.manifest(shared).is_some() {
             return;
         }
         let is_rejected = shared
@@ -81,7 +81,9 @@ impl Updater {
         if is_rejected && !mutant!("asks-again-for-a-refused-release") {
             let Some(DemandState::Blocked { until }) = self.demand.as_deref().map(|it| &it.state)
             else {
-                self.block(shared, release, "an earlier attempt failed, as the log shows; name another release, or wait six hours".to_owned());
+                let reason = "an earlier attempt failed, as the log shows; \
+                              name another release, or wait six hours";
+                self.block(shared, release, reason.to_owned());
                 return;
             };
             if *until > shared.now.monotonic {

@@ -46,10 +46,13 @@ pub(super) fn documents(inputs: Inputs<'_>) -> Result<Vec<Value>, RenderError> {
     );
     let variables = serde_json::to_string(&variables).expect("options have string keys only");
     CACHE.with_borrow_mut(|cache| {
-        let position = cache.iter().position(|it| {
-            it.variables == variables
-                && it.template == template
-                && it.cluster.as_ref().is_none_or(|it| it == cluster.as_str())
+        let position = cache.iter().position(|entry| {
+            entry.variables == variables
+                && entry.template == template
+                && entry
+                    .cluster
+                    .as_ref()
+                    .is_none_or(|id| id == cluster.as_str())
         });
         let entry = match position.and_then(|it| cache.remove(it)) {
             Some(entry) => entry,

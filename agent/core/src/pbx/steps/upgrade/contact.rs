@@ -25,7 +25,10 @@ pub(in crate::pbx) struct Failures {
 impl Failures {
     pub(in crate::pbx) fn record(&mut self, reply: &Result<Reply, Unreachable>) {
         let cause = match reply {
-            Ok(Reply::Done(_)) => return *self = Self::default(),
+            Ok(Reply::Done(_)) => {
+                *self = Self::default();
+                return;
+            }
             Ok(Reply::Refused(response)) => format!("HTTP {}", response.status),
             Ok(Reply::Broken { why, .. }) => why.to_string(),
             Err(unreachable) => mask_urls(&unreachable.why),
