@@ -4,6 +4,7 @@
 //! | Module | Responsibility |
 //! |---|---|
 //! | `pass` | One run: check in, apply everything, check in again, exit |
+//! | `reporting`, `site` | Building a check-in's report; rejecting a snapshot of another site |
 //! | `apply` | Applying and rolling back one service's configuration |
 //! | `backoff` | When a failed change is tried again |
 //! | `duties` | Failures of the recurring work that has no result of its own |
@@ -44,13 +45,16 @@ pub mod nginx;
 pub(crate) mod pass;
 pub mod probe;
 mod render;
+mod reporting;
 pub mod services;
+mod site;
 pub mod task;
 pub(crate) mod unit;
 pub mod values;
 pub mod volumes;
 
-pub use pass::{UNKNOWN_SITE, rejection_reason, report};
+pub use reporting::report;
+pub use site::{UNKNOWN_SITE, rejection_reason};
 
 pub use crate::deprecated::checkin::Agent;
 pub use crate::deprecated::in_checkin::*;

@@ -8,7 +8,7 @@ use protocol::checkin::{LastApply, Report, Service, ServiceReport};
 use serde::{Deserialize, Serialize};
 
 use super::apply::with_suffix;
-use super::pass::fits_into_request;
+use super::reporting::fits_into_request;
 
 /// From this many consecutive failures on, a duty keeps failing. The rarest one is tried every ten minutes.
 const FAILURES_MIN: u32 = 3;
