@@ -9,7 +9,9 @@ use std::time::Duration;
 use serde_json::{Map, Value, json};
 
 use crate::form::leaf::{duration_text, read_duration};
+use crate::form::syntax::BYTES_MAX;
 use crate::scenario::validated::Scenario;
+use crate::short_forms::LongForm;
 use crate::validation::ValidationErrors;
 
 /// A scenario file without its comments and layout. `Display` renders it as TOML.
@@ -21,13 +23,14 @@ const KEY_ORDER: &str = "name about seed duration warm_up invariants population 
                          expect count at once kind version release fault when";
 
 impl Draft {
-    /// The draft of `scenario`, which was parsed from `source`, with its overrides written out.
+    /// The draft of `scenario`, which was parsed from `source`, with its overrides and short forms written out.
     ///
     /// # Errors
     /// If `source` is not TOML.
     #[doc(hidden)]
     pub fn from_source(scenario: &Scenario, source: &str) -> Result<Self, toml::de::Error> {
-        let source = source.trim_start_matches('\u{feff}');
+        let long = LongForm::of_scenario(source, BYTES_MAX);
+        let source = long.text().trim_start_matches('\u{feff}');
         let tree: Map<String, Value> = toml::from_str(source)?;
         let mut draft = Self(Value::Object(tree));
         draft.set("seed", scenario.seed.into());

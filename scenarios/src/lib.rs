@@ -37,6 +37,7 @@ mod response_checks;
 pub mod scenario;
 pub mod share;
 pub mod shipped;
+mod short_forms;
 pub mod shrink;
 pub mod skip;
 pub mod timeline;

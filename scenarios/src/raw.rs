@@ -459,14 +459,14 @@ choice! {
 form! {
     /// A percentile of a duration.
     pub(crate) struct Latency {
-        /// The measured time: lateness, connect, service or response.
+        /// The measured time: lateness, connect, service or response. Default response.
         of: Time, required;
         /// For service and response, the endpoint. Default all.
         endpoint: Endpoint, optional;
         /// For service and response, measures only requests with this outcome. Default: `ok`, and a request that
         /// times out or fails after the limit has exceeded it too.
         outcome: Outcomes, optional;
-        /// The percentile, such as 99 or 99.9.
+        /// The percentile, such as 99 or 99.9. A key such as `p99 = "200ms"` replaces this key and `at_most`.
         percentile: Percentile, required;
         /// The upper limit.
         at_most: Positive, required;

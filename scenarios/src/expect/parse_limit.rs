@@ -8,7 +8,7 @@ use crate::form::leaf::Rate;
 use crate::form::{FromToml, Located, Node, Reader, Slot, join_alternatives};
 use crate::raw;
 use crate::share::Share;
-use crate::validation::{sanitize, suggest};
+use crate::validation::{Suggestion, sanitize, suggest};
 
 /// Returns the single limit that is set. An argument is `None` if the expectation has no such key.
 pub(super) fn parse_limit<T: Bounded>(
@@ -125,6 +125,11 @@ impl FromToml for Headcount {
     fn read(node: &Node<'_>, reader: &mut Reader) -> Option<Self> {
         match node.value {
             DeValue::String(text) if text == "all" => Some(Headcount::All),
+            DeValue::String(text) if text.ends_with('%') => {
+                let suggestion = Suggestion::Write("a whole number, or \"all\"".to_owned());
+                reader.report(node, "is a count, not a share", Some(suggestion));
+                None
+            }
             DeValue::String(text) => {
                 let message = format!("unknown value `{}`", sanitize(text));
                 reader.report(node, message, Some(suggest(text, ["all"])));

@@ -20,7 +20,7 @@ type Byte = Count<0, 1_048_576>;
 /// A final HTTP status.
 type Status = Count<200, 599>;
 /// A clock offset in milliseconds, up to a hundred years in either direction.
-type Offset = leaf::Offset<-3_155_760_000_000, 3_155_760_000_000>;
+pub(crate) type Offset = leaf::Offset<-3_155_760_000_000, 3_155_760_000_000>;
 /// The seconds of a `Retry-After`.
 type Seconds = Count<0, { i64::MAX }>;
 

@@ -18,6 +18,9 @@ use crate::form::{FromToml, Keyed as _, Located, Node, Reader, syntax, table};
 use crate::node::Cost;
 use crate::population::{Population, protocol_of};
 use crate::share::Share;
+use crate::short_forms::LongForm;
+use crate::short_forms::notation::Notation;
+use crate::short_forms::schema::with_short_forms;
 use crate::validation::{Suggestion, ValidationErrors, sanitize};
 use crate::version::VersionRange;
 
@@ -636,7 +639,12 @@ impl FaultRule {
             || self.fault.with_random_position(0.0).is_some()
     }
 
-    /// The JSON Schema of a rule.
+    /// The JSON Schema of a rule as users may write it, including the short forms.
+    pub fn input_schema() -> Value {
+        with_short_forms(Self::schema())
+    }
+
+    /// The JSON Schema of a rule in its long form.
     pub fn schema() -> Value {
         <Self as FromToml>::schema()
     }
@@ -657,7 +665,7 @@ impl FaultRule {
 #[derive(Debug, Clone, PartialEq)]
 pub struct Injection {
     pub rule: FaultRule,
-    /// The rule as JSON, which is also the request body for the control API.
+    /// The rule as JSON in its long form, which is also the request body for the control API.
     pub written: Value,
 }
 
@@ -719,11 +727,21 @@ impl Injection {
     /// Parses a rule from TOML, in the format of a scenario's `inject`. `file` is the name used in
     /// errors.
     pub fn parse(file: &str, text: &str) -> Result<Self, ValidationErrors> {
+        Self::parse_in(Notation::Toml, file, text)
+    }
+
+    /// Like [`Self::parse`], for a rule that was assembled from arguments. Its errors show their examples as arguments.
+    pub fn from_arguments(text: &str) -> Result<Self, ValidationErrors> {
+        Self::parse_in(Notation::CommandLine, "rule", text)
+    }
+
+    fn parse_in(notation: Notation, file: &str, text: &str) -> Result<Self, ValidationErrors> {
+        let long = LongForm::of_rule(text, notation);
         let mut reader = Reader::default();
-        let parsed = syntax::with_tree(text, syntax::BYTES_MAX, &mut reader, Self::read);
+        let parsed = syntax::with_tree(long.text(), syntax::BYTES_MAX, &mut reader, Self::read);
         match parsed {
             Some(injection) if reader.errors.is_empty() => Ok(injection),
-            _ => Err(ValidationErrors::new(file, text, reader.errors)),
+            _ => Err(long.errors(file, reader.errors)),
         }
     }
 
@@ -741,7 +759,7 @@ impl Injection {
         }
         let text =
             toml::to_string(&without_nulls(json)).map_err(|error| body_error(error.to_string()))?;
-        Self::parse("body", &text)
+        Self::parse_in(Notation::Json, "body", &text)
     }
 }
 
@@ -797,7 +815,7 @@ mod tests {
             ),
             (
                 serde_json::json!({ "fault": { "reset": "before", "refuse": true } }),
-                "refuse: takes no parameters; write \"refuse\" in place of the table",
+                "refuse: takes no parameters; write \"fault\": \"refuse\"",
             ),
         ];
         for (overrides, expected) in rows {
@@ -849,9 +867,8 @@ mod tests {
             ("{ clock.offset = '1us' }", "whole number of milliseconds"),
             ("{ clock.offset = '99999d' }", "is more than 36525d"),
             ("{ clock.drift_ppm = '5m' }", "a whole number"),
-            ("{ problem.code = 426 }", "write \"protocol_too_old\""),
             ("{ problem.code = '401' }", "\"revoked\" or"),
-            ("{ problem.code = 502 }", "{ page = 502 }"),
+            ("{ problem.code = 502 }", "write fault = 502"),
         ] {
             let error = fault(written).unwrap_err();
             assert!(error.contains(expected), "{written}: {error}");

@@ -19,7 +19,7 @@ use record::outcome::Outcome;
 use record::result::Protocol;
 use record::series::Gauge;
 
-use super::{FromToml, Node, Reader, table_fields};
+use super::{FromToml, Node, Reader, describe_value, table_fields};
 use crate::portal::ClearText;
 use crate::timeline::ServerSelector;
 use crate::validation::{Suggestion, sanitize};
@@ -195,7 +195,18 @@ impl FromToml for crate::share::Share {
     fn read(node: &Node<'_>, reader: &mut Reader) -> Option<Self> {
         let share = number(node).and_then(crate::share::Share::new);
         if share.is_none() {
-            reader.report_type_error(node, "a share from 0 to 1");
+            let message = format!(
+                "expected a share from 0 to 1, found {}",
+                describe_value(node.value)
+            );
+            let remedy = match (node.value, number(node)) {
+                (DeValue::String(_), _) => Some("it like 0.95 or \"95%\"".to_owned()),
+                (_, Some(percent)) if (2.0..=100.0).contains(&percent) => {
+                    Some(format!("\"{percent}%\" for a percentage"))
+                }
+                _ => None,
+            };
+            reader.report(node, message, remedy.map(Suggestion::Write));
         }
         share
     }
@@ -247,6 +258,11 @@ impl FromToml for Percentile {
                 let message = format!("{share} looks like a share; expected a percentile");
                 let suggestion = Suggestion::Write(format!("{}", (share * 1e5).round() / 1e3));
                 reader.report(node, message, Some(suggestion));
+                None
+            }
+            None if node.value.is_str() => {
+                let suggestion = Suggestion::Write("it like percentile = 99".to_owned());
+                reader.report(node, "expected a number, found a string", Some(suggestion));
                 None
             }
             _ => {

@@ -36,7 +36,7 @@ pub(crate) fn with_tree<T>(
     let (tree, errors): (Spanned<DeTable<'_>>, Vec<Error>) = DeTable::parse_recoverable(text);
     let mut only_duplicates = true;
     for error in &errors {
-        only_duplicates &= error.message().contains("duplicate key");
+        only_duplicates &= is_duplicate_key(error);
         reader.errors.push(PendingError {
             origin: Origin::Syntax(error.span().unwrap_or(0..0)),
             key: String::new(),
@@ -55,6 +55,10 @@ pub(crate) fn with_tree<T>(
     };
     let parsed = read(&node, reader);
     if errors.is_empty() { parsed } else { None }
+}
+
+pub(crate) fn is_duplicate_key(error: &Error) -> bool {
+    error.message().contains("duplicate key")
 }
 
 /// Whether the text has only comments, whitespace and a byte order mark.

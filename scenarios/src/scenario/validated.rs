@@ -31,6 +31,8 @@ use crate::portal::PortalSpec;
 use crate::raw;
 use crate::response_checks::{ResponseCheck, parse_checks};
 use crate::share::Share;
+use crate::short_forms::LongForm;
+use crate::short_forms::schema::with_short_forms;
 use crate::skip::overruns::{Overrun, Part};
 use crate::timeline::entry::{Action, TimelineEntry};
 use crate::timeline::schedule::Schedule;
@@ -72,7 +74,7 @@ pub struct Scenario {
     pub optional: BTreeSet<Capability>,
     /// Limits on the generator's own performance.
     pub generator: GeneratorLimits,
-    /// The source text with its secrets redacted, for storing in a result. It parses to the same
+    /// The source text with its short forms expanded and its secrets redacted, for storing in a result. It parses to the same
     /// scenario, apart from the secrets.
     pub text: String,
     /// The command-line overrides that were applied.
@@ -214,7 +216,7 @@ const SEED: &str = "--seed";
 
 /// The JSON Schema of a scenario file, for editors.
 pub fn schema() -> Value {
-    let mut schema = raw::Scenario::schema();
+    let mut schema = with_short_forms(raw::Scenario::schema());
     schema["$schema"] = "https://json-schema.org/draft/2020-12/schema".into();
     schema["title"] = "Scenario".into();
     schema
@@ -290,7 +292,8 @@ impl Scenario {
             ramp,
             real_pace,
         } = adjustments.into();
-        let scenario = syntax::with_tree(text, bytes_max, &mut reader, |node, reader| {
+        let long = LongForm::of_scenario(text, bytes_max);
+        let scenario = syntax::with_tree(long.text(), bytes_max, &mut reader, |node, reader| {
             let mut raw = raw::Scenario::read(node, reader)?;
             let counts = counts_of(&raw);
             let pace = real_pace.then(|| RealPace::of(&raw)).flatten();
@@ -320,7 +323,7 @@ impl Scenario {
         });
         match scenario {
             Some(mut scenario) if reader.errors.is_empty() => {
-                scenario.text = redact_secrets(text, reader.secrets);
+                scenario.text = redact_secrets(long.text(), reader.secrets);
                 scenario.overrides = overrides;
                 scenario.ramp = ramp;
                 Ok(scenario)
@@ -335,7 +338,7 @@ impl Scenario {
                         suggestion: None,
                     });
                 }
-                Err(ValidationErrors::new(file, text, reader.errors))
+                Err(long.errors(file, reader.errors))
             }
         }
     }

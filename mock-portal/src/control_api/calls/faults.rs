@@ -42,7 +42,7 @@ impl FaultsView {
 
 /// Returns the schema of a fault rule, as defined by the `scenario` crate.
 pub(super) fn fault_rule(_: &mut SchemaGenerator) -> Schema {
-    Schema::try_from(scenario::internal::FaultRule::schema()).expect("a schema is an object")
+    Schema::try_from(scenario::internal::FaultRule::input_schema()).expect("a schema is an object")
 }
 
 pub(super) fn fault_name(_: &mut SchemaGenerator) -> Schema {
