@@ -14,14 +14,21 @@
 //! assert_eq!(*canonical, *br#"{"accepted_sequence":3}"#);
 //! ```
 
+mod additions;
 mod endpoints;
 mod file;
 mod format;
 pub(crate) mod headers;
 pub(crate) mod invalid_part;
+mod location;
 mod messages;
+mod omissions;
 mod plan;
+pub(crate) mod requests;
 mod signed;
+mod tables;
+mod target;
+pub(crate) mod template;
 mod translate;
 
 use std::borrow::Cow;
@@ -61,6 +68,8 @@ struct Compiled {
     headers: Vec<HeaderTemplate>,
     /// Indexed by [`Message`].
     plans: Vec<Option<plan::Scope>>,
+    /// Empty unless the dialect adds to requests or omits from them.
+    shapes: Vec<requests::RequestShape>,
 }
 
 /// An invalid dialect setting, with its key and the reason.
@@ -121,7 +130,7 @@ impl Dialect {
         &self.0.file.error_content_type
     }
 
-    /// The path after the base path, with `{id}` or `{version}` for its parameter.
+    /// The path after the base path, with `{id}` or `{version}` for its parameter, and any placeholders for the sender.
     pub fn path_template(&self, endpoint: Endpoint) -> &str {
         self.0.file.path(endpoint)
     }
@@ -304,12 +313,13 @@ impl Dialect {
 
     /// Whether the wire form of a message differs from its canonical form.
     pub fn translates(&self, message: Message) -> bool {
-        self.plan(message).is_some()
+        self.plan(message).is_some() || self.body_shape(message).is_some()
     }
 
     /// Translates a canonical message. Invalid parts, such as duplicate fields or plaintext
-    /// secrets, stay invalid.
+    /// secrets, stay invalid. A request loses the fields of `[omit]`, but does not gain those of `[add]`, which depend on its sender.
     pub fn to_wire(&self, message: Message, canonical: Vec<u8>) -> Vec<u8> {
+        let canonical = self.without_omitted(message, canonical);
         let translated = self.plan(message).and_then(|plan| {
             translate(
                 plan,
@@ -322,11 +332,12 @@ impl Dialect {
         translated.unwrap_or(canonical)
     }
 
-    /// Translates a received message. The result still has to be parsed with [`json::parse`].
+    /// Translates a received message. The result still has to be parsed with [`json::parse`]. A request loses the fields of
+    /// `[add]`, and gets substitutes for those of `[omit]`.
     ///
     /// # Errors
     /// If the message needs translating and is too large, is not strict JSON (KEY-2), has a value in the wrong format, or has
-    /// the canonical spelling of a renamed field.
+    /// the canonical spelling of a renamed field, or has an omitted field.
     pub fn to_canonical<'a>(
         &self,
         message: Message,
@@ -361,16 +372,27 @@ impl Dialect {
         mode: Mode,
         invalid: Option<&mut InvalidParts>,
     ) -> Result<Cow<'a, [u8]>, JsonError> {
-        let Some(plan) = self.plan(message) else {
+        if !self.translates(message) {
             return Ok(wire.into());
-        };
+        }
         if wire.len() > BODY_BYTES_MAX {
             return Err(JsonError::Shape {
                 path: String::new(),
                 why: format!("{} bytes; the limit is {BODY_BYTES_MAX}", wire.len()),
             });
         }
-        let translated = translate(plan, json::scan(wire)?.as_str(), mode, invalid)?;
+        let rename = |body: &[u8]| match self.plan(message) {
+            Some(plan) => translate(plan, json::scan(body)?.as_str(), mode, invalid),
+            None => Ok(None),
+        };
+        let translated = match self.body_shape(message) {
+            Some(shape) => {
+                // The added fields must be strict JSON too.
+                json::scan(wire)?;
+                shape.read(wire, rename)?
+            }
+            None => rename(wire)?,
+        };
         Ok(translated.map_or(wire.into(), Cow::Owned))
     }
 
@@ -439,10 +461,14 @@ impl Dialect {
     fn compile(file: DialectFile, url_prefix: &str) -> Result<Self, DialectError> {
         file.check()?;
         file.check_endpoints()?;
-        let signed_string = SignedString::parse(&file)
+        let plans = plan::compile(&file)?;
+        let shapes = requests::compile(&file)?;
+        let has_query = shapes.iter().any(requests::RequestShape::has_query);
+        let signed_string = SignedString::parse(&file, has_query)
             .map_err(|reason| DialectError::new(&["signed_string"], reason))?;
         Ok(Self(Arc::new(Compiled {
-            plans: plan::compile(&file)?,
+            plans,
+            shapes,
             headers: headers::compile(&file)?,
             signed_string,
             url_prefix: url_prefix.to_owned(),
@@ -456,9 +482,11 @@ impl Default for Dialect {
         static DEFAULT: LazyLock<Dialect> = LazyLock::new(|| {
             let file = DialectFile::default();
             Dialect(Arc::new(Compiled {
-                signed_string: SignedString::parse(&file).expect("the default template is valid"),
+                signed_string: SignedString::parse(&file, false)
+                    .expect("the default template is valid"),
                 headers: headers::compile(&file).expect("the default headers are valid"),
                 plans: Message::ALL.iter().map(|_| None).collect(),
+                shapes: Vec::new(),
                 url_prefix: String::new(),
                 file,
             }))

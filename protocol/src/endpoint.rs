@@ -81,8 +81,8 @@ pub struct Route {
     pub operation: Option<OperationId>,
     /// Set only for [`Endpoint::Manifest`].
     pub release: Option<ReleaseVersion>,
-    /// Whether the path had a query, even a bare `?`. The protocol allows none. The portal responds
-    /// with `invalid_request` later, when it checks the JSON syntax (SIGN-2, SIGN-6).
+    /// Whether the path had a query, even a bare `?`. The protocol allows only a dialect's. The portal responds
+    /// to any other with `invalid_request` later, when it checks the JSON syntax (SIGN-2, SIGN-6).
     pub has_query: bool,
 }
 
@@ -114,16 +114,20 @@ impl Route {
     }
 
     /// The path to request and sign, relative to the configured base URL and without a query
-    /// (SIGN-2).
+    /// (SIGN-2). A dialect's placeholders for the sender, such as `{agent_id}`, stay as they are.
     pub fn path(&self, dialect: &Dialect) -> String {
         let base = self.endpoint.base(dialect);
-        let parameter = match self.endpoint {
+        let (before, after) = dialect.split_path(self.endpoint);
+        [base, before, self.parameter(), after.unwrap_or_default()].concat()
+    }
+
+    /// The operation's ID or the release's version; empty for other endpoints.
+    pub(crate) fn parameter(&self) -> &str {
+        match self.endpoint {
             Endpoint::Events => self.operation.as_ref().map_or("", OperationId::as_str),
             Endpoint::Manifest => self.release.as_ref().map_or("", ReleaseVersion::as_str),
             Endpoint::Enroll | Endpoint::Sync | Endpoint::RotateKey | Endpoint::CheckIn => "",
-        };
-        let (before, after) = dialect.split_path(self.endpoint);
-        [base, before, parameter, after.unwrap_or_default()].concat()
+        }
     }
 }
 
@@ -147,9 +151,17 @@ pub fn route(dialect: &Dialect, method: &str, path: &str) -> Result<Route, Route
         Some((path, _)) => (path, true),
         None => (path, false),
     };
-    let mut route = Endpoint::ALL
-        .iter()
-        .find_map(|endpoint| endpoint.matches(dialect, path.strip_prefix(endpoint.base(dialect))?))
+    let find = |has_sender: bool| {
+        let endpoints = Endpoint::ALL.iter();
+        endpoints
+            .filter(|endpoint| dialect.has_sender_in_path(**endpoint) == has_sender)
+            .find_map(|endpoint| {
+                endpoint.matches(dialect, path.strip_prefix(endpoint.base(dialect))?)
+            })
+    };
+    // `/agents/enroll` takes precedence over `/agents/{agent_id}`.
+    let mut route = find(false)
+        .or_else(|| find(true))
         .ok_or(RouteError::NotFound)?;
     route.has_query = has_query;
     match route.endpoint.method() {
@@ -160,17 +172,20 @@ pub fn route(dialect: &Dialect, method: &str, path: &str) -> Result<Route, Route
 
 impl Endpoint {
     fn matches(self, dialect: &Dialect, path: &str) -> Option<Route> {
-        let (before, after) = dialect.split_path(self);
-        let Some(after) = after else {
-            return (path == before).then(|| Route::plain(self));
+        let parameter = if dialect.has_sender_in_path(self) {
+            dialect.parameter_in(self, path)?
+        } else {
+            match dialect.split_path(self) {
+                (whole, None) => (path == whole).then_some("")?,
+                (before, Some(after)) => path.strip_prefix(before)?.strip_suffix(after)?,
+            }
         };
-        let parameter = path.strip_prefix(before)?.strip_suffix(after)?;
         match self {
             Self::Events => OperationId::from_str(parameter).ok().map(Route::events),
             Self::Manifest => ReleaseVersion::from_str(parameter)
                 .ok()
                 .map(Route::manifest),
-            Self::Enroll | Self::Sync | Self::RotateKey | Self::CheckIn => None,
+            Self::Enroll | Self::Sync | Self::RotateKey | Self::CheckIn => Some(Route::plain(self)),
         }
     }
 }

@@ -1,6 +1,8 @@
 //! Validates each endpoint's path and success statuses.
 
 use super::file::{DialectError, DialectFile, is_path};
+use super::tables::{ENDPOINTS, endpoint_key};
+use super::target::{PathError, PathTemplate};
 use crate::endpoint::Endpoint;
 
 /// A path template, split at its parameter.
@@ -29,8 +31,8 @@ impl DialectFile {
     }
 
     pub(super) fn check_endpoints(&self) -> Result<(), DialectError> {
-        for &endpoint in Endpoint::ALL {
-            let key = endpoint.label().replace('-', "_");
+        for endpoint in ENDPOINTS {
+            let key = endpoint_key(endpoint);
             if self.paths.get(endpoint).is_some() {
                 self.check_path(endpoint)
                     .map_err(|reason| DialectError::new(&["paths", &key], reason))?;
@@ -43,41 +45,50 @@ impl DialectFile {
         Ok(())
     }
 
-    fn check_path(&self, endpoint: Endpoint) -> Result<(), String> {
+    fn check_path(&self, endpoint: Endpoint) -> Result<(), EndpointError> {
         let path = self.path(endpoint);
+        if path.contains('?') {
+            return Err(EndpointError::Query(endpoint_key(endpoint)));
+        }
         if !is_path(path) {
-            return Err(
-                "it must begin with / and have only printable ASCII, without spaces, ? and #"
-                    .to_owned(),
-            );
+            return Err(EndpointError::Characters);
         }
-        let (before, after) = self.template(endpoint);
-        let has_other = [before, after.unwrap_or_default()]
-            .concat()
-            .contains(['{', '}']);
-        match parameter(endpoint) {
-            Some(name) if has_other || after.is_none() => {
-                return Err(format!(
-                    "it must contain {name} exactly once, and no other placeholder"
-                ));
-            }
-            None if has_other => return Err("this path takes no placeholder; remove it".to_owned()),
-            _ => {}
-        }
-        let mut others = Endpoint::ALL
-            .iter()
-            .filter(|it| ![endpoint, Endpoint::CheckIn].contains(it));
-        match others.find(|other| overlap(path, self.path(**other))) {
-            Some(other) => Err(format!(
-                "a request could also match {other} at {}; give each endpoint its own path",
-                self.path(*other)
-            )),
+        let template = PathTemplate::parse(self, endpoint)?;
+        // An invalid other path is reported under its own key.
+        let is_ambiguous = |other: &Endpoint| {
+            *other != endpoint
+                && PathTemplate::parse(self, *other).is_ok_and(|it| it.is_ambiguous_with(&template))
+        };
+        match ENDPOINTS.into_iter().find(is_ambiguous) {
+            Some(other) => Err(EndpointError::Ambiguous {
+                other,
+                path: self.path(other).to_owned(),
+            }),
             None => Ok(()),
         }
     }
 }
 
-const fn parameter(endpoint: Endpoint) -> Option<&'static str> {
+#[derive(Debug, thiserror::Error)]
+enum EndpointError {
+    #[error("it must begin with / and have only printable ASCII, without spaces, ? and #")]
+    Characters,
+    #[error("it must begin with / and have no ?; put the query's parameters into [query.{0}]")]
+    Query(String),
+    #[error(transparent)]
+    Template(#[from] PathError),
+    #[error("a request could also match {other} at {path}; give each endpoint its own path")]
+    Ambiguous { other: Endpoint, path: String },
+    #[error("list at least one status, such as [200]")]
+    NoStatus,
+    #[error("HTTP {0} has no body, and the agent needs one from every endpoint; remove it")]
+    NoBody(u16),
+    #[error("HTTP {0} is not a success; list only statuses from 200 to 299")]
+    NoSuccess(u16),
+}
+
+/// The placeholder of an endpoint's own parameter.
+pub(super) const fn parameter(endpoint: Endpoint) -> Option<&'static str> {
     match endpoint {
         Endpoint::Events => Some("{id}"),
         Endpoint::Manifest => Some("{version}"),
@@ -85,27 +96,13 @@ const fn parameter(endpoint: Endpoint) -> Option<&'static str> {
     }
 }
 
-/// Whether one path can match both templates. A segment with a parameter counts as matching any segment.
-fn overlap(one: &str, other: &str) -> bool {
-    let one = one.split('/');
-    let other = other.split('/');
-    one.clone().count() == other.clone().count()
-        && one
-            .zip(other)
-            .all(|(a, b)| a == b || a.contains('{') || b.contains('{'))
-}
-
-fn check_statuses(statuses: &[u16]) -> Result<(), String> {
+fn check_statuses(statuses: &[u16]) -> Result<(), EndpointError> {
     if statuses.is_empty() {
-        return Err("list at least one status, such as [200]".to_owned());
+        return Err(EndpointError::NoStatus);
     }
-    statuses.iter().try_for_each(|status| match status {
-        204 | 205 => Err(format!(
-            "HTTP {status} has no body, and the agent needs one from every endpoint; remove it"
-        )),
+    statuses.iter().try_for_each(|&status| match status {
+        204 | 205 => Err(EndpointError::NoBody(status)),
         200..=299 => Ok(()),
-        _ => Err(format!(
-            "HTTP {status} is not a success; list only statuses from 200 to 299"
-        )),
+        _ => Err(EndpointError::NoSuccess(status)),
     })
 }

@@ -8,7 +8,8 @@ use serde_json::{Map, Value, json};
 
 use super::format::{Encoding, FieldNaming, SealedForm, TimeFormat};
 use super::messages::{Message, enums};
-use super::{InvalidDialectSetting, plan};
+use super::tables::{self, Tables};
+use super::{InvalidDialectSetting, omissions, plan};
 use crate::problem::Problem;
 use crate::string_enum::StrVisitor;
 
@@ -34,7 +35,7 @@ pub struct DialectFile {
     /// The field of an error with the seconds to wait.
     pub(super) member_retry_after_seconds: String,
     /// The template of the signed string. It needs {method}, {path}, {full_path} or {endpoint_path}, {timestamp}, and
-    /// {body_sha256} or {body}. It may have {agent_id}, {nonce} and {key_id}.
+    /// {body_sha256} or {body}. It may have {query}, {agent_id}, {nonce} and {key_id}.
     pub(super) signed_string: String,
     /// The naming of every protocol field that `fields` does not rename.
     pub(super) field_naming: FieldNaming,
@@ -68,7 +69,8 @@ pub struct DialectFile {
     /// {body_sha256}. A field that is placed here is not sent in its `header_…` header.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) headers: BTreeMap<String, String>,
-    /// Each endpoint's path after the base path. `events` needs {id}, and `manifest` needs {version}.
+    /// Each endpoint's path after the base path. `events` needs {id}, and `manifest` needs {version}. A path may have
+    /// {agent_id}, {cluster_id}, {node_name} and {labels.NAME}.
     pub(super) paths: PerEndpoint<String>,
     /// The statuses that mean success at each endpoint. The mock portal sends the first.
     pub(super) success_statuses: PerEndpoint<Vec<u16>>,
@@ -78,6 +80,23 @@ pub struct DialectFile {
     /// Renamed enum values: for each enum, the canonical value and the portal's value.
     #[schemars(schema_with = "values_schema")]
     pub(super) values: Renames,
+    /// Fields to add to requests, by the portal's path. Strings may have {node_name}, {cluster_id}, {agent_id}, {labels.NAME},
+    /// {time} and {null}. `all` applies to every request with a body, and `signed` to all except the enrollment.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    #[schemars(schema_with = "tables::add_schema")]
+    pub(super) add: Tables,
+    /// Fields to leave out of requests, by the canonical path.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    #[schemars(schema_with = "omissions::schema")]
+    pub(super) omit: BTreeMap<String, Vec<String>>,
+    /// Query parameters for each endpoint, with the placeholders of `add`. `all` applies to every request, and `signed` to all
+    /// except the enrollment.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    #[schemars(schema_with = "tables::query_schema")]
+    pub(super) query: Tables,
+    /// The values of {labels.NAME}. A population's labels override them.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) labels: BTreeMap<String, String>,
 }
 
 const ERROR_CONTENT_TYPES: [&str; 2] = [Problem::CONTENT_TYPE, "application/json"];
@@ -112,6 +131,10 @@ impl Default for DialectFile {
             success_statuses: PerEndpoint::default(),
             fields: Renames::new(),
             values: Renames::new(),
+            add: Tables::new(),
+            omit: BTreeMap::new(),
+            query: Tables::new(),
+            labels: BTreeMap::new(),
         }
     }
 }
@@ -260,6 +283,10 @@ impl DialectFile {
             && (!is_path(&self.base_path) || self.base_path.ends_with('/'))
         {
             let reason = "it must begin with / and not end with it, without ? and #";
+            return reject("base_path", &self.base_path, reason);
+        }
+        if self.base_path.contains('{') {
+            let reason = "it cannot have a placeholder; move that part to each path in [paths]";
             return reject("base_path", &self.base_path, reason);
         }
         let headers = [

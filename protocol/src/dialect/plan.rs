@@ -10,10 +10,10 @@ use super::messages::{Fields, Kind, Message, enums};
 pub(super) const ROOT: &str = ".";
 
 /// Leaves room for user-defined maps within the depth limit of a message (KEY-2).
-const PATH_DEPTH_MAX: usize = 12;
+pub(super) const PATH_DEPTH_MAX: usize = 12;
 
 /// In a wire path, the step from a list to its items.
-const ITEM: &str = "[]";
+pub(super) const ITEM: &str = "[]";
 
 type Path = Vec<String>;
 
@@ -134,6 +134,25 @@ pub(super) fn compile(file: &DialectFile) -> Result<Vec<Option<Scope>>, DialectE
     Message::ALL.iter().map(plan).collect()
 }
 
+/// A field of the protocol, and its path from the top of the portal's message.
+pub(super) struct WireField {
+    pub(super) canonical: String,
+    pub(super) wire: Path,
+    pub(super) kind: Kind,
+}
+
+/// Every field of a message, parents first.
+pub(super) fn wire_fields(
+    file: &DialectFile,
+    message: Message,
+) -> Result<Vec<WireField>, DialectError> {
+    let compiler = Compiler { file, message };
+    let root = compiler.rename(ROOT)?.map(|(_, path)| path);
+    let mut fields = Vec::new();
+    compiler.list(&mut fields, message.fields(), "", &root.unwrap_or_default())?;
+    Ok(fields)
+}
+
 fn check_keys(
     section: &str,
     tables: &super::file::Renames,
@@ -211,7 +230,7 @@ fn error(key: Option<&[String]>, reason: impl std::fmt::Display) -> DialectError
     DialectError::new(&key, reason)
 }
 
-fn format_path(path: &[String]) -> String {
+pub(super) fn format_path(path: &[String]) -> String {
     path.join(".").replace(".[]", ITEM)
 }
 
@@ -260,6 +279,35 @@ impl Compiler<'_> {
             ));
         }
         Ok(Some((key.map(str::to_owned).into(), path)))
+    }
+
+    /// Appends the fields of the object at the canonical `prefix`, whose wire path is `parent`.
+    fn list(
+        &self,
+        fields: &mut Vec<WireField>,
+        table: Fields,
+        prefix: &str,
+        parent: &[String],
+    ) -> Result<(), DialectError> {
+        for &(name, kind) in table {
+            let canonical = format!("{prefix}{name}");
+            let wire = match self.rename(&canonical)? {
+                Some((_, wire)) => wire,
+                None => [parent, &[self.file.field_naming.apply(name)]].concat(),
+            };
+            fields.push(WireField {
+                canonical: canonical.clone(),
+                wire: wire.clone(),
+                kind,
+            });
+            if let Kind::Object(inner) | Kind::Optional(inner) = kind {
+                self.list(fields, inner, &format!("{canonical}."), &wire)?;
+            } else if let Kind::List(Kind::Object(inner)) = kind {
+                let items = [&wire[..], &[ITEM.to_owned()]].concat();
+                self.list(fields, inner, &format!("{canonical}[]."), &items)?;
+            }
+        }
+        Ok(())
     }
 
     /// `prefix` and `wire_prefix` lead from the message's root to the scope.

@@ -32,6 +32,7 @@ enum Segment {
     Path,
     FullPath,
     EndpointPath,
+    Query,
     AgentId,
     Timestamp,
     BodyHash,
@@ -40,11 +41,12 @@ enum Segment {
     KeyId,
 }
 
-const PLACEHOLDERS: [(&str, Segment); 10] = [
+const PLACEHOLDERS: [(&str, Segment); 11] = [
     ("{method}", Segment::Method),
     ("{path}", Segment::Path),
     ("{full_path}", Segment::FullPath),
     ("{endpoint_path}", Segment::EndpointPath),
+    ("{query}", Segment::Query),
     ("{timestamp}", Segment::Timestamp),
     ("{body_sha256}", Segment::BodyHash),
     ("{body}", Segment::Body),
@@ -54,10 +56,15 @@ const PLACEHOLDERS: [(&str, Segment); 10] = [
 ];
 
 #[derive(Debug)]
-pub(super) struct SignedString(Vec<Segment>);
+pub(super) struct SignedString {
+    parts: Vec<Segment>,
+    /// Whether the template has `{query}`. Otherwise the query is part of the path.
+    has_separate_query: bool,
+}
 
 impl SignedString {
-    pub(super) fn parse(file: &DialectFile) -> Result<Self, String> {
+    /// `has_query` is whether any request of the dialect has a query.
+    pub(super) fn parse(file: &DialectFile, has_query: bool) -> Result<Self, String> {
         let mut parts = Vec::new();
         let mut rest = file.signed_string.as_str();
         while !rest.is_empty() {
@@ -108,12 +115,19 @@ impl SignedString {
                 ));
             }
         }
-        check_unambiguous(&parts, file)?;
-        Ok(Self(parts))
+        let has_separate_query = parts.contains(&Segment::Query);
+        if has_query && !has_separate_query && file.signed_string.contains("\"@path\": ") {
+            return Err(r#""@path" does not cover the query in RFC 9421; add the component "@query": ?{query}"#.to_owned());
+        }
+        check_unambiguous(&parts, file, has_query && !has_separate_query)?;
+        Ok(Self {
+            parts,
+            has_separate_query,
+        })
     }
 
     pub(super) fn has_full_path(&self) -> bool {
-        self.0.contains(&Segment::FullPath)
+        self.parts.contains(&Segment::FullPath)
     }
 
     pub(super) fn render(
@@ -127,19 +141,25 @@ impl SignedString {
             file.signed_prefix.len() + request.path.len() + request.agent_id.len() + 128,
         );
         bytes.extend_from_slice(file.signed_prefix.as_bytes());
-        for part in &self.0 {
+        let (path, query) = if self.has_separate_query {
+            request.path.split_once('?').unwrap_or((request.path, ""))
+        } else {
+            (request.path, "")
+        };
+        for part in &self.parts {
             let mut put = |value: &[u8]| bytes.extend_from_slice(value);
             match part {
                 Segment::Text(text) => put(text.as_bytes()),
                 Segment::Method => put(request.method.as_bytes()),
-                Segment::Path => put(request.path.as_bytes()),
+                Segment::Path => put(path.as_bytes()),
+                Segment::Query => put(query.as_bytes()),
                 Segment::FullPath => {
                     put(url_prefix.as_bytes());
-                    put(request.path.as_bytes());
+                    put(path.as_bytes());
                 }
                 Segment::EndpointPath => {
-                    let relative_path = request.path.strip_prefix(&file.base_path);
-                    put(relative_path.unwrap_or(request.path).as_bytes());
+                    let relative_path = path.strip_prefix(&file.base_path);
+                    put(relative_path.unwrap_or(path).as_bytes());
                 }
                 Segment::AgentId => put(request.agent_id.as_bytes()),
                 Segment::Timestamp => put(request.timestamp.as_bytes()),
@@ -160,7 +180,13 @@ impl SignedString {
 }
 
 /// Splits the template from both ends for as long as each part's boundary can be found. At most one part may remain.
-fn check_unambiguous(parts: &[Segment], file: &DialectFile) -> Result<(), String> {
+fn check_unambiguous(
+    parts: &[Segment],
+    file: &DialectFile,
+    is_query_in_path: bool,
+) -> Result<(), String> {
+    let is_escaped = |byte: u8| byte.is_ascii_alphanumeric() || b"._-~%".contains(&byte);
+    let is_in_query = |byte: u8| is_escaped(byte) || b"=&+".contains(&byte);
     let can_contain = |part: &Segment, byte: u8| match part {
         Segment::Text(text) => text.as_bytes().contains(&byte),
         Segment::Method => byte.is_ascii_uppercase(),
@@ -170,13 +196,18 @@ fn check_unambiguous(parts: &[Segment], file: &DialectFile) -> Result<(), String
         Segment::Timestamp => b"0123456789-:.+TZ".contains(&byte),
         Segment::AgentId => byte.is_ascii_alphanumeric() || b"_-".contains(&byte),
         Segment::BodyHash | Segment::Nonce | Segment::KeyId => is_token_byte(byte),
-        // A request with a query is rejected, so only the characters of valid paths count.
+        Segment::Query => is_in_query(byte),
+        // A request with another query than the dialect's is rejected, so only the characters of valid requests count.
         Segment::Path | Segment::FullPath | Segment::EndpointPath => {
             let paths = Endpoint::ALL.iter().map(|endpoint| file.path(*endpoint));
             let mut paths = paths.chain([file.base_path.as_str()]);
             byte.is_ascii_alphanumeric()
                 || b"._-".contains(&byte)
-                || paths.any(|path| path.as_bytes().contains(&byte))
+                || (is_query_in_path && (byte == b'?' || is_in_query(byte)))
+                || paths.any(|path| {
+                    path.as_bytes().contains(&byte)
+                        || (path.contains("{labels.") && is_escaped(byte))
+                })
         }
         Segment::Body => true,
     };
@@ -185,13 +216,19 @@ fn check_unambiguous(parts: &[Segment], file: &DialectFile) -> Result<(), String
         Segment::Timestamp => file.header_time_format == TimeFormat::Rfc3339,
         _ => false,
     };
+    let are_disjoint = |part: &Segment, other: &Segment| {
+        (0..=u8::MAX).all(|byte| !can_contain(part, byte) || !can_contain(other, byte))
+    };
     let ends_before = |part: &Segment, next: &Segment| match next {
         Segment::Text(text) => text.bytes().any(|byte| !can_contain(part, byte)),
         Segment::Path | Segment::FullPath | Segment::EndpointPath => !can_contain(part, b'/'),
-        _ => (0..=u8::MAX).all(|byte| !can_contain(part, byte) || !can_contain(next, byte)),
+        _ => are_disjoint(part, next),
     };
     let starts_after = |part: &Segment, previous: &Segment| {
         match previous {
+            Segment::Path | Segment::FullPath | Segment::EndpointPath if is_query_in_path => {
+                are_disjoint(part, previous)
+            }
             // A path that ends in its parameter can end in any character.
             Segment::Path | Segment::FullPath | Segment::EndpointPath => Endpoint::ALL
                 .iter()

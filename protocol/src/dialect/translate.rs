@@ -45,13 +45,13 @@ pub(super) fn translate(
 
 /// JSON that is parsed only as deep as the plan reaches. Objects keep their order and their duplicate fields.
 #[derive(Clone)]
-enum Node<'a> {
+pub(super) enum Node<'a> {
     Text(Cow<'a, str>),
     Object(Entries<'a>),
     List(Vec<Node<'a>>),
 }
 
-type Entries<'a> = Vec<(Cow<'a, str>, Node<'a>)>;
+pub(super) type Entries<'a> = Vec<(Cow<'a, str>, Node<'a>)>;
 
 impl<'a> Node<'a> {
     fn of(value: &Value) -> Self {
@@ -62,14 +62,26 @@ impl<'a> Node<'a> {
         matches!(self, Self::Text(text) if text == "null")
     }
 
-    fn value(&self) -> Value {
+    pub(super) fn value(&self) -> Value {
         match self {
             Self::Text(text) => serde_json::from_str(text).unwrap_or_default(),
             Self::Object(_) | Self::List(_) => Value::Null,
         }
     }
 
-    fn as_object(&mut self) -> Option<&mut Entries<'a>> {
+    pub(super) fn as_list(&mut self) -> Option<&mut Vec<Self>> {
+        if let Self::Text(Cow::Borrowed(text)) = *self {
+            let items: Vec<&RawValue> = serde_json::from_str(text).ok()?;
+            let items = items.into_iter().map(|it| Self::Text(it.get().into()));
+            *self = Self::List(items.collect());
+        }
+        match self {
+            Self::List(items) => Some(items),
+            Self::Text(_) | Self::Object(_) => None,
+        }
+    }
+
+    pub(super) fn as_object(&mut self) -> Option<&mut Entries<'a>> {
         if let Self::Text(Cow::Borrowed(text)) = *self
             && text.trim_ascii_start().starts_with('{')
         {
@@ -114,7 +126,7 @@ impl<'a> Node<'a> {
             })
     }
 
-    fn write(&self, out: &mut Vec<u8>) {
+    pub(super) fn write(&self, out: &mut Vec<u8>) {
         match self {
             Self::Text(text) => out.extend_from_slice(text.as_bytes()),
             Self::Object(entries) => {
