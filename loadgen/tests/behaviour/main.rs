@@ -10,6 +10,7 @@
 //! | [`exit_codes`] | each exit code and its meaning |
 //! | [`bad_input`] | errors for invalid input, which must create no files |
 //! | [`external`] | external portals: tokens, keys and preflight errors |
+//! | [`external_manager`] | an external Manager: source addresses, its rate limiter and missing sites |
 //! | [`faulty_portals`] | portals that corrupt or drop responses, lose data or hang |
 //! | [`load`] | large fleets, request rates and lateness |
 //! | [`interrupts`] | Ctrl-C, once and twice, before and during a run |
@@ -58,6 +59,7 @@ mod each_agent;
 mod exit_codes;
 mod explore;
 mod external;
+mod external_manager;
 mod faulty_portals;
 mod histories;
 mod interrupts;

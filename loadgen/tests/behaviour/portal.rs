@@ -142,7 +142,7 @@ impl Message {
         self
     }
 
-    fn read(stream: &mut BufReader<TcpStream>) -> Option<Self> {
+    pub(crate) fn read(stream: &mut BufReader<TcpStream>) -> Option<Self> {
         let mut line = String::new();
         let mut next = move |stream: &mut BufReader<TcpStream>| {
             line.clear();
@@ -173,7 +173,7 @@ impl Message {
         })
     }
 
-    fn write(&self, stream: &mut TcpStream) -> std::io::Result<()> {
+    pub(crate) fn write(&self, stream: &mut TcpStream) -> std::io::Result<()> {
         stream.write_all(format!("{}\r\n{}\r\n", self.start_line, self.headers).as_bytes())?;
         stream.write_all(&self.body)
     }
