@@ -59,7 +59,7 @@ use super::records::Records;
 use super::secrets::Secrets;
 use super::{mailboxes, restart_counter, udp_drops, volumes};
 use crate::child;
-use crate::host::systemd::{JobKind, Units};
+use crate::host::systemd::{JobKind, UnitError, Units};
 
 /// The search path for programs. As in the original agent, a program that is not in it is reported
 /// as missing.
@@ -96,7 +96,7 @@ struct HostInner<'a> {
     root: Root,
     facts: BootFacts,
     /// Without systemd, services cannot be reloaded, but all other tasks still run (CHK-8).
-    units: Result<Units, String>,
+    units: Result<Units, UnitError>,
     records: Mutex<Records<'a>>,
     /// Secrets that are in neither the facts nor the snapshot.
     secrets: Mutex<Secrets>,
@@ -115,7 +115,7 @@ impl<E: std::error::Error> From<E> for TaskError {
 impl<'a> Host<'a> {
     /// Connects to the host's systemd. If that fails, only the tasks that need a unit fail.
     pub async fn open(root: &Root, records: Records<'a>, facts: BootFacts) -> Self {
-        let units = Units::of(root).await.map_err(|error| error.to_string());
+        let units = Units::of(root).await;
         Self(Arc::new(HostInner {
             root: root.clone(),
             facts,

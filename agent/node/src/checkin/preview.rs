@@ -1,8 +1,8 @@
 //! Previews the changes that a run would make (SVC-11). A preview changes nothing on the host and
 //! reports no new state to the Manager.
 
-use std::fmt;
 use std::sync::Arc;
+use std::{fmt, io};
 
 use agent_core::checkin::durable::Durable;
 use agent_core::checkin::facts::BootFacts;
@@ -41,6 +41,15 @@ pub struct Change {
     pub path: String,
     /// A unified diff. Empty if only the owner or mode differs.
     pub diff: String,
+}
+
+/// Why the changes to a service cannot be computed.
+#[derive(Debug, thiserror::Error)]
+enum PreviewError {
+    #[error(transparent)]
+    Render(#[from] RenderError),
+    #[error(transparent)]
+    Inspect(#[from] io::Error),
 }
 
 impl fmt::Display for Preview {
@@ -142,11 +151,11 @@ pub async fn of(
         facts.groups.contains(&it.service.group()) || durable.enabled.contains(&it.service)
     }) {
         let preview = preview_service(host, snapshot, managed, facts, durable).await;
-        previews.push(preview.unwrap_or_else(|reason| Preview {
+        previews.push(preview.unwrap_or_else(|error| Preview {
             service: managed.service,
             ends: false,
             files: Vec::new(),
-            lacking: vec![reason],
+            lacking: vec![error.to_string()],
         }));
     }
     previews
@@ -158,8 +167,7 @@ async fn preview_service(
     managed: &ManagedService,
     facts: &BootFacts,
     durable: &Durable,
-) -> Result<Preview, String> {
-    let to_message = |error: RenderError| error.to_string();
+) -> Result<Preview, PreviewError> {
     let missing = host.missing(managed).into_iter();
     let mut preview = Preview {
         service: managed.service,
@@ -168,9 +176,7 @@ async fn preview_service(
         lacking: missing.map(|it| format!("{it} is not installed")).collect(),
     };
     let query = if facts.groups.contains(&managed.service.group()) {
-        managed
-            .inspect_request(snapshot, facts)
-            .map_err(to_message)?
+        managed.inspect_request(snapshot, facts)?
     } else {
         None
     };
@@ -183,11 +189,8 @@ async fn preview_service(
         preview.lacking.extend(managed.idle(Some(snapshot)));
         return Ok(preview);
     };
-    let host_state = host
-        .inspect_state(&query)
-        .await
-        .map_err(|error| error.to_string())?;
-    let desired = (managed.wants)(snapshot, facts, &host_state).map_err(to_message)?;
+    let host_state = host.inspect_state(&query).await?;
+    let desired = (managed.wants)(snapshot, facts, &host_state)?;
     let changes = desired
         .files
         .iter()

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::path::PathBuf;
+use std::str::FromStr;
 
 use agent_core::checkin::facts::BootFacts;
 use agent_core::checkin::mail::{MailSettings, QUEUE};
@@ -60,11 +61,7 @@ impl Settings {
             let value = variable(name).map(|value| value.trim().to_owned());
             value.filter(|value| !value.is_empty())
         };
-        let mut report = |name: &str, value: Result<(), String>| {
-            if let Err(reason) = value {
-                errors.push(format!("{name}: {reason}"));
-            }
-        };
+        let mut report = |name: &str, reason: &str| errors.push(format!("{name}: {reason}"));
 
         let site =
             non_empty("SITE_ID").ok_or("not set; expected the site's ID in the Manager".to_owned());
@@ -72,37 +69,37 @@ impl Settings {
             Ok(number) if number > 0 => Ok(SiteId(number)),
             _ => Err(format!("{text:?} is not a positive integer")),
         });
-        report("SITE_ID", site.as_ref().map(drop).map_err(Clone::clone));
+        if let Err(reason) = &site {
+            report("SITE_ID", reason);
+        }
 
         let manager = non_empty("MANAGER_URL")
             .ok_or(
                 "not set; expected the Manager's URL, such as http://192.168.1.10:3000".to_owned(),
             )
             .and_then(|url| BaseUrl::parse_manager(&url).map_err(|error| error.why));
-        report(
-            "MANAGER_URL",
-            manager.as_ref().map(drop).map_err(Clone::clone),
-        );
+        if let Err(reason) = &manager {
+            report("MANAGER_URL", reason);
+        }
 
         let api_key = non_empty("API_KEY");
         let is_printable = |key: &String| key.bytes().all(|byte| byte.is_ascii_graphic());
         if !api_key.iter().all(is_printable) {
             let reason = "a key must be printable ASCII without spaces";
-            report("API_KEY", Err(reason.to_owned()));
+            report("API_KEY", reason);
         }
 
         let groups = groups(&variable("AGENT_SERVICES").unwrap_or_default());
-        report(
-            "AGENT_SERVICES",
-            groups.as_ref().map(drop).map_err(Clone::clone),
-        );
+        if let Err(error) = &groups {
+            report("AGENT_SERVICES", &error.to_string());
+        }
 
         let level = log_level(&non_empty("LOG_LEVEL").unwrap_or_default()).unwrap_or("info");
 
         let has_mail = groups.as_ref().is_ok_and(|it| it.contains(&Group::Mail));
-        let mail = mail(&non_empty, &mut |name, value| {
+        let mail = mail(&non_empty, &mut |name, reason| {
             if has_mail || name == "STATE_DIRECTORY" {
-                report(name, value);
+                report(name, reason);
             }
         });
 
@@ -143,7 +140,7 @@ pub fn log_level(text: &str) -> Option<&'static str> {
 /// that the packages use.
 fn mail(
     non_empty: &impl Fn(&str) -> Option<String>,
-    report: &mut impl FnMut(&str, Result<(), String>),
+    report: &mut impl FnMut(&str, &str),
 ) -> MailSettings {
     let mut mail = MailSettings::default();
     // systemd may name several state directories; the first one is ours.
@@ -186,11 +183,11 @@ fn mail(
         let is_socket = name.ends_with("_SOCKET_DIR");
         if !is_path {
             let reason = format!("{path:?} is not an absolute path of letters, digits and `._-`");
-            report(name, Err(reason));
+            report(name, &reason);
         } else if is_socket && !path.starts_with(&format!("{QUEUE}/")) {
             let reason =
                 format!("{path} is not in {QUEUE}, the only directory that Postfix can reach");
-            report(name, Err(reason));
+            report(name, &reason);
         } else {
             *field = path.trim_end_matches('/').to_owned();
         }
@@ -202,7 +199,7 @@ fn mail(
             Ok(ms) if ms > 0 => mail.retention = ms.div_ceil(1_000),
             _ => report(
                 "GC_RETENTION_MS",
-                Err(format!("{text:?} is not a number of milliseconds")),
+                &format!("{text:?} is not a number of milliseconds"),
             ),
         }
     }
@@ -210,7 +207,7 @@ fn mail(
 }
 
 /// Parses a comma-separated list of service groups. A lone `,` means none.
-fn groups(text: &str) -> Result<Vec<Group>, String> {
+fn groups(text: &str) -> Result<Vec<Group>, <Group as FromStr>::Err> {
     let text = if text.trim().is_empty() {
         DEFAULT_GROUPS
     } else {
@@ -219,7 +216,7 @@ fn groups(text: &str) -> Result<Vec<Group>, String> {
     let names = text.split(',').map(|name| name.trim().to_ascii_lowercase());
     let mut groups = Vec::new();
     for name in names.filter(|name| !name.is_empty()) {
-        let group: Group = name.parse().map_err(|error| format!("{error}"))?;
+        let group: Group = name.parse()?;
         if !groups.contains(&group) {
             groups.push(group);
         }

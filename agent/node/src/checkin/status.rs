@@ -3,6 +3,8 @@
 //! Each run writes it to a tmpfs, so that an idle run writes nothing to disk. Reading it needs
 //! neither the settings, nor the Manager, nor the lock of the state directory.
 
+mod output;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::{fmt, fs, io};
@@ -16,7 +18,7 @@ use agent_core::internal::checkin::{
 };
 use agent_drive::files::{Durability, Root, replace};
 use protocol::checkin::{Group, LastApply, MailStatus, Seconds, Service, UnitState};
-use protocol::text::{escape_controls, mask_urls};
+use protocol::text::mask_urls;
 use protocol::time::Timestamp;
 use rustix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize};
@@ -24,16 +26,14 @@ use serde::{Deserialize, Serialize};
 use super::revivals::{RestartCounters, Revivals};
 use super::workers::OldWorkers;
 use super::{environment, restart_counter};
-use crate::conditions::{Condition, add_gauges, settle, site as kinds};
+use crate::conditions::{Condition, settle, site as kinds};
 use crate::host::systemd::Units;
-use crate::textfile::{Textfile, record_location};
 
 pub(super) const DIRECTORY: &str = "/run/opensource-agent";
 const LAST_RUN: &str = "/run/opensource-agent/last-run.json";
-/// The package's scripts do not know `STATE_DIRECTORY`.
-const PACKAGE_STATE: &str = "/var/lib/opensource-agent";
+/// The unit that performs a run.
 const AGENT_UNIT: &str = "opensource-agent.service";
-/// Four periods of the timer.
+/// The age from which the last run is overdue: four periods of the timer.
 const STALE_SECONDS: i64 = 120;
 /// The same while a run is in progress, which may take ten minutes.
 const STALE_SECONDS_IN_RUN: i64 = STALE_SECONDS + 600;
@@ -237,11 +237,12 @@ impl Status {
                 self.add(kind.about(service, format!("{service}: {detail}")));
             }
         }
-        let expired = run
+        let expired: BTreeMap<_, _> = run
             .services
             .values()
-            .flat_map(|it| &it.expired_certificates);
-        for (file, message) in expired.into_iter().collect::<BTreeMap<_, _>>() {
+            .flat_map(|it| &it.expired_certificates)
+            .collect();
+        for (file, message) in expired {
             self.add(kinds::CERTIFICATE_EXPIRED.about(file, message));
         }
         for message in run.services.values().flat_map(|it| &it.udp_limit) {
@@ -251,7 +252,11 @@ impl Status {
         for (duty, result) in &run.duties {
             self.history.duty_failures.record(*duty, result);
         }
-        for (id, volume) in durable.volumes.iter().filter(|it| !it.1.result.applied) {
+        for (id, volume) in durable
+            .volumes
+            .iter()
+            .filter(|(_, volume)| !volume.result.applied)
+        {
             let reason = volume.result.message.as_deref().unwrap_or("not applied");
             self.add(kinds::VOLUME_FAILED.about(id, format!("volume {id}: {reason}")));
             self.failed_volumes += 1;
@@ -354,7 +359,7 @@ impl Status {
             status.add(kinds::NOT_RUNNING.with(format!(
                 "no run has finished for {minutes} minutes; {REMEDY}"
             )));
-            // It explains the others.
+            // This problem is listed first, because it explains the others.
             status.problems.rotate_right(1);
         }
         Ok(status)
@@ -397,6 +402,7 @@ impl Status {
         // Metrics that were written do not say that they cannot be written.
         self.add_failing_duties(|duty| duty != Duty::WriteMetrics);
         let result = metrics_directory.map_or(Ok(()), |it| self.write_metrics(root, it));
+        let result = result.map_err(|error| error.to_string());
         if let Err(error) = &result {
             tracing::warn!("{error}");
         }
@@ -417,23 +423,6 @@ impl Status {
         }
     }
 
-    fn write_metrics(&self, root: &Root, directory: &Path) -> Result<(), String> {
-        if directory.is_relative() {
-            return Err(
-                "METRICS_DIR is not an absolute path, so no metrics are written".to_owned(),
-            );
-        }
-        let file = directory.join("opensource-agent.prom");
-        self.metrics().write(&root.path(&file)).map_err(|error| {
-            format!(
-                "cannot write {}: {error}; check METRICS_DIR",
-                file.display()
-            )
-        })?;
-        record_location(&root.path(PACKAGE_STATE), &file);
-        Ok(())
-    }
-
     fn store(&self, root: &Root) -> io::Result<()> {
         let json = serde_json::to_vec(&Stored {
             uptime_seconds: uptime_seconds(),
@@ -442,102 +431,6 @@ impl Status {
         })?;
         fs::create_dir_all(root.path(DIRECTORY))?;
         replace(&root.path(LAST_RUN), 0o600, &json, Durability::ProgramEnd)
-    }
-
-    fn metrics(&self) -> Textfile {
-        let mut file = Textfile::default();
-        let version = [("version", self.version.as_deref().unwrap_or_default())];
-        file.gauge("opensource_agent_info", "The agent's version.", &version, 1);
-        file.gauge(
-            "opensource_agent_last_run_timestamp_seconds",
-            "When the last run ended.",
-            &[],
-            self.last_run.map_or(0, Timestamp::unix_seconds),
-        );
-        file.gauge(
-            "opensource_agent_last_run_success",
-            "Whether the last run's check-in worked.",
-            &[],
-            self.last_run_success,
-        );
-        for (service, status) in &self.services {
-            file.gauge(
-                "opensource_agent_service_ok",
-                "Whether the service is applied, and runs if it is needed.",
-                &[("service", service.as_str())],
-                status.ok,
-            );
-        }
-        file.gauge(
-            "opensource_agent_failed_volumes",
-            "Volumes that could not be set up.",
-            &[],
-            self.failed_volumes,
-        );
-        file.gauge(
-            "opensource_agent_nginx_old_workers",
-            "nginx workers that serve connections from before a reload.",
-            &[],
-            self.nginx_old_workers.pids.len() as u64,
-        );
-        add_gauges(
-            &mut file,
-            "opensource_agent_condition",
-            "opensource_agent_conditions",
-            &self.conditions,
-        );
-        file
-    }
-}
-
-impl fmt::Display for Status {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut row =
-            |name: &str, value: &str| writeln!(f, "{name:<23} {}", escape_controls(value));
-        row(
-            "status",
-            if self.is_healthy() {
-                "healthy"
-            } else {
-                "unhealthy"
-            },
-        )?;
-        for (name, time) in [
-            ("last run", self.last_run),
-            ("last check-in", self.last_check_in),
-        ] {
-            let time = time.map(|it| it.to_string());
-            row(name, time.as_deref().unwrap_or("none since the boot"))?;
-        }
-        for (service, status) in &self.services {
-            let state = status.state.map_or("unknown", |it| it.as_str());
-            let mut text = format!("{state}, last apply: {}", status.last_apply);
-            if let Some(attempt) = &status.next_attempt {
-                text += &format!(", next attempt {attempt}");
-            }
-            row(service.as_str(), &text)?;
-        }
-        let OldWorkers { pids, memory_bytes } = &self.nginx_old_workers;
-        if !pids.is_empty() {
-            let pids: Vec<_> = pids.iter().map(u32::to_string).collect();
-            let count = pids.len();
-            let mebibytes = memory_bytes.div_ceil(1 << 20);
-            row(
-                "old nginx workers",
-                &format!(
-                    "{count}, using up to {mebibytes} MiB; PIDs {}",
-                    pids.join(" ")
-                ),
-            )?;
-        }
-        self.problems.iter().try_for_each(|it| row("problem", it))?;
-        self.warnings.iter().try_for_each(|it| row("warning", it))?;
-        let remedies: BTreeSet<_> = self
-            .conditions
-            .iter()
-            .filter_map(Condition::remedy)
-            .collect();
-        remedies.into_iter().try_for_each(|it| row("remedy", it))
     }
 }
 

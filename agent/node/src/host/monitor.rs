@@ -121,8 +121,8 @@ impl Monitor<'_> {
                     is_unstored.then(|| key_repair(root)),
                 );
             }
-            Err(TaskError(cause)) if api_is_up => {
-                self.problems.record(HostDuty::EncryptionKeys, Err(cause));
+            Err(error) if api_is_up => {
+                self.problems.record(HostDuty::EncryptionKeys, Err(error));
             }
             Err(TaskError(cause)) => tracing::debug!("cannot check the encryption keys: {cause}"),
         }

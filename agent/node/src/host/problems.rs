@@ -7,6 +7,7 @@ use agent_core::internal::{Duties, DutyProblem};
 use agent_core::limits::Limits;
 use agent_core::time::Monotonic;
 
+use super::task::TaskError;
 use crate::conditions::{Condition, Kind, node as kinds};
 use crate::crashes::uptime;
 
@@ -79,11 +80,11 @@ impl Problems {
     }
 
     /// Records the outcome of one attempt at a duty.
-    pub(super) fn record(&self, duty: HostDuty, outcome: Result<(), String>) {
+    pub(super) fn record(&self, duty: HostDuty, outcome: Result<(), TaskError>) {
         let duties = &mut self.lock().duties;
         match outcome {
             Ok(()) => duties.succeed(duty),
-            Err(error) => {
+            Err(TaskError(error)) => {
                 tracing::debug!("{duty:?} failed: {error}");
                 duties.fail(duty, &error, now(), &Limits::REAL);
             }
@@ -105,7 +106,7 @@ mod tests {
         let problems = Problems::default();
         for error in ["first", "second", "third"] {
             assert_eq!(problems.current(), []);
-            problems.record(HostDuty::EditRole, Err(error.to_owned()));
+            problems.record(HostDuty::EditRole, Err(TaskError(error.to_owned())));
         }
         let message = "duty_failing: updating the edit role keeps failing; last error: third";
         assert_eq!(

@@ -86,10 +86,7 @@ impl RestartCounter<'_> {
     /// The check of each cycle.
     pub(super) async fn check(&self) -> Option<Condition> {
         let outcome = Box::pin(self.count()).await;
-        self.problems.record(
-            HostDuty::RestartCount,
-            outcome.map_err(|TaskError(cause)| cause),
-        );
+        self.problems.record(HostDuty::RestartCount, outcome);
         self.read().condition(uptime())
     }
 

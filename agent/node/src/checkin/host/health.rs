@@ -14,7 +14,7 @@ use rustls::pki_types::{PrivateKeyDer, UnixTime};
 use tokio::time::{Instant, timeout};
 
 use super::probes::DEADLINE;
-use super::{Host, POLL_INTERVAL, POLLS_MAX, STDERR_CHARS_MAX, wait};
+use super::{Host, POLL_INTERVAL, POLLS_MAX, STDERR_CHARS_MAX, TaskError, wait};
 use crate::child;
 
 /// doveadm's exit code for a lookup that worked and found no user.
@@ -22,32 +22,52 @@ const EX_NOUSER: i32 = 67;
 /// The time for which a reload may still be replacing Dovecot's auth process.
 const RELOAD_TIME: Duration = Duration::from_secs(1);
 
+/// Why a mail daemon cannot do its work. The message is reported to the Manager.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum HealthError {
+    #[error("it is damaged or not an RSA key; replace it in the Manager")]
+    UnusableDkimKey,
+    #[error("cannot look up accounts: {cause:.STDERR_CHARS_MAX$}")]
+    AccountLookup { cause: String },
+    /// The message starts with the milter's own reason for its exit, if it logged one.
+    #[error("{message}")]
+    NoListener { message: String },
+    #[error("Postfix ignores the unknown parameter {name}")]
+    UnknownPostfixParameter { name: String },
+    #[error("port 25 cannot take mail: {symptom}; see `journalctl -u postfix`")]
+    Smtp { symptom: String },
+    #[error("postsrsd is not installed")]
+    PostsrsdMissing,
+    #[error("postsrsd 2 is not supported; install version 1")]
+    PostsrsdUnsupported,
+    #[error("another program uses postsrsd's port {port}")]
+    PostsrsdPortBusy { port: u16 },
+    #[error("postsrsd is not running")]
+    PostsrsdDown,
+    #[error("libsasl2-modules is not installed")]
+    SaslModulesMissing,
+    #[error("IPv6 is not supported")]
+    NoIpv6,
+}
+
 impl Host<'_> {
     /// `None` if only openssl could decide, and it is missing.
     pub(super) async fn check_dkim_key(
         &self,
         pem: &str,
         scratch: &Path,
-    ) -> Option<Result<(), String>> {
-        let damaged = Some(Err(
-            "it is damaged or not an RSA key; replace it in the Manager".to_owned(),
-        ));
+    ) -> Option<Result<(), HealthError>> {
         let Ok(key) = PrivateKeyDer::from_pem_slice(pem.as_bytes()) else {
-            return damaged;
+            return Some(Err(HealthError::UnusableDkimKey));
         };
-        let signs = |it: RsaKeyPair| {
-            it.sign(
-                &RSA_PKCS1_SHA256,
-                &SystemRandom::new(),
-                b"",
-                &mut vec![0; it.public().modulus_len()],
-            )
-            .is_ok()
+        let signs = |pair: RsaKeyPair| {
+            let mut signature = vec![0; pair.public().modulus_len()];
+            pair.sign(&RSA_PKCS1_SHA256, &SystemRandom::new(), b"", &mut signature)
+                .is_ok()
         };
-        if RsaKeyPair::from_pkcs8(key.secret_der())
-            .or_else(|_| RsaKeyPair::from_der(key.secret_der()))
-            .is_ok_and(signs)
-        {
+        let pair = RsaKeyPair::from_pkcs8(key.secret_der())
+            .or_else(|_| RsaKeyPair::from_der(key.secret_der()));
+        if pair.is_ok_and(signs) {
             return Some(Ok(()));
         }
         // openssl is slower, but accepts more key sizes, such as 1,024 bits.
@@ -63,11 +83,11 @@ impl Host<'_> {
         if output.ok()?.stdout.starts_with(b"RSA key ok") {
             Some(Ok(()))
         } else {
-            damaged
+            Some(Err(HealthError::UnusableDkimKey))
         }
     }
 
-    pub(super) async fn check_dovecot(&self) -> Result<(), String> {
+    pub(super) async fn check_dovecot(&self) -> Result<(), HealthError> {
         let lookups = async {
             let started_at = Instant::now();
             let result = self.look_up_user().await;
@@ -80,8 +100,8 @@ impl Host<'_> {
         };
         // A lookup hangs while Dovecot cannot connect. Leave time to read the cause from its log.
         let result = timeout(DEADLINE * 4 / 5, lookups).await;
-        let result = result.unwrap_or_else(|_| Err("the lookup timed out".to_owned()));
-        let Err(symptom) = result else {
+        let result = result.unwrap_or_else(|_| Err(TaskError("the lookup timed out".to_owned())));
+        let Err(TaskError(symptom)) = result else {
             return Ok(());
         };
         let log = self
@@ -90,13 +110,12 @@ impl Host<'_> {
             .map(|it| it.stdout)
             .unwrap_or_default();
         let log = self.secrets().redact(&String::from_utf8_lossy(&log));
-        Err(format!(
-            "cannot look up accounts: {:.STDERR_CHARS_MAX$}",
-            database_error(&log).unwrap_or(&symptom)
-        ))
+        Err(HealthError::AccountLookup {
+            cause: database_error(&log).unwrap_or(&symptom).to_owned(),
+        })
     }
 
-    async fn look_up_user(&self) -> Result<(), String> {
+    async fn look_up_user(&self) -> Result<(), TaskError> {
         // A new name each time, because Dovecot caches unknown users.
         let user = format!(
             "probe-{}-{}@opensource-agent.invalid",
@@ -110,16 +129,17 @@ impl Host<'_> {
                     .secrets()
                     .redact(&String::from_utf8_lossy(&output.stderr))
                     .replace(&user, "probe");
-                return Err(stderr.lines().next().unwrap_or("doveadm failed").to_owned());
+                let first_line = stderr.lines().next().unwrap_or("doveadm failed");
+                return Err(TaskError(first_line.to_owned()));
             }
         }
         Ok(())
     }
 
-    async fn doveadm(&self, arguments: &[&str]) -> Result<std::process::Output, String> {
-        let mut doveadm = self.command("doveadm").map_err(|it| it.0)?;
+    async fn doveadm(&self, arguments: &[&str]) -> Result<std::process::Output, TaskError> {
+        let mut doveadm = self.command("doveadm")?;
         let output = child::output(doveadm.args(arguments), child::LINES_MAX).await;
-        output.map_err(|error| format!("doveadm: {error}"))
+        output.map_err(|error| TaskError(format!("doveadm: {error}")))
     }
 
     /// The number of open sockets with this path: the listener and one per connection. Reads the
@@ -130,7 +150,7 @@ impl Host<'_> {
         Some(table.lines().filter(|it| it.ends_with(socket)).count())
     }
 
-    pub(super) async fn check_listener(&self, socket: &str) -> Option<Result<(), String>> {
+    pub(super) async fn check_listener(&self, socket: &str) -> Option<Result<(), HealthError>> {
         for _ in 0..POLLS_MAX {
             if self.socket_count(socket)? > 0 && self.path(socket).exists() {
                 return Some(Ok(()));
@@ -138,10 +158,11 @@ impl Host<'_> {
             wait(POLL_INTERVAL).await;
         }
         let message = no_listener(socket);
-        Some(Err(match self.ended_milter(socket).await {
+        let message = match self.ended_milter(socket).await {
             Some(unit) => self.with_exit_reason(unit, message).await,
             None => message,
-        }))
+        };
+        Some(Err(HealthError::NoListener { message }))
     }
 
     /// The unit that should listen on this socket, if it does not run.

@@ -10,15 +10,17 @@ use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;
 use tokio::process::Command;
 
+use super::health::HealthError;
 use super::{Host, TaskError, entry_exists, read_regular_file};
 use crate::checkin::records::file_identity;
 use crate::checkin::status::uptime_seconds;
 use crate::child;
 
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
+const SMTP_PORT: u16 = 25;
 /// The uptime and Postfix's fingerprint at the latest SMTP check, if that passed.
 const SMTP_PASS: &str = "/run/opensource-agent/smtp-check.json";
-/// Postfix logs three lines for each SMTP check.
+/// How long a passed SMTP check is not repeated, because Postfix logs three lines for each one.
 const SMTP_PASS_SECONDS: i64 = 15 * 60;
 /// One of these changes when Postfix is restarted, or a file of it is replaced, added or removed.
 const FINGERPRINT_PATHS: [&str; 3] = [
@@ -88,14 +90,14 @@ impl Host<'_> {
         Ok(())
     }
 
-    pub(super) async fn check_postfix_settings(&self) -> Option<Result<(), String>> {
+    pub(super) async fn check_postfix_settings(&self) -> Option<Result<(), HealthError>> {
         let warnings = self
             .run(&["postconf", "-n"].map(str::to_owned))
             .await
             .ok()?;
         if let Some((_, setting)) = warnings.split_once("unused parameter: ") {
-            let name = setting.split('=').next()?;
-            return Some(Err(format!("Postfix ignores the unknown parameter {name}")));
+            let name = setting.split('=').next()?.to_owned();
+            return Some(Err(HealthError::UnknownPostfixParameter { name }));
         }
         if !self.0.root.is_system_root() {
             return None;
@@ -110,14 +112,18 @@ impl Host<'_> {
             return Some(Ok(()));
         }
         // The operator may have taken Postfix off the loopback interface.
-        let connection = TcpStream::connect((Ipv4Addr::LOCALHOST, 25)).await.ok()?;
+        let connection = TcpStream::connect((Ipv4Addr::LOCALHOST, SMTP_PORT))
+            .await
+            .ok()?;
         let result = offer_message(connection).await;
         if result.is_ok() {
             let json = serde_json::json!([uptime_seconds(), fingerprint]).to_string();
             // Without the record, the next run checks again.
             let _ = replace(&record, 0o600, json.as_bytes(), Durability::ProgramEnd);
         }
-        Some(result.map_err(|error| smtp_problem(&error.to_string())))
+        Some(result.map_err(|error| HealthError::Smtp {
+            symptom: error.to_string(),
+        }))
     }
 
     fn postfix_fingerprint(&self) -> String {
@@ -126,10 +132,6 @@ impl Host<'_> {
             .flat_map(|path| fs::metadata(self.path(path)));
         entries.map(|it| file_identity(&it)).collect()
     }
-}
-
-pub(super) fn smtp_problem(symptom: &str) -> String {
-    format!("port 25 cannot take mail: {symptom}; see `journalctl -u postfix`")
 }
 
 /// Starts a transaction for a recipient that does not exist. Postfix replies with 451 if a table, restriction or

@@ -16,6 +16,7 @@ use protocol::checkin::UnitState;
 use rustix::process::geteuid;
 use tokio::net::TcpStream;
 
+use super::health::HealthError;
 use super::{Host, Owners, POLL_INTERVAL, POLLS_MAX, TaskError, wait};
 use crate::child;
 use crate::host::systemd::JobKind;
@@ -84,12 +85,12 @@ impl Host<'_> {
         self.0.units.as_ref().ok()?.state(POSTSRSD).await.ok()
     }
 
-    pub(super) async fn check_postsrsd(&self) -> Result<(), String> {
+    pub(super) async fn check_postsrsd(&self) -> Result<(), HealthError> {
         if !self.has_postsrsd() {
-            return Err("postsrsd is not installed".to_owned());
+            return Err(HealthError::PostsrsdMissing);
         }
         if self.path(POSTSRSD_2_CONFIGURATION).exists() {
-            return Err("postsrsd 2 is not supported; install version 1".to_owned());
+            return Err(HealthError::PostsrsdUnsupported);
         }
         let is_busy = |port: &u16| {
             let error = TcpListener::bind((Ipv4Addr::LOCALHOST, *port)).err();
@@ -100,7 +101,7 @@ impl Host<'_> {
             && state.is_some_and(|it| it != UnitState::Active)
             && let Some(port) = SRS_PORTS.into_iter().find(is_busy)
         {
-            return Err(format!("another program uses postsrsd's port {port}"));
+            return Err(HealthError::PostsrsdPortBusy { port });
         }
         Ok(())
     }

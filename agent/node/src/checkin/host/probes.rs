@@ -14,6 +14,7 @@ use rustix::io::Errno;
 use tokio::time::{Instant, timeout_at};
 
 use super::Host;
+use super::health::{HealthError, no_listener};
 
 /// Longer than the database timeouts of the probes and of Dovecot, so that the server ends a blocked query first.
 pub(super) const DEADLINE: Duration = Duration::from_secs(10);
@@ -51,9 +52,15 @@ impl Host<'_> {
         result.unwrap_or_else(|_| {
             let message = match probe {
                 Probe::SqlLookup { .. } => "the query timed out".to_owned(),
-                Probe::DovecotLookup => "cannot look up accounts: the lookup timed out".to_owned(),
-                Probe::Listens(socket) => super::health::no_listener(socket),
-                Probe::PostfixSettings => super::local_settings::smtp_problem("it does not reply"),
+                Probe::DovecotLookup => {
+                    let cause = "the lookup timed out".to_owned();
+                    HealthError::AccountLookup { cause }.to_string()
+                }
+                Probe::Listens(socket) => no_listener(socket),
+                Probe::PostfixSettings => {
+                    let symptom = "it does not reply".to_owned();
+                    HealthError::Smtp { symptom }.to_string()
+                }
                 // The others are local, so a timeout only shows that the host is busy.
                 _ => return None,
             };
@@ -63,22 +70,18 @@ impl Host<'_> {
 
     /// `None` if the probe could not be performed. It may create the directory `scratch`.
     async fn run_probe(&self, probe: &Probe, scratch: &Path) -> Option<ProbeResult> {
-        let require = |condition: bool, error: &str| condition.then_some(()).ok_or(error.into());
+        let require = |condition: bool, error: HealthError| condition.then_some(()).ok_or(error);
         let result = match probe {
             Probe::PostsrsdUsable => Some(self.check_postsrsd().await),
             Probe::PostsrsdRuns => Some(require(
                 self.postsrsd_state().await? == UnitState::Active,
-                "postsrsd is not running",
+                HealthError::PostsrsdDown,
             )),
             Probe::SaslModules => Some(require(
                 self.has_sasl_modules(),
-                "libsasl2-modules is not installed",
+                HealthError::SaslModulesMissing,
             )),
-            Probe::Ipv6 => Some(require(
-                !UdpSocket::bind("[::]:0")
-                    .is_err_and(|it| Errno::from_io_error(&it) == Some(Errno::AFNOSUPPORT)),
-                "IPv6 is not supported",
-            )),
+            Probe::Ipv6 => Some(require(supports_ipv6(), HealthError::NoIpv6)),
             Probe::DkimKey(key) => self.check_dkim_key(&key.0, scratch).await,
             Probe::PostfixSettings => self.check_postfix_settings().await,
             Probe::DovecotLookup => Some(self.check_dovecot().await),
@@ -88,7 +91,7 @@ impl Host<'_> {
             }
             _ => None,
         };
-        result.map(|it| it.map_err(ProbeFailure::from))
+        Some(result?.map_err(|error| ProbeFailure::from(error.to_string())))
     }
 
     fn has_sasl_modules(&self) -> bool {
@@ -99,4 +102,9 @@ impl Host<'_> {
             .chain(per_architecture.flatten().map(|entry| entry.path()))
             .any(|directory| directory.join("sasl2/libplain.so").exists())
     }
+}
+
+fn supports_ipv6() -> bool {
+    !UdpSocket::bind("[::]:0")
+        .is_err_and(|error| Errno::from_io_error(&error) == Some(Errno::AFNOSUPPORT))
 }

@@ -4,13 +4,13 @@
 //! A node that was not started by systemd-boot, such as a container, reports the entry `unknown`,
 //! the hash of empty input and a problem.
 
-use std::fs;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use agent_core::pbx::boot::UNKNOWN_ENTRY;
 use agent_drive::files::Root;
 use protocol::hash::Sha256Hex;
-use protocol::id::EntryName;
+use protocol::id::{EntryName, InvalidId};
 use protocol::pbx::sync::BootReport;
 
 use super::efi::{Variable, Variables};
@@ -60,22 +60,32 @@ pub(in crate::host) fn unknown() -> BootReport {
     }
 }
 
-pub(in crate::host) fn identify(root: &Root) -> Result<BootReport, String> {
-    let selected = Variables::of(root).text(Variable::Selected);
-    let selected =
-        selected.map_err(|error| format!("cannot read LoaderEntrySelected ({error})"))?;
-    let selected = selected.ok_or("the boot loader did not set LoaderEntrySelected")?;
+/// Why the booted image is unknown.
+#[derive(Debug, thiserror::Error)]
+pub(in crate::host) enum IdentifyError {
+    #[error("cannot read LoaderEntrySelected ({error})")]
+    VariableUnreadable { error: io::Error },
+    #[error("the boot loader did not set LoaderEntrySelected")]
+    VariableUnset,
+    #[error("{IMAGES} has no {selected:.80} under any of {}; mount the ESP there", ESP_MOUNT_POINTS.join(", "))]
+    ImageMissing { selected: String },
+    #[error(transparent)]
+    InvalidName(#[from] InvalidId),
+    #[error("{}: {error}", .image.display())]
+    ImageUnreadable { image: PathBuf, error: io::Error },
+}
+
+pub(in crate::host) fn identify(root: &Root) -> Result<BootReport, IdentifyError> {
+    let selected = Variables::of(root)
+        .text(Variable::Selected)
+        .map_err(|error| IdentifyError::VariableUnreadable { error })?
+        .ok_or(IdentifyError::VariableUnset)?;
     let directory = esp(root).join(IMAGES);
-    let name = find_image(&directory, &selected).ok_or_else(|| {
-        let searched = ESP_MOUNT_POINTS.join(", ");
-        format!("{IMAGES} has no {selected:.80} under any of {searched}; mount the ESP there")
-    })?;
-    let entry: EntryName = without_counter(&name)
-        .parse()
-        .map_err(|error| format!("{error}"))?;
+    let name = find_image(&directory, &selected).ok_or(IdentifyError::ImageMissing { selected })?;
+    let entry: EntryName = without_counter(&name).parse()?;
     let image = directory.join(&name);
     let image_sha256 =
-        hash_file(&image).map_err(|error| format!("{}: {error}", image.display()))?;
+        hash_file(&image).map_err(|error| IdentifyError::ImageUnreadable { image, error })?;
     Ok(BootReport {
         image_sha256,
         entry,
@@ -153,7 +163,7 @@ mod tests {
                 "the boot loader did not set LoaderEntrySelected",
             ),
         ] {
-            let problem = identify(&root).unwrap_err();
+            let problem = identify(&root).unwrap_err().to_string();
             assert!(problem.contains(expected), "{problem}");
         }
     }

@@ -20,6 +20,20 @@ use crate::host::support::now;
 const LEADER: &str = "pbx-agent-leader";
 const RESTART: &str = "pbx-agent-restart";
 
+/// Why this server must not restart k3s now.
+#[derive(Debug, thiserror::Error)]
+pub(in crate::host) enum RestartObstacle {
+    #[error("server {server} is not Ready")]
+    PeerNotReady { server: String },
+    #[error("server {server} is restarting")]
+    PeerRestarting { server: String },
+    /// Another server wrote the Lease first.
+    #[error("another server is restarting")]
+    LeaseConflict,
+    #[error(transparent)]
+    Api(ApiError),
+}
+
 impl Cluster {
     /// Reads or writes the leader's Lease, and reports whether the cluster has other servers.
     pub(in crate::host) async fn lease(
@@ -60,14 +74,16 @@ impl Cluster {
     pub(in crate::host) async fn take_restart_turn(
         &self,
         node: &NodeName,
-    ) -> std::result::Result<(), String> {
+    ) -> std::result::Result<(), RestartObstacle> {
         let obstacle = with_probe_timeout(async {
             let peers = self.peers(node).await?;
             if peers.is_empty() {
                 return Ok(None);
             }
             if let Some(down) = peers.iter().find(|peer| !is_ready(peer)) {
-                return Ok(Some(format!("server {} is not Ready", down.name_any())));
+                return Ok(Some(RestartObstacle::PeerNotReady {
+                    server: down.name_any(),
+                }));
             }
             let current = self.read_lease(RESTART).await?;
             let now_ms = now().as_millisecond();
@@ -79,20 +95,20 @@ impl Cluster {
                         .unix_ms()
                         .saturating_add_unsigned(RESTART_TURN_MS)
             {
-                return Ok(Some(format!("server {} is restarting", lease.holder)));
+                return Ok(Some(RestartObstacle::PeerRestarting {
+                    server: lease.holder.to_string(),
+                }));
             }
             self.may_hold_restart_lease.store(true, Relaxed);
             let spec = held_by(node.to_string(), now_ms, RESTART_TURN_MS);
             let written = self
                 .write_lease(RESTART, spec, current.as_ref().map(|it| &it.version))
                 .await?;
-            Ok(written
-                .is_none()
-                .then(|| "another server is restarting".to_owned()))
+            Ok(written.is_none().then_some(RestartObstacle::LeaseConflict))
         });
         match obstacle.await {
             Ok(obstacle) => obstacle.map_or(Ok(()), Err),
-            Err(error) if self.has_peers.load(Relaxed) => Err(error.to_string()),
+            Err(error) if self.has_peers.load(Relaxed) => Err(RestartObstacle::Api(error)),
             // A single server needs no turn, and the restart may repair its API.
             Err(_) => Ok(()),
         }

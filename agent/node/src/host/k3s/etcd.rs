@@ -296,9 +296,9 @@ impl Etcd {
         let response = with_timeout(url, call)
             .await?
             .map_err(|it| unreachable(it.to_string()))?;
-        let response = response.map_err(|message| EtcdError::Rejected {
+        let response = response.map_err(|status| EtcdError::Rejected {
             url: url.to_owned(),
-            message,
+            message: status.message,
         })?;
         R::decode(&response[..]).map_err(|it| unreachable(it.to_string()))
     }

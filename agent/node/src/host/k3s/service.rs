@@ -158,8 +158,11 @@ impl Service<'_> {
     async fn prepare_restart(&self) -> Result<Option<String>, UnitError> {
         let mut suspension = self.suspension().await?;
         if suspension.is_none() && self.units.state(files::UNIT).await? == UnitState::Active {
-            if let Err(reason) = self.take_restart_turn().await {
-                return Ok(Some(reason));
+            if self.k3s.has_outdated_token() {
+                return Ok(Some(files::OUTDATED_TOKEN.to_owned()));
+            }
+            if let Err(obstacle) = self.cluster.take_restart_turn(self.name).await {
+                return Ok(Some(obstacle.to_string()));
             }
             // The operator may have stopped k3s during those requests.
             suspension = self.suspension().await?;
@@ -211,14 +214,6 @@ impl Service<'_> {
         Some(kinds::K3S_NOT_ENABLED.with(format!(
             "k3s runs, but would not start at boot, because its unit is {state}; {remedy}"
         )))
-    }
-
-    async fn take_restart_turn(&self) -> Result<(), String> {
-        if self.k3s.has_outdated_token() {
-            Err(files::OUTDATED_TOKEN.to_owned())
-        } else {
-            self.cluster.take_restart_turn(self.name).await
-        }
     }
 
     /// Waits until the API is ready or the engine's deadline ends the task. Logs each new cause of the wait.

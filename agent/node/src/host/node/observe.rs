@@ -38,9 +38,8 @@ impl Node<'_> {
             // may have been taken.
             (UnitState::Active, Ok(_)) if !k3s.needs_restart(invocation.as_deref()) => {
                 let released = cluster.end_restart_turn(&self.0.name).await;
-                self.0
-                    .problems
-                    .record(HostDuty::RestartLease, released.map_err(|it| it.summary()));
+                let released = released.map_err(|error| TaskError(error.summary()));
+                self.0.problems.record(HostDuty::RestartLease, released);
             }
             (UnitState::Activating | UnitState::Failed, _) => {
                 // A unit that stays failed logs nothing more.
@@ -88,7 +87,8 @@ impl Node<'_> {
             conditions.push(kinds::DISK_FULL.with(message));
         }
         // Only observations identify the image, so that the health gate has its hash to compare.
-        if let Err(message) = self.0.slots.identify() {
+        if let Err(cause) = self.0.slots.identify() {
+            let message = format!("cannot identify the booted image: {cause}");
             conditions.push(kinds::IMAGE_UNIDENTIFIED.with(message));
         }
         process_file::write(&self.0.root, kinds::HOST_CONDITIONS, &conditions);

@@ -138,9 +138,10 @@ impl Node<'_> {
                 // The upkeep is the leader's. A failure is reported, but must not block the add-ons.
                 if !is_enrolling {
                     let result = Box::pin(self.cleanup().reconcile_editors()).await;
-                    problems.record(HostDuty::EditRole, result.map_err(|TaskError(cause)| cause));
+                    problems.record(HostDuty::EditRole, result);
                     let result = cluster.supervise_helm_jobs().await;
-                    problems.record(HostDuty::HelmJobs, result.map_err(|it| it.summary()));
+                    let result = result.map_err(|error| TaskError(error.summary()));
+                    problems.record(HostDuty::HelmJobs, result);
                 }
             }
             Task::WriteDropIns(drop_ins) => {
@@ -183,7 +184,8 @@ impl Node<'_> {
             Task::LookAtAddons(query) => return Ok(cluster.inspect_addons(query).await?),
             Task::CheckCharts { charts, query } => {
                 let (addons, supervision) = cluster.check_charts(charts, query).await?;
-                problems.record(HostDuty::HelmJobs, supervision.map_err(|it| it.summary()));
+                let supervision = supervision.map_err(|error| TaskError(error.summary()));
+                problems.record(HostDuty::HelmJobs, supervision);
                 return Ok(TaskOutput::AddonsSeen(Box::new(addons)));
             }
             Task::ApplyAddon { objects, .. } => {

@@ -165,8 +165,8 @@ impl Cleanup<'_> {
                 self.problems.record(HostDuty::CleanupLookup, Ok(()));
                 shared
             }
-            Err(TaskError(cause)) => {
-                self.problems.record(HostDuty::CleanupLookup, Err(cause));
+            Err(error) => {
+                self.problems.record(HostDuty::CleanupLookup, Err(error));
                 None
             }
         }

@@ -9,6 +9,7 @@
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::process::ExitStatus;
 use std::time::Duration;
 
 use agent_core::internal::release::PROGRAM_BYTES_MAX;
@@ -155,14 +156,13 @@ impl AgentBinaries {
             said: outcome,
             expected: version.clone(),
         };
-        let printed = printed_version(&path).await.map_err(version_error)?;
+        let printed = printed_version(&path)
+            .await
+            .map_err(|error| version_error(error.to_string()))?;
         if printed.version == version.as_str() {
             Ok(printed.keys)
         } else {
-            Err(version_error(format!(
-                "printed {}",
-                printed.version.chars().take(80).collect::<String>()
-            )))
+            Err(version_error(format!("printed {:.80}", printed.version)))
         }
     }
 
@@ -360,16 +360,26 @@ impl PrintedVersion {
     }
 }
 
-/// The version that a binary prints, or a description of its failure.
-async fn printed_version(binary: &Path) -> Result<PrintedVersion, String> {
+/// Why `pbx-agent version` printed no version.
+#[derive(Debug, thiserror::Error)]
+enum VersionError {
+    #[error("does not run: {error}")]
+    NotStarted { error: io::Error },
+    #[error("ended with {status}")]
+    Failed { status: ExitStatus },
+}
+
+async fn printed_version(binary: &Path) -> Result<PrintedVersion, VersionError> {
     let mut command = Command::new(binary);
     // A test build takes its keys from the environment, as it will when it runs. Published builds ignore the variable.
     let keys = std::env::vars_os().filter(|(name, _)| name == "PBX_RELEASE_KEYS");
     command.arg("version").env_clear().envs(keys);
     let result = child::output(&mut command, child::LINES_MAX).await;
-    let output = result.map_err(|error| format!("does not run: {error}"))?;
+    let output = result.map_err(|error| VersionError::NotStarted { error })?;
     if !output.status.success() {
-        return Err(format!("ended with {}", output.status));
+        return Err(VersionError::Failed {
+            status: output.status,
+        });
     }
     Ok(PrintedVersion::parse(&String::from_utf8_lossy(
         &output.stdout,

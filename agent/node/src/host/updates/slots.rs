@@ -39,7 +39,7 @@ pub(in crate::host) use self::fallback::remove_failed_image;
 pub use self::fallback::{handle_trial_deadline, reboot_if_uncommitted};
 use super::binaries::DIRECTORY as BIN_DIR;
 use crate::host::boot::efi::{Variable, Variables};
-use crate::host::boot::entry::{self, IMAGES, is_entry, without_counter};
+use crate::host::boot::entry::{self, IMAGES, IdentifyError, is_entry, without_counter};
 use crate::host::download::{DownloadError, Downloads, FileDigest};
 use crate::host::support::hash_file;
 use crate::host::systemd::{UNITS, UnitError, Units};
@@ -124,10 +124,9 @@ impl Slots {
 
     /// Identifies the booted image unless it is known. The ESP may be mounted after the agent
     /// starts.
-    pub(in crate::host) fn identify(&self) -> Result<(), String> {
+    pub(in crate::host) fn identify(&self) -> Result<(), IdentifyError> {
         if self.running.get().is_none() {
-            let report = entry::identify(&self.root)
-                .map_err(|cause| format!("cannot identify the booted image: {cause}"))?;
+            let report = entry::identify(&self.root)?;
             self.running.get_or_init(|| report);
         }
         Ok(())
@@ -231,7 +230,8 @@ impl Slots {
         if !etc_backup::has_overlay(&self.root) {
             return None;
         }
-        esp_timer::check(&self.root, units).await.err()
+        let obstacle = esp_timer::check(&self.root, units).await.err()?;
+        Some(obstacle.to_string())
     }
 
     fn images(&self) -> PathBuf {

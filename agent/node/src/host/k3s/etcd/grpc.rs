@@ -19,12 +19,18 @@ const PREFIX_BYTES: usize = 5;
 
 type Cause = Box<dyn Error + Send + Sync>;
 
-/// Returns the response, or the message of the server's error status. The outer error is that of the connection.
+/// The error status with which the server ended a call.
+pub(super) struct ErrorStatus {
+    /// The server's own text, or the status code if it sent none.
+    pub(super) message: String,
+}
+
+/// Returns the response, or the server's error status. The outer error is that of the connection.
 pub(super) async fn call(
     tls: &Arc<ClientConfig>,
     url: &str,
     message: Vec<u8>,
-) -> Result<Result<Vec<u8>, String>, Cause> {
+) -> Result<Result<Vec<u8>, ErrorStatus>, Cause> {
     let uri: Uri = url.parse()?;
     let host = uri.host().ok_or("it has no host")?.trim_matches(['[', ']']);
     let port = uri.port_u16().ok_or("it has no port")?;
@@ -58,9 +64,10 @@ pub(super) async fn call(
         match (text(&status, "grpc-status"), data.get(PREFIX_BYTES..)) {
             (Some("0"), Some(message)) => Ok(Ok(message.to_vec())),
             (None | Some("0"), _) => Err("the response is not gRPC".into()),
-            (Some(code), _) => Ok(Err(text(&status, "grpc-message")
-                .unwrap_or(code)
-                .to_owned())),
+            (Some(code), _) => {
+                let message = text(&status, "grpc-message").unwrap_or(code).to_owned();
+                Ok(Err(ErrorStatus { message }))
+            }
         }
     };
     // The exchange also learns of the connection's end, and may have its response by then.

@@ -82,22 +82,40 @@ impl Encoding {
     }
 }
 
+/// Why an image would not start the timer from the ESP. In the messages, "its" refers to the image.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum TimerObstacle {
+    #[error("its initrd does not run systemd")]
+    NoSystemdInInitrd,
+    #[error("its command line turns off systemd.import_credentials")]
+    ImportDisabled,
+    #[error("its systemd is older than version 256, or rejects the credential's key")]
+    NotGenerated,
+    #[error("/proc/cmdline: {error}")]
+    CommandLineUnreadable { error: io::Error },
+    #[error(transparent)]
+    GeneratorFailed(io::Error),
+    #[error(transparent)]
+    Unit(#[from] UnitError),
+}
+
 /// Checks that the running image would start the timer, which is the best prediction for an image that is not downloaded yet.
-pub(super) async fn check(root: &Root, units: &Units) -> Result<(), String> {
-    if !units.ran_in_initrd().await.map_err(|it| it.to_string())? {
-        return Err("its initrd does not run systemd".to_owned());
+pub(super) async fn check(root: &Root, units: &Units) -> Result<(), TimerObstacle> {
+    if !units.ran_in_initrd().await? {
+        return Err(TimerObstacle::NoSystemdInInitrd);
     }
-    let command_line = fs::read_to_string(root.path("/proc/cmdline"));
-    if !imports_credentials(&command_line.map_err(|error| format!("/proc/cmdline: {error}"))?) {
-        return Err("its command line turns off systemd.import_credentials".to_owned());
+    let command_line = fs::read_to_string(root.path("/proc/cmdline"))
+        .map_err(|error| TimerObstacle::CommandLineUnreadable { error })?;
+    if !imports_credentials(&command_line) {
+        return Err(TimerObstacle::ImportDisabled);
     }
     let scratch = root.path(SCRATCH);
     let generated = generates_timer(root, &scratch).await;
     let _ = fs::remove_dir_all(scratch);
-    if generated.map_err(|error| error.to_string())? {
+    if generated.map_err(TimerObstacle::GeneratorFailed)? {
         Ok(())
     } else {
-        Err("its systemd is older than version 256, or rejects the credential's key".to_owned())
+        Err(TimerObstacle::NotGenerated)
     }
 }
 
@@ -261,7 +279,13 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let root = Root::new(directory.path());
         let units = Units::of(&root).await.unwrap();
-        assert!(check(&root, &units).await.unwrap_err().contains("initrd"));
+        assert!(
+            check(&root, &units)
+                .await
+                .unwrap_err()
+                .to_string()
+                .contains("initrd")
+        );
         let error = generates_timer(&root, &root.path(SCRATCH)).await;
         assert!(error.unwrap_err().to_string().contains(SYSTEMD_CREDS));
         let entry = "pbx-2-amd64.efi".parse().unwrap();

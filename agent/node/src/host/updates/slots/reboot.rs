@@ -46,17 +46,27 @@ pub(super) async fn reboot(root: &Root) -> Result<(), UnitError> {
     systemd::reboot(root).await
 }
 
-async fn through_logind(root: &Root) -> Result<(), String> {
+/// Why logind did not reboot the node.
+#[derive(Debug, thiserror::Error)]
+enum LogindError {
+    #[error("it does not respond")]
+    NoResponse,
+    #[error(transparent)]
+    Bus(#[from] zbus::Error),
+    #[error("it accepted the request and did not reboot")]
+    NoShutdown,
+}
+
+async fn through_logind(root: &Root) -> Result<(), LogindError> {
     let response = timeout(LOGIND_TIMEOUT, request_reboot()).await;
-    let response = response.map_err(|_| "it does not respond")?;
-    let delay = response.map_err(|error| error.to_string())?;
+    let delay = response.map_err(|_| LogindError::NoResponse)??;
     let shutdown = async {
         while !systemd::is_shutting_down(root).await {
             wait(Duration::from_secs(1)).await;
         }
     };
     let begun = timeout(delay.min(DELAY_MAX) + LOGIND_TIMEOUT, shutdown).await;
-    begun.map_err(|_| "it accepted the request and did not reboot".to_owned())
+    begun.map_err(|_| LogindError::NoShutdown)
 }
 
 /// Returns the longest time for which logind delays the reboot.
