@@ -5,7 +5,9 @@
 
 mod certificates;
 mod daemons;
+mod files;
 mod health;
+mod inspect;
 mod leases;
 mod local_settings;
 mod mail;
@@ -17,24 +19,18 @@ mod start_failure;
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
-use std::fs::{self, Permissions};
-use std::io::{self, Read as _};
 use std::net::Ipv4Addr;
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _, chown};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
+use std::{fs, io};
 
 use agent_core::checkin;
 use agent_core::checkin::durable::{Durable, Work};
 use agent_core::checkin::facts::{BootFacts, Observation};
-use agent_core::checkin::nginx::certificate_files;
-use agent_core::checkin::task::{
-    DirectorySpec, File, FileReplacement, FileState, backup_path, staged,
-};
 use agent_core::internal::checkin::{
-    Activity, Agent, HostState, InspectRequest, LocalSettings, MANAGED, MANAGED_HEADER,
-    ManagedService, Task, TaskOutput, dovecot_escape,
+    Activity, Agent, HostState, MANAGED, ManagedService, Task, TaskOutput, dovecot_escape,
 };
 use agent_core::internal::{TaskRunner, perform_released, probe_released};
 use agent_core::journal::Recorded;
@@ -43,12 +39,10 @@ use agent_core::machine::{
 };
 use agent_core::port;
 use agent_drive::crash_point;
-use agent_drive::files::{self, Durability, Root, replace, temp_path};
-use agent_drive::tls::check_key_pair;
+use agent_drive::files::Root;
 use nix::ifaddrs::getifaddrs;
 use nix::net::if_::InterfaceFlags;
 use protocol::checkin::{RawSnapshot, Service, UnitState};
-use protocol::hash::Sha256Hex;
 use protocol::seal::Sealed;
 use tokio::process::Command;
 
@@ -71,15 +65,13 @@ const SEARCH_PATH: [&str; 6] = [
     "/usr/local/sbin",
     "/usr/local/bin",
 ];
-/// nginx's enabled modules.
-const MODULES: &str = "/etc/nginx/modules-enabled";
+/// The execute permission of the owner, the group and others.
+const EXECUTABLE: u32 = 0o111;
 const SRS_SECRET: &str = "/etc/postsrsd.secret";
 const MOUNTS: &str = "/proc/self/mountinfo";
 /// The unit that owns Postfix's processes before Debian 13. On those systems `postfix.service` is
 /// always active.
 pub(super) const LEGACY_POSTFIX_UNIT: &str = "postfix@-.service";
-/// Length of the hash prefix that identifies a certificate.
-const FINGERPRINT_CHARS: usize = 16;
 
 /// Polling for a state of a daemon that systemd does not signal.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -204,149 +196,8 @@ impl<'a> Host<'a> {
             .map(|directory| self.path(directory).join(name));
         candidates.find(|path| {
             let metadata = fs::metadata(path);
-            metadata.is_ok_and(|it| it.is_file() && it.mode() & 0o111 != 0)
+            metadata.is_ok_and(|it| it.is_file() && it.mode() & EXECUTABLE != 0)
         })
-    }
-
-    /// The staged and backup files that a run may leave next to `path`, including partly written
-    /// ones.
-    fn temporary_files(&self, path: &str) -> [PathBuf; 4] {
-        let [staged, backup] = [staged(path), backup_path(path)].map(|it| self.path(&it));
-        [temp_path(&staged), staged, temp_path(&backup), backup]
-    }
-
-    /// Inspects the files, certificates and nginx state that a service's configuration depends on,
-    /// without changing them.
-    ///
-    /// # Errors
-    /// Fails if an existing file cannot be read.
-    pub(crate) async fn inspect_state(&self, query: &InspectRequest) -> io::Result<HostState> {
-        let owners = Owners::of(&self.0.root);
-        let mut host_state = HostState {
-            owner_aliases: owners.aliases(),
-            ..HostState::default()
-        };
-        for path in &query.files {
-            let stored_file = if LocalSettings::ALL.iter().any(|it| it.path() == path) {
-                self.read_local_settings(path)?
-            } else {
-                file_state(&self.path(path), &owners)?
-            };
-            if let Some(stored_file) = stored_file {
-                host_state.files.insert(path.clone(), stored_file);
-            }
-            if self.temporary_files(path).iter().any(|it| entry_exists(it)) {
-                host_state.left_over.push(path.clone());
-            }
-        }
-        host_state.probes = self.run_probes(&query.probes).await;
-        for unit in &query.units {
-            // Without a status, a task that needs the unit reports the error.
-            let status = self.unit_status(unit).await.ok();
-            host_state.units.extend(status.map(|it| (*unit, it)));
-        }
-        let mut doubts = BTreeMap::new();
-        for domain in &query.certificates {
-            host_state.certificate_names.extend(
-                self.certificate_spelling(domain)
-                    .map(|it| (domain.clone(), it)),
-            );
-            let (certificate, key) = host_state.certificate_files(domain);
-            let paths = [certificate.clone(), key.clone()];
-            let reason = match (
-                read_regular_file(&self.path(&certificate)),
-                read_regular_file(&self.path(&key)),
-            ) {
-                (Ok(certificate), Ok(key)) => match check_key_pair(&certificate, &key) {
-                    Some(reason) if !query.nginx => reason.message().to_owned(),
-                    // nginx reads more formats, so it decides below.
-                    problem => {
-                        let doubt = problem.map(|it| Doubt::new(it, &certificate, &key));
-                        doubts.extend(doubt.map(|doubt| (domain.clone(), doubt)));
-                        host_state.certificate_details.extend(
-                            certificates::details(&certificate).map(|it| (domain.clone(), it)),
-                        );
-                        // Postfix needs a reordered copy.
-                        if !query.nginx && certificates::is_combined(&certificate, &key) {
-                            let states = [&certificate, &key].map(|content| FileState {
-                                content: Some(content.clone()),
-                                mode: 0o600,
-                                owner: String::new(),
-                            });
-                            host_state.files.extend(paths.into_iter().zip(states));
-                        }
-                        let fingerprint = Sha256Hex::of(&[certificate, key].concat()).to_string();
-                        let fingerprint = fingerprint[..FINGERPRINT_CHARS].to_owned();
-                        host_state.certificates.insert(domain.clone(), fingerprint);
-                        continue;
-                    }
-                },
-                (Err(error), _) if !paths.iter().any(|it| entry_exists(&self.path(it))) => {
-                    host_state.absent_certificates.insert(domain.clone());
-                    format!("{certificate}: {error}")
-                }
-                (Err(error), _) => format!("{certificate}: {error}"),
-                (_, Err(error)) => format!("{key}: {error}"),
-            };
-            host_state.no_certificate.insert(domain.clone(), reason);
-        }
-        if query.nginx {
-            let nginx = ManagedService::of(Service::Nginx);
-            host_state.nginx_runs = match &self.0.units {
-                Ok(units) => !matches!(
-                    self.state(units, nginx).await,
-                    Some(UnitState::Inactive | UnitState::Failed)
-                ),
-                Err(_) => true,
-            };
-            host_state.nginx_build = self.nginx_build().await.unwrap_or_default();
-            let modules = fs::read_dir(self.path(MODULES)).into_iter().flatten();
-            let modules = modules.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
-            host_state.nginx_modules = modules.collect();
-            self.inspect_nginx(query, &doubts, &mut host_state).await;
-        }
-        Ok(host_state)
-    }
-
-    /// The name of a certificate file that differs from the lowercase domain only in case, if there is no exact match.
-    fn certificate_spelling(&self, domain: &str) -> Option<String> {
-        let exact = Some(self.path(&certificate_files(domain).0)).filter(|it| !it.exists())?;
-        let names = fs::read_dir(exact.parent()?).ok()?.filter_map(|entry| {
-            Some(
-                entry
-                    .ok()?
-                    .file_name()
-                    .to_str()?
-                    .strip_suffix(".crt")?
-                    .to_owned(),
-            )
-        });
-        names.filter(|name| name.eq_ignore_ascii_case(domain)).min()
-    }
-
-    /// The output of `nginx -V`, from the cache if possible.
-    async fn nginx_build(&self) -> Option<String> {
-        let program = fs::metadata(self.program("nginx")?).ok()?;
-        let cached = self.records().nginx_build(&program);
-        match cached {
-            Some(build_info) => Some(build_info),
-            None => {
-                let command = ["nginx".to_owned(), "-V".to_owned()];
-                self.run(&command).await.ok()
-            }
-        }
-    }
-
-    /// Caches the output of `nginx -V`, which takes as long as the whole rest of a run without
-    /// changes.
-    async fn cache_nginx_build(&self) {
-        let program = self.program("nginx").and_then(|it| fs::metadata(it).ok());
-        let uncached = program.filter(|program| self.records().nginx_build(program).is_none());
-        if let Some(program) = uncached
-            && let Some(build_info) = self.nginx_build().await
-        {
-            self.records().cache_nginx_build(&program, &build_info);
-        }
     }
 
     fn records(&self) -> MutexGuard<'_, Records<'a>> {
@@ -388,10 +239,12 @@ impl<'a> Host<'a> {
         }
         // An error message may quote a line of the configuration.
         let stderr = self.secrets().redact(&stderr);
-        let lines: Vec<&str> = stderr.split('\n').map(str::trim).collect();
-        let lines = lines.into_iter().filter(|line| !line.is_empty());
-        let stderr: String = lines.collect::<Vec<_>>().join("; ");
-        let stderr: String = stderr.chars().take(STDERR_CHARS_MAX).collect();
+        let lines: Vec<&str> = stderr
+            .split('\n')
+            .map(str::trim)
+            .filter(|line| !line.is_empty())
+            .collect();
+        let stderr: String = lines.join("; ").chars().take(STDERR_CHARS_MAX).collect();
         Err(TaskError(if stderr.is_empty() {
             format!("`{}` ended with {}", command.join(" "), output.status)
         } else {
@@ -467,115 +320,6 @@ impl<'a> Host<'a> {
         Ok(TaskOutput::Plain)
     }
 
-    fn create_directories(&self, directories: &[DirectorySpec]) -> Result<(), TaskError> {
-        let owners = Owners::of(&self.0.root);
-        for directory in directories {
-            let path = self.path(&directory.path);
-            let directory_error =
-                |error: io::Error| TaskError(format!("{}: {error}", directory.path));
-            let (user, group) = owners.ids(directory.owner)?;
-            let mut builder = fs::DirBuilder::new();
-            let builder = builder.recursive(true).mode(0o755);
-            builder.create(&path).map_err(directory_error)?;
-            chown(&path, Some(user.as_raw()), Some(group.as_raw())).map_err(directory_error)?;
-            fs::set_permissions(&path, Permissions::from_mode(directory.mode))
-                .map_err(directory_error)?;
-        }
-        Ok(())
-    }
-
-    fn stage(&self, files: &[File]) -> Result<(), TaskError> {
-        let owners = Owners::of(&self.0.root);
-        for file in files {
-            let staged_path = self.path(&staged(&file.path));
-            let directory = staged_path.parent().unwrap_or(Path::new("/"));
-            let file_error = |error: io::Error| TaskError(format!("{}: {error}", file.path));
-            fs::create_dir_all(directory).map_err(file_error)?;
-            // A backup from an earlier run must not be mistaken for this run's.
-            remove_if_exists(&self.path(&backup_path(&file.path)))?;
-            let bytes = file.content.as_bytes();
-            let (user, group) = owners.ids(file.owner)?;
-            replace(&staged_path, file.mode, bytes, Durability::PowerLoss)
-                .and_then(|()| chown(&staged_path, Some(user.as_raw()), Some(group.as_raw())))
-                .and_then(|()| fs::set_permissions(&staged_path, Permissions::from_mode(file.mode)))
-                .map_err(file_error)?;
-        }
-        crash_point!("site.staged");
-        Ok(())
-    }
-
-    /// Backs up all the files before replacing the first.
-    fn replace(&self, targets: &[FileReplacement]) -> Result<(), TaskError> {
-        let file_error = |target: &FileReplacement, error: io::Error| {
-            TaskError(format!("{}: {error}", target.path))
-        };
-        for target in targets.iter().filter(|target| target.was_there) {
-            let live = self.path(&target.path);
-            let backup = self.path(&backup_path(&target.path));
-            files::link(&live, &backup, Durability::PowerLoss)
-                .and_then(|()| self.preserve_original(&target.path))
-                .map_err(|error| file_error(target, error))?;
-        }
-        crash_point!("site.kept");
-        for target in targets {
-            let live = self.path(&target.path);
-            let staged = self.path(&staged(&target.path));
-            files::rename(&staged, &live, Durability::PowerLoss)
-                .map_err(|error| file_error(target, error))?;
-            crash_point!("site.replaced");
-        }
-        Ok(())
-    }
-
-    /// Preserves a file that the agent did not write as `.original`, without overwriting an
-    /// existing file of that name.
-    fn preserve_original(&self, path: &str) -> io::Result<()> {
-        let is_ours = |path: &Path| {
-            let mut header = [0; MANAGED_HEADER.len()];
-            let read = fs::File::open(path)?.read_exact(&mut header);
-            Ok::<_, io::Error>(read.is_ok() && header == MANAGED_HEADER.as_bytes())
-        };
-        let live = self.path(path);
-        if is_ours(&live)? || !is_ours(&self.path(&staged(path)))? {
-            return Ok(());
-        }
-        let content = fs::read(&live)?;
-        let names = (1..).map(|number| match number {
-            1 => format!("{path}.original"),
-            _ => format!("{path}.original-{number}"),
-        });
-        for backup in names.map(|name| self.path(&name)) {
-            if !entry_exists(&backup) {
-                return files::link(&live, &backup, Durability::PowerLoss);
-            }
-            // An earlier run saved this content and then rolled back.
-            if fs::read(&backup).is_ok_and(|it| it == content) {
-                break;
-            }
-        }
-        Ok(())
-    }
-
-    fn restore_backups(&self, targets: &[FileReplacement]) -> Result<(), TaskError> {
-        for target in targets {
-            let live = self.path(&target.path);
-            let backup = self.path(&backup_path(&target.path));
-            let result = match target.was_there {
-                // Without a backup, the file was never replaced.
-                true if entry_exists(&backup) => {
-                    files::rename(&backup, &live, Durability::PowerLoss)
-                }
-                true => Ok(()),
-                // The staged file was never moved into place, so any file there is not the agent's.
-                false if self.path(&staged(&target.path)).exists() => Ok(()),
-                false => remove_if_exists(&live),
-            };
-            result.map_err(|error| TaskError(format!("{}: {error}", target.path)))?;
-            crash_point!("site.put_back");
-        }
-        Ok(())
-    }
-
     fn units(&self, unit: &str) -> Result<&Units, TaskError> {
         let units = self.0.units.as_ref();
         units.map_err(|reason| TaskError(format!("cannot reload {unit}: {reason}")))
@@ -622,30 +366,12 @@ fn remove_if_exists(path: &Path) -> io::Result<()> {
     }
 }
 
-/// The state of a file or directory. Other file types get an empty owner, so they never match the
-/// desired state.
-fn file_state(path: &Path, owners: &Owners) -> io::Result<Option<FileState>> {
-    let metadata = match fs::symlink_metadata(path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        metadata => metadata?,
-    };
-    Ok(Some(FileState {
-        content: metadata.is_file().then(|| fs::read(path)).transpose()?,
-        mode: metadata.mode() & 0o7777,
-        owner: if metadata.is_file() || metadata.is_dir() {
-            owners.name(&metadata)
-        } else {
-            String::new()
-        },
-    }))
-}
-
 /// The first IPv4 address of a non-loopback interface that is up and running.
 fn address() -> Option<Ipv4Addr> {
     let interfaces = getifaddrs().ok()?;
     let running = InterfaceFlags::IFF_UP | InterfaceFlags::IFF_RUNNING;
-    let mut external = interfaces.filter(|it| {
-        it.flags.contains(running) && !it.flags.contains(InterfaceFlags::IFF_LOOPBACK)
+    let mut external = interfaces.filter(|interface| {
+        interface.flags.contains(running) && !interface.flags.contains(InterfaceFlags::IFF_LOOPBACK)
     });
     external.find_map(|it| Some(it.address?.as_sockaddr_in()?.ip()))
 }

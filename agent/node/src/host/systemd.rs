@@ -5,6 +5,7 @@
 //! agent can run in a directory without touching anything else (FILE-14).
 
 mod history;
+mod proxies;
 
 use std::collections::BTreeSet;
 use std::fs::{self, Permissions};
@@ -20,8 +21,8 @@ use protocol::pbx::sync::UnitState;
 use rustix::time::{ClockId, clock_gettime};
 use tokio::process::Command;
 use zbus::proxy::CacheProperties;
-use zbus::{ObjectPath, OwnedObjectPath};
 
+use self::proxies::{ManagerProxy, UnitProxy, list_unit, service};
 use crate::child;
 pub use crate::deprecated::in_host_systemd::*;
 
@@ -80,119 +81,6 @@ pub enum UnitError {
     /// The state of a simulated unit cannot be written.
     #[error("cannot record the state of {unit}: {error}")]
     Noted { unit: String, error: io::Error },
-}
-
-/// An entry of `ListUnitsByNames`: name, description, load state, active state, sub-state, followed
-/// unit, object path, job ID, job type and job path.
-type UnitListing = (
-    String,
-    String,
-    String,
-    String,
-    String,
-    String,
-    OwnedObjectPath,
-    u32,
-    String,
-    OwnedObjectPath,
-);
-
-#[zbus::proxy(
-    interface = "org.freedesktop.systemd1.Manager",
-    default_service = "org.freedesktop.systemd1",
-    default_path = "/org/freedesktop/systemd1"
-)]
-trait Manager {
-    fn start_unit(&self, name: &str, mode: &str) -> zbus::Result<OwnedObjectPath>;
-    fn stop_unit(&self, name: &str, mode: &str) -> zbus::Result<OwnedObjectPath>;
-    fn restart_unit(&self, name: &str, mode: &str) -> zbus::Result<OwnedObjectPath>;
-    fn reload_or_restart_unit(&self, name: &str, mode: &str) -> zbus::Result<OwnedObjectPath>;
-    fn reset_failed_unit(&self, name: &str) -> zbus::Result<()>;
-    fn kill_unit(&self, name: &str, whom: &str, signal: i32) -> zbus::Result<()>;
-    fn get_unit_processes(&self, name: &str) -> zbus::Result<Vec<(String, u32, String)>>;
-    fn load_unit(&self, name: &str) -> zbus::Result<OwnedObjectPath>;
-    fn list_units_by_names(&self, names: &[&str]) -> zbus::Result<Vec<UnitListing>>;
-    fn enable_unit_files(
-        &self,
-        files: &[&str],
-        runtime: bool,
-        force: bool,
-    ) -> zbus::Result<(bool, Vec<(String, String, String)>)>;
-    fn disable_unit_files(
-        &self,
-        files: &[&str],
-        runtime: bool,
-    ) -> zbus::Result<Vec<(String, String, String)>>;
-    fn reload(&self) -> zbus::Result<()>;
-    fn subscribe(&self) -> zbus::Result<()>;
-    #[zbus(property(emits_changed_signal = "false"))]
-    fn userspace_timestamp_monotonic(&self) -> zbus::Result<u64>;
-    #[zbus(
-        property(emits_changed_signal = "false"),
-        name = "InitRDTimestampMonotonic"
-    )]
-    fn initrd_timestamp_monotonic(&self) -> zbus::Result<u64>;
-    #[zbus(signal)]
-    fn job_removed(
-        &self,
-        id: u32,
-        job: ObjectPath<'_>,
-        unit: &str,
-        result: &str,
-    ) -> zbus::Result<()>;
-}
-
-#[zbus::proxy(
-    interface = "org.freedesktop.systemd1.Unit",
-    default_service = "org.freedesktop.systemd1",
-    assume_defaults = false
-)]
-trait Unit {
-    #[zbus(property(emits_changed_signal = "false"), name = "InvocationID")]
-    fn invocation_id(&self) -> zbus::Result<Vec<u8>>;
-}
-
-/// A command of a service: its program, its arguments, whether it may fail, and the times, process and result of its last run.
-type ServiceCommand = (String, Vec<String>, bool, u64, u64, u64, u64, u32, i32, i32);
-
-#[zbus::proxy(
-    interface = "org.freedesktop.systemd1.Service",
-    default_service = "org.freedesktop.systemd1",
-    assume_defaults = false
-)]
-trait Service {
-    #[zbus(property(emits_changed_signal = "false"))]
-    fn exec_start(&self) -> zbus::Result<Vec<ServiceCommand>>;
-    #[zbus(property(emits_changed_signal = "false"))]
-    fn environment(&self) -> zbus::Result<Vec<String>>;
-    #[zbus(property(emits_changed_signal = "false"))]
-    fn environment_files(&self) -> zbus::Result<Vec<(String, bool)>>;
-    #[zbus(property(emits_changed_signal = "false"))]
-    fn exec_main_start_timestamp(&self) -> zbus::Result<u64>;
-    #[zbus(property(emits_changed_signal = "false"))]
-    fn exec_main_exit_timestamp(&self) -> zbus::Result<u64>;
-    #[zbus(property(emits_changed_signal = "false"))]
-    fn exec_main_exit_timestamp_monotonic(&self) -> zbus::Result<u64>;
-    #[zbus(property(emits_changed_signal = "false"))]
-    fn exec_main_code(&self) -> zbus::Result<i32>;
-    #[zbus(property(emits_changed_signal = "false"))]
-    fn exec_main_status(&self) -> zbus::Result<i32>;
-    #[zbus(property(emits_changed_signal = "false"))]
-    fn result(&self) -> zbus::Result<String>;
-    #[zbus(property(emits_changed_signal = "false"), name = "RuntimeMaxUSec")]
-    fn runtime_max_usec(&self) -> zbus::Result<u64>;
-    #[zbus(property(emits_changed_signal = "false"))]
-    fn restart(&self) -> zbus::Result<String>;
-    #[zbus(property(emits_changed_signal = "false"), name = "RestartUSec")]
-    fn restart_usec(&self) -> zbus::Result<u64>;
-    #[zbus(property(emits_changed_signal = "false"), name = "NRestarts")]
-    fn automatic_restarts(&self) -> zbus::Result<u32>;
-}
-
-async fn service<'a>(bus: &zbus::Connection, unit: &str) -> zbus::Result<ServiceProxy<'a>> {
-    let path = ManagerProxy::new(bus).await?.load_unit(unit).await?;
-    let service = ServiceProxy::builder(bus).path(path);
-    service.cache_properties(CacheProperties::No).build().await
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -268,11 +156,9 @@ impl Units {
             }
             Self::Noted(directory) => {
                 let count = fs::read_to_string(directory.join(unit));
-                Ok(count
-                    .ok()
-                    .and_then(|count| count.parse().ok())
-                    .into_iter()
-                    .collect())
+                // The count of starts serves as the process ID, because it changes with each restart.
+                let pid = count.ok().and_then(|count| count.parse().ok());
+                Ok(pid.into_iter().collect())
             }
         }
     }
@@ -349,8 +235,9 @@ impl Units {
     /// Stops and disables the first unit, which triggers the second, and removes the files and
     /// failed states of both. For a single unit, pass its name twice.
     pub async fn uninstall(&self, directory: &Path, units: [&str; 2]) -> Result<(), UnitError> {
-        self.deactivate(units[0]).await?;
-        self.reset_failed(units[1]).await?;
+        let [trigger, triggered] = units;
+        self.deactivate(trigger).await?;
+        self.reset_failed(triggered).await?;
         crash_point!("unit.disabled");
         for unit in units {
             let path = directory.join(unit);
@@ -370,9 +257,8 @@ impl Units {
         match self {
             Self::Systemd(bus) => {
                 let manager = ManagerProxy::new(bus).await?;
-                let listing = manager.list_units_by_names(&[unit]).await?;
-                let listing = listing.into_iter().next();
-                let state = listing.and_then(|(_, _, _, active, ..)| active.parse().ok());
+                let listing = list_unit(&manager, unit).await?;
+                let state = listing.and_then(|listing| listing.active_state.parse().ok());
                 Ok(state.unwrap_or(UnitState::Inactive))
             }
             Self::Noted(directory) => Ok(if directory.join(unit).exists() {
@@ -417,7 +303,10 @@ impl Units {
         let service = service(bus, unit).await?;
         let commands = service.exec_start().await?;
         Ok(Launch {
-            command_line: commands.into_iter().flat_map(|it| it.1).collect(),
+            command_line: commands
+                .into_iter()
+                .flat_map(|(_program, arguments, ..)| arguments)
+                .collect(),
             environment: service.environment().await?,
             environment_files: service.environment_files().await?,
         })

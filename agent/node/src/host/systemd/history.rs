@@ -6,10 +6,13 @@ use agent_core::internal::checkin::{Activity, Enablement};
 use protocol::pbx::sync::UnitState;
 use zbus::proxy::CacheProperties;
 
-use super::{ManagerProxy, UnitError, Units, service};
+use super::proxies::{ManagerProxy, list_unit, service};
+use super::{UnitError, Units};
 
-/// The `si_code` and status (waitid(2)) of a process that exited with 0, or was ended by SIGTERM.
-const CLEAN_EXITS: [(i32, i32); 2] = [(1, 0), (2, 15)];
+/// The `si_code` (waitid(2)) of a process that exited, and of one that a signal killed.
+const CLD_EXITED: i32 = 1;
+const CLD_KILLED: i32 = 2;
+const SIGTERM: i32 = 15;
 
 #[zbus::proxy(
     interface = "org.freedesktop.systemd1.Unit",
@@ -60,17 +63,16 @@ async fn was_stopped(
     let service = service(bus, unit).await?;
     // After a crash, the process has exited before the unit leaves the active state.
     let outlived_unit = deactivated < service.exec_main_exit_timestamp_monotonic().await?;
-    let exit = (
-        service.exec_main_code().await?,
-        service.exec_main_status().await?,
-    );
+    let code = service.exec_main_code().await?;
+    let status = service.exec_main_status().await?;
+    let is_clean_exit = matches!((code, status), (CLD_EXITED, 0) | (CLD_KILLED, SIGTERM));
     let is_requested = match &*service.result().await? {
         // systemd also stops a unit itself, after `RuntimeMaxSec=`.
         "timeout" => {
             let activated = history.active_enter_timestamp_monotonic().await?;
             deactivated.saturating_sub(activated) < service.runtime_max_usec().await?
         }
-        "exit-code" => outlived_unit || CLEAN_EXITS.contains(&exit),
+        "exit-code" => outlived_unit || is_clean_exit,
         "signal" | "core-dump" => outlived_unit,
         // systemd ended the unit (`oom-kill`, `watchdog`), or could not start it again (`start-limit-hit`, `resources`,
         // `protocol`). The process outlives the unit then too. An unknown result is no evidence of a request either.
@@ -125,17 +127,16 @@ impl Units {
             return Ok((activity, Enablement::Enabled));
         };
         let manager = ManagerProxy::new(bus).await?;
-        let listing = manager.list_units_by_names(&[unit]).await?.pop();
-        let Some((_, _, load_state, state, _, _, path, _, job, _)) = listing else {
+        let Some(listing) = list_unit(&manager, unit).await? else {
             return Ok((Activity::NeverStarted, Enablement::Enabled));
         };
-        let history = history(bus, path).await?;
-        let enablement = match (&*load_state, &*history.unit_file_state().await?) {
+        let history = history(bus, listing.path).await?;
+        let enablement = match (&*listing.load_state, &*history.unit_file_state().await?) {
             ("masked", _) | (_, "masked" | "masked-runtime") => Enablement::Masked,
             (_, "disabled") => Enablement::Disabled,
             _ => Enablement::Enabled,
         };
-        let activity = match (&*state, &*job) {
+        let activity = match (&*listing.active_state, &*listing.job_type) {
             (_, "stop") => Activity::Stopped,
             (_, "start" | "restart") => Activity::Running,
             ("inactive", _) => match history.inactive_exit_timestamp_monotonic().await? {
@@ -161,10 +162,12 @@ impl Units {
             return Ok(None);
         };
         let manager = ManagerProxy::new(bus).await?;
-        let Some((.., path, _, _, _)) = manager.list_units_by_names(&[unit]).await?.pop() else {
+        let Some(listing) = list_unit(&manager, unit).await? else {
             return Ok(None);
         };
-        Ok(Some(history(bus, path).await?.unit_file_state().await?))
+        Ok(Some(
+            history(bus, listing.path).await?.unit_file_state().await?,
+        ))
     }
 
     /// Whether a start, stop or reload of the unit is queued or running.
@@ -173,8 +176,8 @@ impl Units {
             return Ok(false);
         };
         let manager = ManagerProxy::new(bus).await?;
-        let listing = manager.list_units_by_names(&[unit]).await?.pop();
-        Ok(listing.is_some_and(|(.., job_id, _, _)| job_id != 0))
+        let listing = list_unit(&manager, unit).await?;
+        Ok(listing.is_some_and(|listing| listing.job_id != 0))
     }
 
     /// The units whose start also starts `unit`, directly or through others.

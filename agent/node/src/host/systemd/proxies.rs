@@ -1,0 +1,147 @@
+//! The parts of systemd's D-Bus interface that control units (org.freedesktop.systemd1(5)).
+
+use zbus::proxy::CacheProperties;
+use zbus::{ObjectPath, OwnedObjectPath};
+
+/// An entry of `ListUnitsByNames`: name, description, load state, active state, sub-state, followed
+/// unit, object path, job ID, job type and job path.
+type RawUnitListing = (
+    String,
+    String,
+    String,
+    String,
+    String,
+    String,
+    OwnedObjectPath,
+    u32,
+    String,
+    OwnedObjectPath,
+);
+
+#[zbus::proxy(
+    interface = "org.freedesktop.systemd1.Manager",
+    default_service = "org.freedesktop.systemd1",
+    default_path = "/org/freedesktop/systemd1"
+)]
+pub(super) trait Manager {
+    fn start_unit(&self, name: &str, mode: &str) -> zbus::Result<OwnedObjectPath>;
+    fn stop_unit(&self, name: &str, mode: &str) -> zbus::Result<OwnedObjectPath>;
+    fn restart_unit(&self, name: &str, mode: &str) -> zbus::Result<OwnedObjectPath>;
+    fn reload_or_restart_unit(&self, name: &str, mode: &str) -> zbus::Result<OwnedObjectPath>;
+    fn reset_failed_unit(&self, name: &str) -> zbus::Result<()>;
+    fn kill_unit(&self, name: &str, whom: &str, signal: i32) -> zbus::Result<()>;
+    fn get_unit_processes(&self, name: &str) -> zbus::Result<Vec<(String, u32, String)>>;
+    fn load_unit(&self, name: &str) -> zbus::Result<OwnedObjectPath>;
+    fn list_units_by_names(&self, names: &[&str]) -> zbus::Result<Vec<RawUnitListing>>;
+    fn enable_unit_files(
+        &self,
+        files: &[&str],
+        runtime: bool,
+        force: bool,
+    ) -> zbus::Result<(bool, Vec<(String, String, String)>)>;
+    fn disable_unit_files(
+        &self,
+        files: &[&str],
+        runtime: bool,
+    ) -> zbus::Result<Vec<(String, String, String)>>;
+    fn reload(&self) -> zbus::Result<()>;
+    fn subscribe(&self) -> zbus::Result<()>;
+    #[zbus(property(emits_changed_signal = "false"))]
+    fn userspace_timestamp_monotonic(&self) -> zbus::Result<u64>;
+    #[zbus(
+        property(emits_changed_signal = "false"),
+        name = "InitRDTimestampMonotonic"
+    )]
+    fn initrd_timestamp_monotonic(&self) -> zbus::Result<u64>;
+    #[zbus(signal)]
+    fn job_removed(
+        &self,
+        id: u32,
+        job: ObjectPath<'_>,
+        unit: &str,
+        result: &str,
+    ) -> zbus::Result<()>;
+}
+
+#[zbus::proxy(
+    interface = "org.freedesktop.systemd1.Unit",
+    default_service = "org.freedesktop.systemd1",
+    assume_defaults = false
+)]
+pub(super) trait Unit {
+    #[zbus(property(emits_changed_signal = "false"), name = "InvocationID")]
+    fn invocation_id(&self) -> zbus::Result<Vec<u8>>;
+}
+
+/// A command of a service: its program, its arguments, whether it may fail, and the times, process and result of its last run.
+type ServiceCommand = (String, Vec<String>, bool, u64, u64, u64, u64, u32, i32, i32);
+
+#[zbus::proxy(
+    interface = "org.freedesktop.systemd1.Service",
+    default_service = "org.freedesktop.systemd1",
+    assume_defaults = false
+)]
+pub(super) trait Service {
+    #[zbus(property(emits_changed_signal = "false"))]
+    fn exec_start(&self) -> zbus::Result<Vec<ServiceCommand>>;
+    #[zbus(property(emits_changed_signal = "false"))]
+    fn environment(&self) -> zbus::Result<Vec<String>>;
+    #[zbus(property(emits_changed_signal = "false"))]
+    fn environment_files(&self) -> zbus::Result<Vec<(String, bool)>>;
+    #[zbus(property(emits_changed_signal = "false"))]
+    fn exec_main_start_timestamp(&self) -> zbus::Result<u64>;
+    #[zbus(property(emits_changed_signal = "false"))]
+    fn exec_main_exit_timestamp(&self) -> zbus::Result<u64>;
+    #[zbus(property(emits_changed_signal = "false"))]
+    fn exec_main_exit_timestamp_monotonic(&self) -> zbus::Result<u64>;
+    #[zbus(property(emits_changed_signal = "false"))]
+    fn exec_main_code(&self) -> zbus::Result<i32>;
+    #[zbus(property(emits_changed_signal = "false"))]
+    fn exec_main_status(&self) -> zbus::Result<i32>;
+    #[zbus(property(emits_changed_signal = "false"))]
+    fn result(&self) -> zbus::Result<String>;
+    #[zbus(property(emits_changed_signal = "false"), name = "RuntimeMaxUSec")]
+    fn runtime_max_usec(&self) -> zbus::Result<u64>;
+    #[zbus(property(emits_changed_signal = "false"))]
+    fn restart(&self) -> zbus::Result<String>;
+    #[zbus(property(emits_changed_signal = "false"), name = "RestartUSec")]
+    fn restart_usec(&self) -> zbus::Result<u64>;
+    #[zbus(property(emits_changed_signal = "false"), name = "NRestarts")]
+    fn automatic_restarts(&self) -> zbus::Result<u32>;
+}
+
+pub(super) async fn service<'a>(
+    bus: &zbus::Connection,
+    unit: &str,
+) -> zbus::Result<ServiceProxy<'a>> {
+    let path = ManagerProxy::new(bus).await?.load_unit(unit).await?;
+    let service = ServiceProxy::builder(bus).path(path);
+    service.cache_properties(CacheProperties::No).build().await
+}
+
+/// The fields of a unit's listing that the agent uses.
+pub(super) struct UnitListing {
+    pub(super) load_state: String,
+    pub(super) active_state: String,
+    pub(super) path: OwnedObjectPath,
+    /// 0 if no job is queued or running.
+    pub(super) job_id: u32,
+    pub(super) job_type: String,
+}
+
+pub(super) async fn list_unit(
+    manager: &ManagerProxy<'_>,
+    unit: &str,
+) -> zbus::Result<Option<UnitListing>> {
+    let listing = manager.list_units_by_names(&[unit]).await?.pop();
+    let Some((_, _, load_state, active_state, _, _, path, job_id, job_type, _)) = listing else {
+        return Ok(None);
+    };
+    Ok(Some(UnitListing {
+        load_state,
+        active_state,
+        path,
+        job_id,
+        job_type,
+    }))
+}
