@@ -18,6 +18,9 @@ pub const PATH: &str = "/etc/pbx-agent/config.yaml";
 
 const BYTES_MAX: usize = 64 * 1024;
 
+/// How much of an unknown key an error shows.
+const SHOWN_KEY_CHARS_MAX: usize = 40;
+
 const BOM: char = '\u{feff}';
 
 const TOKEN: &str = "enrollment_token";
@@ -95,6 +98,17 @@ const KEYS: &[&str] = &[
     "server_id",
 ];
 
+fn invalid_portal(text: &str) -> ConfigError {
+    let why = if text.contains('@') {
+        "it must have no user name and no password"
+    } else if text.contains(['?', '#']) {
+        "it must end with its path"
+    } else {
+        "it must be a URL such as https://agents.example.com; http:// is allowed for loopback only"
+    };
+    ConfigError::Value { key: "portal", why }
+}
+
 /// The error omits the value, which may contain a password.
 fn proxy(text: String) -> Result<String, ConfigError> {
     let url = reqwest::Url::parse(&text).ok();
@@ -167,7 +181,7 @@ impl NodeConfig {
         let mut fields = parse_fields(text)?;
         let unknown = fields.keys().find(|key| !KEYS.contains(&key.as_str()));
         if let Some(key) = unknown {
-            let key = key.chars().take(40).collect();
+            let key = key.chars().take(SHOWN_KEY_CHARS_MAX).collect();
             return Err(ConfigError::UnknownKey { key });
         }
         let mut take_string = |key: &'static str| match fields.remove(key) {
@@ -179,17 +193,7 @@ impl NodeConfig {
             }),
         };
         let portal = take_string("portal")?.ok_or(ConfigError::Missing("portal"))?;
-        let portal =
-            BaseUrl::parse(&portal, dialect).map_err(|_| ConfigError::Value {
-                key: "portal",
-                why: match portal {
-                    _ if portal.contains('@') => "it must have no user name and no password",
-                    _ if portal.contains(['?', '#']) => "it must end with its path",
-                    _ => {
-                        "it must be a URL such as https://agents.example.com; http:// is allowed for loopback only"
-                    }
-                },
-            })?;
+        let portal = BaseUrl::parse(&portal, dialect).map_err(|_| invalid_portal(&portal))?;
         let cluster_id = required("cluster_id", take_string("cluster_id")?, |text| {
             text.parse::<ClusterId>().ok()
         })?;
@@ -283,9 +287,11 @@ pub fn without_token(text: &str) -> Result<String, ConfigError> {
         .any(|line| line.trim_start_matches([BOM, ' ', '-']).starts_with('{'));
     let entries = without_token_entry(text, token.as_str().unwrap_or_default()).filter(|_| is_flow);
     let mut edits = entries.chain([without_token_lines(text)]);
-    edits
-        .find(|edit| parse_fields(edit).map_or(expected.is_empty(), |remaining| remaining == expected))
-        .ok_or(ConfigError::Value {
+    let is_correct = |edit: &String| match parse_fields(edit) {
+        Ok(remaining) => remaining == expected,
+        Err(_) => expected.is_empty(),
+    };
+    edits.find(is_correct).ok_or(ConfigError::Value {
             key: TOKEN,
             why: "it must be on its own line, as `enrollment_token: …`, so that it can be removed after use",
         })

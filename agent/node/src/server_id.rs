@@ -34,17 +34,19 @@ impl Binding {
     }
 
     pub(crate) fn write(self, state_dir: &StateDir) -> Result<(), StateError> {
-        state_dir
-            .record(FILE)?
-            .0
-            .write(&serde_json::value::to_raw_value(&self).expect("server IDs serialize to JSON"))
+        let (mut file, _) = state_dir.record(FILE)?;
+        let record = serde_json::value::to_raw_value(&self).expect("server IDs serialize to JSON");
+        file.write(&record)
     }
 
     /// Why the agent must not run on this server, if it is a clone.
     pub fn mismatch(self) -> Option<String> {
         let ServerId(enrolled) = self.enrolled;
         let ServerId(current) = self.last_seen;
-        (enrolled != current).then(|| format!(
+        if enrolled == current {
+            return None;
+        }
+        Some(format!(
             "this disk was cloned: it enrolled on server {enrolled} and now runs on server {current}; \
              run `pbx-agent uninstall --yes` and enroll with a new token"
         ))

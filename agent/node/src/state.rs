@@ -30,6 +30,8 @@ const RESERVE: &str = "reserve";
 /// How many corrupt copies of each file are preserved.
 const EVIDENCE_MAX: u32 = 3;
 const RECORD_BYTES_MAX: u64 = 16 * 1024 * 1024;
+/// How often `/proc/locks` is read before the lock counts as free.
+const LOCK_TABLE_READS: u32 = 5;
 /// The version of the envelope around a record.
 const SCHEMA: u32 = 1;
 
@@ -135,7 +137,7 @@ impl StateDir {
         let inode = format!(":{} ", state_dir.ino());
         let is_ours = |lock: &str| lock.contains(" FLOCK ") && lock.contains(&inode);
         // The file takes several reads, and a line is skipped if another lock is released between two of them.
-        for _ in 0..5 {
+        for _ in 0..LOCK_TABLE_READS {
             if fs::read_to_string("/proc/locks").ok()?.lines().any(is_ours) {
                 return Some(true);
             }

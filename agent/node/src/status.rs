@@ -126,7 +126,9 @@ pub enum Unapplied<'a> {
 /// The content of the report file.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 struct LastSync {
-    answered_at: Timestamp,
+    /// The portal's time in its response.
+    #[serde(rename = "answered_at")]
+    portal_time: Timestamp,
     report: Arc<SyncReport>,
 }
 
@@ -267,7 +269,7 @@ impl Health {
                 && overdue.is_none()
                 && idle_code.is_none()
                 && report.is_some_and(|report| report.leader),
-            last_sync: last_sync.as_ref().map(|last_sync| last_sync.answered_at),
+            last_sync: last_sync.as_ref().map(|last_sync| last_sync.portal_time),
             document,
             operation: durable.operation_report(),
             update: trial.or_else(|| update_failure.as_deref().map(mask_urls)),

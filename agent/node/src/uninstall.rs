@@ -209,10 +209,10 @@ async fn remove(
 fn remove_directory(path: &Path, keep_binaries: bool) -> io::Result<()> {
     for entry in fs::read_dir(path)? {
         let path = entry?.path();
-        match path.symlink_metadata()?.is_dir() {
-            true if path.file_name() == Path::new(binaries::DIRECTORY).file_name() => {}
-            true => fs::remove_dir_all(path)?,
-            false => fs::remove_file(path)?,
+        if !path.symlink_metadata()?.is_dir() {
+            fs::remove_file(path)?;
+        } else if path.file_name() != Path::new(binaries::DIRECTORY).file_name() {
+            fs::remove_dir_all(path)?;
         }
     }
     if keep_binaries {

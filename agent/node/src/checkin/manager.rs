@@ -87,12 +87,11 @@ impl Portal<Agent> for Manager<'_> {
             }
             _ => None,
         };
-        self.client.set_other_daemons(
-            postsrsd
-                .map(|it| (Daemon::Postsrsd, it))
-                .into_iter()
-                .collect::<Vec<_>>(),
-        );
+        let other_daemons = match postsrsd {
+            Some(report) => vec![(Daemon::Postsrsd, report)],
+            None => Vec::new(),
+        };
+        self.client.set_other_daemons(other_daemons);
         if let Some(report) = self.duty_failures.added_to(&call.request.report) {
             call.request.report = Arc::new(report);
         }

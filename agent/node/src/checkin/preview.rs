@@ -19,7 +19,7 @@ use serde::Serialize;
 use similar::TextDiff;
 
 use super::host::Host;
-use super::secrets::Secrets;
+use super::secrets::{Secrets, WORLD_READABLE};
 
 pub use crate::deprecated::in_checkin_preview::*;
 
@@ -147,9 +147,11 @@ pub async fn of(
     durable: &Durable,
 ) -> Vec<Preview> {
     let mut previews = Vec::new();
-    for managed in MANAGED.iter().filter(|it| {
-        facts.groups.contains(&it.service.group()) || durable.enabled.contains(&it.service)
-    }) {
+    let is_affected = |managed: &&ManagedService| {
+        facts.groups.contains(&managed.service.group())
+            || durable.enabled.contains(&managed.service)
+    };
+    for managed in MANAGED.iter().filter(is_affected) {
         let preview = preview_service(host, snapshot, managed, facts, durable).await;
         previews.push(preview.unwrap_or_else(|error| Preview {
             service: managed.service,
@@ -214,18 +216,16 @@ fn change(file: &File, current: Option<&FileState>, secrets: &Secrets) -> Change
         "/dev/null"
     };
     let is_shown = before == Some(file.content.as_bytes()) || !file.is_secret();
-    let diff = match is_shown {
-        true if current.is_none() && file.content.is_empty() => {
-            format!("--- {name}\n+++ {}\n", file.path)
-        }
-        true => {
-            let before = String::from_utf8_lossy(before.unwrap_or_default());
-            let is_world_readable = current.is_some_and(|it| it.mode & 0o004 != 0);
-            let before = secrets.redact_old_file(&before, is_world_readable, &file.content);
-            let diff = TextDiff::from_lines(&*before, &file.content);
-            diff.unified_diff().header(name, &file.path).to_string()
-        }
-        false => format!("--- {name}\n+++ {}\nnot shown: it has secrets\n", file.path),
+    let diff = if !is_shown {
+        format!("--- {name}\n+++ {}\nnot shown: it has secrets\n", file.path)
+    } else if current.is_none() && file.content.is_empty() {
+        format!("--- {name}\n+++ {}\n", file.path)
+    } else {
+        let before = String::from_utf8_lossy(before.unwrap_or_default());
+        let is_world_readable = current.is_some_and(|it| it.mode & WORLD_READABLE != 0);
+        let before = secrets.redact_old_file(&before, is_world_readable, &file.content);
+        let diff = TextDiff::from_lines(&*before, &file.content);
+        diff.unified_diff().header(name, &file.path).to_string()
     };
     Change {
         path: file.path.clone(),

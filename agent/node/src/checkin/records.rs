@@ -27,10 +27,26 @@ pub struct Records<'a> {
     state: RecordFile<'a>,
     snapshot: RecordFile<'a>,
     /// The current content of `snapshot.json`.
-    written: (Option<EntityTag>, Option<Arc<RawSnapshot>>),
+    written: SnapshotContent,
     nginx_build: PathBuf,
     /// The services that were enabled for the mail claim before this run.
     pub(super) previously_enabled: BTreeSet<Service>,
+}
+
+/// The part of the engine's state that belongs in `snapshot.json`.
+#[derive(Debug, PartialEq)]
+struct SnapshotContent {
+    tag: Option<EntityTag>,
+    snapshot: Option<Arc<RawSnapshot>>,
+}
+
+impl SnapshotContent {
+    fn of(durable: &Durable) -> Self {
+        Self {
+            tag: durable.seen.clone(),
+            snapshot: durable.snapshot.clone(),
+        }
+    }
 }
 
 /// A snapshot stored together with its ETag. A tag from `state.json` could belong to another
@@ -68,15 +84,12 @@ impl<'a> Records<'a> {
             on_corrupt == CorruptFilePolicy::GoesAside,
         )?;
         let is_takeover = inherited.is_some();
-        let (state, loaded) = state_dir.file(
-            STATE,
-            parse_record,
-            if is_takeover {
-                CorruptFilePolicy::Stays
-            } else {
-                on_corrupt
-            },
-        )?;
+        let on_corrupt_state = if is_takeover {
+            CorruptFilePolicy::Stays
+        } else {
+            on_corrupt
+        };
+        let (state, loaded) = state_dir.file(STATE, parse_record, on_corrupt_state)?;
         let stored_state = inherited
             .or_else(|| intact_record(STATE, loaded, &mut problems))
             .unwrap_or_default();
@@ -96,7 +109,7 @@ impl<'a> Records<'a> {
         let records = Self {
             state,
             snapshot,
-            written: (durable.seen.clone(), durable.snapshot.clone()),
+            written: SnapshotContent::of(&durable),
             nginx_build: state_dir.path().join(NGINX_BUILD),
             previously_enabled: durable.enabled.clone(),
         };
@@ -109,10 +122,10 @@ impl<'a> Records<'a> {
     /// # Errors
     /// Fails on an I/O error, leaving the previous state in place.
     pub fn store(&mut self, durable: &Durable) -> Result<(), StateError> {
-        let current = (durable.seen.clone(), durable.snapshot.clone());
+        let current = SnapshotContent::of(durable);
         if current != self.written {
-            if let (tag, Some(snapshot)) = current.clone() {
-                let snapshot = &*snapshot;
+            if let Some(snapshot) = current.snapshot.as_deref() {
+                let tag = current.tag.clone();
                 self.snapshot
                     .write(&to_raw(&TaggedSnapshot { tag, snapshot }))?;
             }
@@ -122,7 +135,7 @@ impl<'a> Records<'a> {
     }
 
     pub(super) fn snapshot(&self) -> Option<Arc<RawSnapshot>> {
-        self.written.1.clone()
+        self.written.snapshot.clone()
     }
 
     /// The cached output of `nginx -V`, if the binary has not changed since.
@@ -146,12 +159,14 @@ impl<'a> Records<'a> {
 }
 
 /// A line that identifies one version of a file. It includes the ctime, which every write changes.
-pub(super) fn file_identity(program: &Metadata) -> String {
-    let inode = program.ino();
-    let bytes = program.size();
-    let seconds = program.ctime();
-    let ns = program.ctime_nsec();
-    format!("{inode} {bytes} {seconds}.{ns:09}\n")
+pub(super) fn file_identity(file: &Metadata) -> String {
+    format!(
+        "{} {} {}.{:09}\n",
+        file.ino(),
+        file.size(),
+        file.ctime(),
+        file.ctime_nsec()
+    )
 }
 
 fn to_raw(value: &impl Serialize) -> Box<RawValue> {

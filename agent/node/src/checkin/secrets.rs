@@ -10,6 +10,8 @@ use redaction::{SecretSet, has_secret_word};
 use serde::Deserialize;
 use serde_json::Value;
 
+/// The mode bit that lets every user read a file.
+pub(super) const WORLD_READABLE: u32 = 0o004;
 const HIDDEN: &str = "(not shown)";
 /// Replacing a shorter text would garble messages.
 const SECRET_BYTES_MIN: usize = 4;
@@ -92,7 +94,10 @@ impl Secrets {
     }
 
     fn may_have_secret(&self, line: &str) -> bool {
-        let has_login = |word: &str| word.rsplit_once('@').is_some_and(|it| it.0.contains(':'));
+        let has_login = |word: &str| {
+            word.rsplit_once('@')
+                .is_some_and(|(login, _)| login.contains(':'))
+        };
         let is_opaque = |word: &str| {
             word.len() >= OPAQUE_BYTES_MIN && word.contains(|c: char| c.is_ascii_digit())
         };

@@ -13,7 +13,7 @@ use crate::state::StateError;
 
 const BYTES_MAX: u64 = 16 << 20;
 
-/// Its ETag is left out, because we do not have that snapshot.
+/// The Node agent's state. Its ETag is left out, because this agent does not have the snapshot that the tag belongs to.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct NodeState {
@@ -49,15 +49,13 @@ pub(super) fn inherit(path: &Path, keep_copy: bool) -> Result<Option<Durable>, S
     Ok(Some(Durable {
         services: services
             .clone()
-            .filter_map(|it| {
-                Some((
-                    it,
-                    ServiceStatus {
-                        last: *state.last_apply.get(it.as_str())?,
-                        detail: None,
-                        retry: None,
-                    },
-                ))
+            .filter_map(|service| {
+                let status = ServiceStatus {
+                    last: *state.last_apply.get(service.as_str())?,
+                    detail: None,
+                    retry: None,
+                };
+                Some((service, status))
             })
             .collect(),
         enabled: services

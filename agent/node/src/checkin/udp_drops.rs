@@ -24,7 +24,8 @@ pub(super) fn collect(root: &Root) -> io::Result<()> {
     let now = uptime_seconds();
     let mut drops = load_recent(root);
     drops.extend(found.into_iter().map(|drop| (drop, now)));
-    let json = serde_json::to_vec(&drops.into_iter().collect::<Vec<_>>())?;
+    let drops: Vec<(UdpDrop, i64)> = drops.into_iter().collect();
+    let json = serde_json::to_vec(&drops)?;
     fs::create_dir_all(root.path(DIRECTORY))
         .and_then(|()| replace(&root.path(RECORD), 0o600, &json, Durability::ProgramEnd))
         .map_err(|error| io::Error::other(format!("{RECORD}: {error}")))

@@ -124,13 +124,8 @@ fn samples(gauge: &'static str, kinds: &[&Kind]) -> String {
         .collect();
     let mut text = String::new();
     for (index, one) in written.iter().enumerate() {
-        writeln!(
-            text,
-            "{} {}",
-            one.code,
-            of(&[one]).into_iter().collect::<Vec<_>>().join(" ")
-        )
-        .unwrap();
+        let alone: Vec<String> = of(&[one]).into_iter().collect();
+        writeln!(text, "{} {}", one.code, alone.join(" ")).unwrap();
         for other in &written[..index] {
             let together = of(&[one, other]);
             if together != &of(&[one]) | &of(&[other]) {

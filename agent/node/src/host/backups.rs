@@ -9,8 +9,6 @@ use agent_core::pbx::task::Bucket as BucketOf;
 use agent_drive::crash_point;
 use agent_drive::files::Root;
 use agent_drive::tls::Trust;
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD as BASE64;
 use protocol::id::{NodeName, SnapshotName};
 use protocol::pbx::enroll::S3Access;
 use reqwest::Method;
@@ -21,7 +19,7 @@ use super::download::Downloads;
 use super::k3s::datastore::{Datastore, DatastoreError};
 use super::k3s::log::K3sLog;
 use super::k3s::{K3sFiles, retention};
-use super::support::now;
+use super::support::{certificate_pem, now};
 use super::task::{LogSink, TaskError};
 use crate::config::Config;
 use crate::trust::CaFile;
@@ -58,16 +56,12 @@ impl PrivateCa {
     /// The file's current certificates, without any key. `None` while there is a [`Self::problem`].
     fn pem(&self) -> Option<String> {
         let certificates = self.file.read().ok()?;
-        let mut pem = String::new();
-        for certificate in certificates {
-            pem.push_str("-----BEGIN CERTIFICATE-----\n");
-            for line in certificate.chunks(48) {
-                BASE64.encode_string(line, &mut pem);
-                pem.push('\n');
-            }
-            pem.push_str("-----END CERTIFICATE-----\n");
-        }
-        Some(pem)
+        Some(
+            certificates
+                .iter()
+                .map(|der| certificate_pem(der))
+                .collect(),
+        )
     }
 
     /// Whether the system's CAs do not suffice for an endpoint. None if it does not respond.

@@ -268,12 +268,11 @@ fn failure(label: &str, reason: impl ToString) -> Failure {
 /// The credentials that an operation would use now: those of the last accepted document, or of the enrollment if there is none.
 pub(super) fn current_bucket(root: &Root) -> Result<BucketOf, TaskError> {
     let document = records::peek(root)?.durable.document;
-    Ok(
-        match document.and_then(|it| DesiredState::read(&it.raw).ok()) {
-            Some(desired) => BucketOf::Document(Box::new(desired.secrets.s3)),
-            None => BucketOf::Bootstrap,
-        },
-    )
+    let desired = document.and_then(|document| DesiredState::read(&document.raw).ok());
+    Ok(match desired {
+        Some(desired) => BucketOf::Document(Box::new(desired.secrets.s3)),
+        None => BucketOf::Bootstrap,
+    })
 }
 
 /// Opens buckets with their sealed credentials.

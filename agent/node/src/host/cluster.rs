@@ -63,6 +63,11 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Timeout of a deletion that must not hold up others. The API server waits up to 30 s for a webhook.
 pub(super) const ADMISSION_TIMEOUT: Duration = Duration::from_secs(35);
 
+/// The port of k3s's API, unless its configuration sets another.
+pub(super) const DEFAULT_API_PORT: u16 = 6443;
+const HTTP_PORT: u16 = 80;
+const HTTPS_PORT: u16 = 443;
+
 /// The API of a k3s server.
 pub(super) struct Cluster {
     kubeconfig: PathBuf,
@@ -272,9 +277,11 @@ impl Cluster {
         let url = &config.cluster_url;
         let scheme = url.scheme_str().unwrap_or("https");
         let host = url.host().unwrap_or_default();
-        let port = url
-            .port_u16()
-            .unwrap_or(if scheme == "http" { 80 } else { 443 });
+        let port = url.port_u16().unwrap_or(if scheme == "http" {
+            HTTP_PORT
+        } else {
+            HTTPS_PORT
+        });
         let address = match host.trim_matches(['[', ']']).parse() {
             Ok(ip) => SocketAddr::new(ip, port),
             Err(_) => reachable_address(host, port)

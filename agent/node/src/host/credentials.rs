@@ -41,8 +41,7 @@ impl<'a> Credentials<'a> {
     }
 
     pub(super) fn records(&self) -> MutexGuard<'_, Records<'a>> {
-        let records = &self.records;
-        records.lock().unwrap_or_else(PoisonError::into_inner)
+        self.records.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn make_keys(&self, slot: KeySlot) -> Result<TaskOutput, TaskError> {
@@ -80,7 +79,8 @@ impl<'a> Credentials<'a> {
         document_values: &[Sealed],
     ) -> Result<(), TaskError> {
         // If `bootstrap.json` is gone, no keys need to be retained for it. One that cannot be read now may still need them.
-        let response = match self.state_dir.record(BOOTSTRAP)?.1 {
+        let (_, loaded) = self.state_dir.record(BOOTSTRAP)?;
+        let response = match loaded {
             LoadedRecord::Whole(record) | LoadedRecord::Previous { record, .. } => {
                 Some(parse_bootstrap(&record)?)
             }
@@ -115,7 +115,8 @@ impl SecretSource for Credentials<'_> {
     }
 
     fn bootstrap(&self) -> Result<EnrollResponse, TaskError> {
-        required_bootstrap(self.state_dir.record(BOOTSTRAP)?.1)
+        let (_, loaded) = self.state_dir.record(BOOTSTRAP)?;
+        required_bootstrap(loaded)
     }
 }
 

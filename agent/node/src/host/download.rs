@@ -56,20 +56,18 @@ impl FileDigest {
     /// Checks the size and hash against the manifest's.
     pub(super) fn verify(&self, expected: &Self, label: &str) -> Result<(), DownloadError> {
         if self.size != expected.size {
-            let actual = self.size;
-            let size = expected.size;
-            return Err(failed(
-                label,
-                format!("received {actual} bytes, but the manifest lists {size}"),
-            ));
+            let reason = format!(
+                "received {} bytes, but the manifest lists {}",
+                self.size, expected.size
+            );
+            return Err(failed(label, reason));
         }
         if self.sha256 != expected.sha256 {
-            let hash = self.sha256;
-            let sha256 = expected.sha256;
-            return Err(failed(
-                label,
-                format!("its hash is {hash}, but the manifest lists {sha256}"),
-            ));
+            let reason = format!(
+                "its hash is {}, but the manifest lists {}",
+                self.sha256, expected.sha256
+            );
+            return Err(failed(label, reason));
         }
         Ok(())
     }
@@ -298,7 +296,7 @@ pub(super) async fn check_status(mut response: Response, label: &str) -> Result<
     let text = String::from_utf8_lossy(&text);
     let code = text
         .split_once("<Code>")
-        .and_then(|it| it.1.split_once("</Code>"));
+        .and_then(|(_, rest)| rest.split_once("</Code>"));
     let reason = match code {
         Some((code, _)) => format!("HTTP {status}: {code:.80}"),
         None => format!("HTTP {status}, expected 200"),

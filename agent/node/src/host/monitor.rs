@@ -8,11 +8,9 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use agent_core::pbx::k3s::snapshot_interval_seconds_max;
-use agent_core::pbx::task::Bucket as BucketOf;
 use agent_drive::files::Root;
 use jiff::Timestamp;
 use protocol::id::SnapshotName;
-use protocol::pbx::sync::DesiredState;
 use rustls::client::verify_server_cert_signed_by_trust_anchor;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, UnixTime};
@@ -20,7 +18,7 @@ use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, RootCertStore};
 use serde_json::{Map, Value};
 
-use super::bucket::Buckets;
+use super::bucket::{Buckets, current_bucket};
 use super::k3s::datastore::DATA;
 use super::k3s::encryption::{KEY_FILE, KEY_STATE, Keys, stale_key_state};
 use super::k3s::service::Service;
@@ -30,7 +28,6 @@ use super::problems::{HostDuty, Problems};
 use super::support::now;
 use super::task::{TaskError, task_error};
 use crate::conditions::node as kinds;
-use crate::records;
 
 /// The checks run in every fourth cycle, which is about every two minutes.
 const CYCLES: u32 = 4;
@@ -84,12 +81,8 @@ pub(super) struct Monitor<'a> {
 impl Monitor<'_> {
     /// Updates the node's problems. While a restart is pending, k3s may still follow an earlier schedule.
     pub(super) async fn update_problems(&self, restart_pending: bool, api_is_up: bool) {
-        if !self
-            .state
-            .cycles
-            .fetch_add(1, Relaxed)
-            .is_multiple_of(CYCLES)
-        {
+        let cycle = self.state.cycles.fetch_add(1, Relaxed);
+        if !cycle.is_multiple_of(CYCLES) {
             return;
         }
         let root = self.root;
@@ -175,13 +168,7 @@ impl Monitor<'_> {
         if uploaded().as_ref() == Some(&snapshot.name) {
             return Ok(());
         }
-        let document = records::peek(self.root)?.durable.document;
-        let bucket = self.buckets.bucket_of(&match document
-            .and_then(|it| DesiredState::read(&it.raw).ok())
-        {
-            Some(desired) => BucketOf::Document(Box::new(desired.secrets.s3)),
-            None => BucketOf::Bootstrap,
-        })?;
+        let bucket = self.buckets.bucket_of(&current_bucket(self.root)?)?;
         let size = tokio::time::timeout(REQUEST_TIMEOUT, bucket.size_of(&snapshot.name)).await;
         if size.map_err(|_| task_error("the bucket does not respond"))?? != Some(snapshot.size) {
             let location = bucket.location(&snapshot.name);

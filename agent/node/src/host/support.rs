@@ -1,4 +1,4 @@
-//! Randomness, time, and reading of large files.
+//! Randomness, time, PEM encoding, and reading of large files.
 
 use std::fs::File;
 use std::io::{self, Read as _};
@@ -7,10 +7,17 @@ use std::time::Duration;
 
 use agent_core::port::Clock as _;
 use agent_drive::NodeClock;
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
 use protocol::hash::Sha256Hex;
 use rand::rngs::{StdRng, SysError, SysRng};
 use rand::{SeedableRng as _, TryRng as _};
 use sha2::{Digest as _, Sha256};
+
+/// How much of a large file is in memory at a time.
+const CHUNK_BYTES: usize = 64 * 1024;
+/// These encode to the 64 characters of a line in a PEM file.
+const PEM_LINE_BYTES: usize = 48;
 
 /// Random bytes from the operating system's secure generator.
 pub fn random_bytes<const N: usize>() -> Result<[u8; N], SysError> {
@@ -41,7 +48,12 @@ pub(super) fn now() -> jiff::Timestamp {
 pub(super) fn file_contains(file: &Path, text: &str) -> io::Result<bool> {
     let mut file = File::open(file)?;
     let mut window = Vec::new();
-    while file.by_ref().take(64 * 1024).read_to_end(&mut window)? > 0 {
+    while file
+        .by_ref()
+        .take(CHUNK_BYTES as u64)
+        .read_to_end(&mut window)?
+        > 0
+    {
         if memchr::memmem::find(&window, text.as_bytes()).is_some() {
             return Ok(true);
         }
@@ -54,11 +66,20 @@ pub(super) fn file_contains(file: &Path, text: &str) -> io::Result<bool> {
 pub(super) fn hash_file(file: &Path) -> io::Result<Sha256Hex> {
     let mut reader = File::open(file)?;
     let mut hash = Sha256::new();
-    let mut buffer = vec![0; 64 * 1024];
+    let mut buffer = vec![0; CHUNK_BYTES];
     loop {
         match reader.read(&mut buffer)? {
             0 => return Ok(Sha256Hex::from_bytes(hash.finalize().into())),
             count => hash.update(&buffer[..count]),
         }
     }
+}
+
+pub(super) fn certificate_pem(der: &[u8]) -> String {
+    let mut pem = "-----BEGIN CERTIFICATE-----\n".to_owned();
+    for line in der.chunks(PEM_LINE_BYTES) {
+        BASE64_STANDARD.encode_string(line, &mut pem);
+        pem.push('\n');
+    }
+    pem + "-----END CERTIFICATE-----\n"
 }

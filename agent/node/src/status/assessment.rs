@@ -41,17 +41,12 @@ impl Evidence<'_> {
             .iter()
             .map(|it| kinds::STATE_DAMAGED.with(it))
             .collect();
-        conditions.extend(
-            self.config_problem
-                .iter()
-                .map(|it| kinds::INVALID_CONFIG.with(it)),
-        );
-        conditions.extend(
-            self.progress
-                .store_failure
-                .iter()
-                .map(|it| kinds::STATE_UNWRITABLE.with(it)),
-        );
+        if let Some(problem) = &self.config_problem {
+            conditions.push(kinds::INVALID_CONFIG.with(problem));
+        }
+        if let Some(failure) = &self.progress.store_failure {
+            conditions.push(kinds::STATE_UNWRITABLE.with(failure));
+        }
         conditions.extend(self.of_node());
         conditions.extend(self.durable.undeliverable.iter().map(|events| {
             let id = &events.operation;
@@ -83,11 +78,10 @@ impl Evidence<'_> {
     }
 
     fn of_process(&self) -> Vec<Condition> {
-        let mut conditions: Vec<_> = self
-            .idle_reason
-            .map(|it| kinds::IDLE.with(it))
-            .into_iter()
-            .collect();
+        let mut conditions = Vec::new();
+        if let Some(reason) = self.idle_reason {
+            conditions.push(kinds::IDLE.with(reason));
+        }
         if let Some(enrollment) = self.durable.enrollment.as_deref() {
             let has_given_up = self.idle_reason.is_some() && self.durable.identity.is_none();
             let message = if has_given_up {
@@ -119,12 +113,8 @@ impl Evidence<'_> {
                     .with("the agent keeps crashing or freezing; see `journalctl -u pbx-agent`"),
             );
         }
-        if self
-            .progress
-            .release_keys
-            .as_ref()
-            .is_some_and(Vec::is_empty)
-        {
+        let release_keys = self.progress.release_keys.as_ref();
+        if release_keys.is_some_and(Vec::is_empty) {
             conditions.push(kinds::NO_RELEASE_KEYS.with("this build trusts no release key"));
         }
         conditions

@@ -53,10 +53,8 @@ impl Restarts {
         let file = root.path(RESTARTS);
         let text = serde_json::to_vec(self).expect("durations serialize to JSON");
         let created = file.parent().map_or(Ok(()), fs::create_dir_all);
-        if created
-            .and_then(|()| replace(&file, 0o600, &text, Durability::ProgramEnd))
-            .is_err()
-        {
+        let written = created.and_then(|()| replace(&file, 0o600, &text, Durability::ProgramEnd));
+        if written.is_err() {
             let _ = fs::remove_file(file);
         }
     }

@@ -271,7 +271,7 @@ impl Watch<Agent> for StatusWriter {
             self.phase = Phase::Ready;
         }
         self.unwritten_sync = Some(LastSync {
-            answered_at: response.portal_time,
+            portal_time: response.portal_time,
             report,
         });
     }

@@ -30,7 +30,7 @@ impl Rejection {
     }
 }
 
-/// Replaces a verifier's error with a [`Rejection`], if there is more to say. `last` ends the chain that the server sent,
+/// Replaces a verifier's error with a [`Rejection`], if there is more to report. `last` ends the chain that the server sent,
 /// and `remedy` applies if its issuer is not trusted.
 pub(super) fn explain(error: Error, last: &CertificateDer<'_>, remedy: &str) -> Error {
     use CertificateError::*;

@@ -156,7 +156,10 @@ impl Host<'_> {
     }
 }
 
+/// Skips the tag and the length of a DER value.
 fn skip_der_header(value: &[u8]) -> Option<&[u8]> {
-    let length_bytes = value.get(1)?.saturating_sub(0x80);
+    /// A first length byte above this gives the number of further length bytes.
+    const LONG_FORM: u8 = 0x80;
+    let length_bytes = value.get(1)?.saturating_sub(LONG_FORM);
     value.get(2 + usize::from(length_bytes)..)
 }

@@ -23,7 +23,7 @@ use super::start_failure::with_reason;
 use super::{Host, POLL_INTERVAL, POLLS_MAX, TaskError, remove_if_exists, wait};
 use crate::host::systemd::JobKind;
 
-/// Half a minute.
+/// The wait for the mail helper's restart, which comes to half a minute.
 const HELPER_POLLS_MAX: u32 = 5 * POLLS_MAX;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -173,7 +173,8 @@ impl Host<'_> {
     /// Whether systemd would start a suspended daemon as a dependency of `unit`.
     async fn needs_suspended_unit(&self, unit: &str) -> Result<bool, TaskError> {
         let daemons = MANAGED.iter().map(|it| it.unit).chain([POSTSRSD_UNIT]);
-        for other in daemons.filter(|it| *it != unit).collect::<Vec<_>>() {
+        let others: Vec<&str> = daemons.filter(|other| *other != unit).collect();
+        for other in others {
             if self.suspension(other).await?.is_some()
                 && self.units(unit)?.dependents(other).await?.contains(unit)
             {

@@ -71,14 +71,15 @@ impl Host<'_> {
         let deadline = Instant::now() + PROBE_TIMEOUT;
         let names = self.test_servers(&probes, "upstream", deadline);
         let certificates = self.test_certificates(doubts, &tuning, host_state);
-        for (url, verdict) in join(names, certificates).await.0 {
+        let (name_verdicts, ()) = join(names, certificates).await;
+        for (url, verdict) in name_verdicts {
             if let Verdict::Rejected(reason) = verdict {
                 host_state.bad_auth_servers.insert(url, reason);
             }
         }
     }
 
-    /// nginx counts all of them, whatever the agent's own affinity and quota (proc_stat(5)).
+    /// nginx counts all online CPUs, whatever the agent's own affinity and quota (proc_stat(5)).
     fn online_cpus(&self) -> u64 {
         let stat = fs::read_to_string(self.path("/proc/stat")).unwrap_or_default();
         let is_cpu = |line: &&str| line.starts_with("cpu") && !line.starts_with("cpu ");
@@ -117,7 +118,8 @@ impl Host<'_> {
         Ok(())
     }
 
-    /// Tests named `server` bodies with a certificate. They only compute, so their number must not make one time out.
+    /// Tests named `server` bodies with a certificate. These tests only use the CPU, so each batch gets its own deadline:
+    /// a large number of certificates must not make one of them time out.
     pub(super) async fn test_tls_servers(
         &self,
         probes: &[(String, String)],
@@ -170,11 +172,9 @@ impl Host<'_> {
             return Some(Verdict::Rejected("nginx timed out testing it".to_owned()));
         };
         // Without the time, process ID and file name, the reason is the same in every run.
-        let output = outcome.err()?.0;
-        let reason = output
-            .split_once("[emerg] ")?
-            .1
-            .trim_start_matches(|c: char| c.is_ascii_digit() || "#: ".contains(c));
+        let TaskError(output) = outcome.err()?;
+        let (_, message) = output.split_once("[emerg] ")?;
+        let reason = message.trim_start_matches(|c: char| c.is_ascii_digit() || "#: ".contains(c));
         let reason = reason.split("; ").next()?.split(" in /").next()?;
         if reason.contains("end_of_probe") {
             return Some(Verdict::Accepted);
@@ -200,14 +200,10 @@ impl Host<'_> {
                     !name.starts_with('.') && name.starts_with(start) && name.ends_with(end)
                 })
         };
-        for entry in fs::read_dir(pattern.parent()?)
-            .ok()?
-            .flatten()
-            .filter(|it| matches(&it.file_name().to_string_lossy()))
-        {
-            for directive in top_level_directives(&String::from_utf8_lossy(
-                &read_regular_file(&entry.path()).unwrap_or_default(),
-            )) {
+        let entries = fs::read_dir(pattern.parent()?).ok()?.flatten();
+        for entry in entries.filter(|entry| matches(&entry.file_name().to_string_lossy())) {
+            let content = read_regular_file(&entry.path()).unwrap_or_default();
+            for directive in top_level_directives(&String::from_utf8_lossy(&content)) {
                 match &directive[..] {
                     [name, included] if name == "include" && depth > 0 => {
                         _ = self.read_tuning(included, depth - 1, directives);

@@ -49,9 +49,8 @@ fn nginx_ports() -> Option<Ports> {
     for (table, is_udp) in [("/proc/net/tcp", false), ("/proc/net/udp", true)] {
         for line in BufReader::new(File::open(table).ok()?).lines().skip(1) {
             let line = line.ok()?;
-            let [_, local, _, state, _, _, _, _, _, inode, ..] =
-                line.split_whitespace().collect::<Vec<_>>()[..]
-            else {
+            let columns: Vec<&str> = line.split_whitespace().collect();
+            let [_, local, _, state, _, _, _, _, _, inode, ..] = columns[..] else {
                 return None;
             };
             // Listeners come before the connections, of which there may be many.
@@ -59,10 +58,8 @@ fn nginx_ports() -> Option<Ports> {
                 break;
             }
             if sockets.contains(&format!("socket:[{inode}]")) {
-                ports.insert((
-                    u16::from_str_radix(local.split_once(':')?.1, 16).ok()?,
-                    is_udp,
-                ));
+                let (_, port) = local.split_once(':')?;
+                ports.insert((u16::from_str_radix(port, 16).ok()?, is_udp));
             }
         }
     }

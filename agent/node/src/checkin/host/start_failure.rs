@@ -115,7 +115,7 @@ impl Host<'_> {
 
 pub(super) fn with_reason(reason: Option<String>, message: String) -> String {
     match reason {
-        // dnsmasq does not name the port.
+        // dnsmasq's message does not name the port, so it is added here.
         Some(reason) if reason.contains("bind DHCP server socket") => {
             format!("{reason} (UDP port 67); {message}")
         }
@@ -124,7 +124,7 @@ pub(super) fn with_reason(reason: Option<String>, message: String) -> String {
     }
 }
 
-/// The daemon's first error. If it marked none, systemd's account of how it ended, and its last lines.
+/// The daemon's first error. If it marked none, systemd's description of how it ended, and its last lines.
 fn reason(entries: &[Entry]) -> Option<String> {
     let (of_systemd, of_daemon): (Vec<&Entry>, Vec<&Entry>) =
         entries.iter().partition(|entry| entry.pid == "1");

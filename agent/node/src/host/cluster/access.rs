@@ -13,13 +13,13 @@ use protocol::seal::Secret;
 use protocol::time::Timestamp;
 use serde_json::json;
 
-use super::{AccountSet, ApiError, Cluster, NAMESPACE, Result, named, post_params, uid};
+use super::{
+    AccountSet, ApiError, Cluster, DEFAULT_API_PORT, NAMESPACE, Result, named, post_params, uid,
+};
 
 pub(super) const LABEL: &str = "pbx.io/access";
 /// When access was requested, in Unix milliseconds. After a restore, agents up to 0.4.0 compare it with their revocations.
 const REQUESTED_AT: &str = "pbx.io/asked-at";
-/// The API's port if the kubeconfig names none.
-const PORT: u16 = 6443;
 
 pub(in crate::host) struct Token {
     pub(in crate::host) text: Secret,
@@ -127,11 +127,14 @@ impl Cluster {
         };
         let file = self.read_kubeconfig()?;
         let cluster = file.clusters.into_iter().find_map(|it| it.cluster);
-        let (server, authority) = cluster.map_or((None, None), |it| {
-            (it.server, it.certificate_authority_data)
-        });
+        let (server, authority) = match cluster {
+            Some(cluster) => (cluster.server, cluster.certificate_authority_data),
+            None => (None, None),
+        };
         let server = server.and_then(|url| url.parse::<http::Uri>().ok());
-        let port = server.and_then(|url| url.port_u16()).unwrap_or(PORT);
+        let port = server
+            .and_then(|url| url.port_u16())
+            .unwrap_or(DEFAULT_API_PORT);
         let token = token.expose_text().unwrap_or_default();
         // JSON is valid YAML, and its quoting prevents injection.
         let kubeconfig = json!({
@@ -184,10 +187,9 @@ impl Cluster {
             .filter_map(|it| AccountName::read(it.name.as_deref()?))
         {
             if !accounts.iter().any(|it| it.name == name) {
-                let requested_at = Timestamp::from_unix_ms(0);
                 accounts.push(Account {
                     name,
-                    asked_at: requested_at,
+                    asked_at: Timestamp::from_unix_ms(0),
                 });
             }
         }

@@ -128,10 +128,8 @@ impl Cluster {
                 continue;
             }
             for object in self.list(&api, "").await? {
-                let is_labelled = object
-                    .labels()
-                    .get(MANAGED_LABEL.0)
-                    .is_some_and(|it| it == MANAGED_LABEL.1);
+                let (key, value) = MANAGED_LABEL;
+                let is_labelled = object.labels().get(key).is_some_and(|it| it == value);
                 if (is_labelled || applied_at(&object).is_some())
                     && let Ok(id) = ObjectId::new(kind, &object.name_any())
                 {

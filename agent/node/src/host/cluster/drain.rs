@@ -53,11 +53,10 @@ impl Cluster {
                     .as_ref()
                     .is_some_and(|fields| fields.0.pointer("/f:spec/f:unschedulable").is_some())
         });
-        if !is_ours
-            && node
-                .spec
-                .is_some_and(|spec| spec.unschedulable == Some(true))
-        {
+        let is_cordoned = node
+            .spec
+            .is_some_and(|spec| spec.unschedulable == Some(true));
+        if is_cordoned && !is_ours {
             return Err(ApiError::ForeignCordon(name.clone()));
         }
         self.patch_node(name, json!({"spec": {"unschedulable": null}}))

@@ -9,7 +9,7 @@ use protocol::id::NodeName;
 use serde_json::Value;
 
 use super::health::is_available;
-use super::{ApiError, Cluster, KUBE_SYSTEM, PROBE_TIMEOUT, Result};
+use super::{ApiError, Cluster, HTTPS_PORT, KUBE_SYSTEM, PROBE_TIMEOUT, Result};
 
 impl Cluster {
     /// `node` is this server's, if it runs a kubelet.
@@ -53,13 +53,14 @@ impl Cluster {
     async fn has_backend(&self, client: &Value) -> Result<bool> {
         if let Some(url) = client["url"].as_str().and_then(|it| it.parse::<Uri>().ok()) {
             let host = url.host().unwrap_or_default().trim_matches(['[', ']']);
-            let connect = reachable_address(host, url.port_u16().unwrap_or(443));
+            let connect = reachable_address(host, url.port_u16().unwrap_or(HTTPS_PORT));
             return Ok(matches!(
                 tokio::time::timeout(PROBE_TIMEOUT, connect).await,
                 Ok(Ok(_))
             ));
         }
-        let [namespace, name] = ["namespace", "name"].map(|it| text(&client["service"][it]));
+        let namespace = text(&client["service"]["namespace"]);
+        let name = text(&client["service"]["name"]);
         let path = format!(
             "/apis/discovery.k8s.io/v1/namespaces/{namespace}/endpointslices?labelSelector=kubernetes.io/service-name%3D{name}"
         );

@@ -97,13 +97,9 @@ pub(super) fn is_available(deployment: &Deployment) -> bool {
 
 /// Whether the Deployment is available and no old replica is left.
 pub(super) fn is_rolled_out(deployment: &Deployment) -> bool {
-    is_available(deployment)
-        && deployment
-            .status
-            .as_ref()
-            .and_then(|it| it.replicas)
-            .unwrap_or(0)
-            == replicas(deployment)
+    let status = deployment.status.as_ref();
+    let existing = status.and_then(|status| status.replicas).unwrap_or(0);
+    is_available(deployment) && existing == replicas(deployment)
 }
 
 fn rollout(deployment: &Deployment, pods: &[Pod], node: &str, booted_at: Timestamp) -> Rollout {

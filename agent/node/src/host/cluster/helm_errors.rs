@@ -31,6 +31,9 @@ use crate::redact::Redactor;
 /// How many revisions are read in addition to the deployed one. Each contains a whole chart.
 const RECENT_REVISIONS: usize = 3;
 const RELEASE_BYTES_MAX: u64 = 64 << 20;
+/// How much of the end of a container's log is searched for Helm's error.
+const LOG_LINES_MAX: i64 = 50;
+const LOG_BYTES_MAX: i64 = 64 * 1024;
 
 /// A chart, its current Job, and the revisions of all releases.
 #[derive(Clone, Copy)]
@@ -117,8 +120,8 @@ impl Cluster {
         let params = LogParams {
             container: Some(container.name.clone()),
             previous: state.running.is_some(),
-            tail_lines: Some(50),
-            limit_bytes: Some(64 * 1024),
+            tail_lines: Some(LOG_LINES_MAX),
+            limit_bytes: Some(LOG_BYTES_MAX),
             ..LogParams::default()
         };
         // A kubelet that cannot be reached is reported as a status, so it does not discard the client.

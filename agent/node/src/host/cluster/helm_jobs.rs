@@ -72,12 +72,12 @@ impl Attempts {
 
     /// The end of a failed add-on's message.
     pub(super) fn describe(&self, is_paused: bool) -> String {
-        let retries = match (is_paused, self.retries) {
-            (false, _) => String::new(),
-            (true, RETRIES_MAX..) => {
-                format!("; gave up after {RETRIES_MAX} retries, until the add-on changes")
-            }
-            (true, retries) => format!("; waiting for retry {} of {RETRIES_MAX}", retries + 1),
+        let retries = if !is_paused {
+            String::new()
+        } else if self.retries >= RETRIES_MAX {
+            format!("; gave up after {RETRIES_MAX} retries, until the add-on changes")
+        } else {
+            format!("; waiting for retry {} of {RETRIES_MAX}", self.retries + 1)
         };
         match &self.redacted_error {
             Some(error) => format!("{retries}; last error: {error}"),
@@ -98,11 +98,8 @@ impl Attempts {
         let is_due = |since| now.duration_since(since) >= RETRY_AFTER;
         let is_replacement = *self.job.get_or_insert_with(|| uid(job).0) != uid(job).0;
         if let Some(failed) = job_condition(job, "Failed") {
-            if failed
-                .last_transition_time
-                .as_ref()
-                .is_some_and(|at| !is_due(at.0))
-            {
+            let failed_at = failed.last_transition_time.as_ref();
+            if failed_at.is_some_and(|at| !is_due(at.0)) {
                 return Action::Wait;
             }
         } else if let Some(since) = paused_at(job) {
@@ -112,7 +109,7 @@ impl Attempts {
             }
             self.retries = self.retries.saturating_add(1);
         } else if job.spec.as_ref().and_then(|it| it.suspend) == Some(true) {
-            // helm-controller creates a Job suspended, and would resume it whoever else has suspended it.
+            // helm-controller creates a Job suspended, and would resume it even if the agent had suspended it too.
             return Action::Wait;
         } else if is_replacement && is_release_failed && job_condition(job, "Complete").is_none() {
             return Action::Suspend;
@@ -189,19 +186,23 @@ impl Cluster {
         // Comparing the text also removes the fields of other versions.
         if chart.annotations().get(ATTEMPTS) != text.as_ref() {
             // The version keeps two supervisors from acting on the same attempt.
-            let metadata = json!({"annotations": {ATTEMPTS: text}, "resourceVersion": chart.resource_version()});
+            let metadata = json!({
+                "annotations": {ATTEMPTS: text},
+                "resourceVersion": chart.resource_version(),
+            });
             let api = self.api_of(ObjectKind::HelmChart).await?;
-            if !self
-                .merge(&api, chart, json!({"metadata": metadata}))
-                .await?
-            {
+            let patch = json!({"metadata": metadata});
+            if !self.merge(&api, chart, patch).await? {
                 return Ok(());
             }
         }
         let jobs = self.namespaced(KUBE_SYSTEM).await?;
         match (action, job) {
             (Action::Suspend, Some(job)) => {
-                let patch = json!({"metadata": {"annotations": {PAUSED_AT: now().to_string()}}, "spec": {"suspend": true}});
+                let patch = json!({
+                    "metadata": {"annotations": {PAUSED_AT: now().to_string()}},
+                    "spec": {"suspend": true},
+                });
                 self.merge(&jobs, job, patch).await.map(drop)
             }
             (Action::Delete, Some(job)) => self.delete(&jobs, &job.name_any(), &uid(job)).await,

@@ -68,9 +68,10 @@ impl Cluster {
         // `data`, because applying `stringData` gives no ownership of the resulting fields.
         let mut desired = empty_object(ObjectKind::Secret, secret.name)
             .data(json!({"type": secret.kind, "data": data}));
+        let (label, value) = secret.label;
         desired
             .labels_mut()
-            .insert(secret.label.0.to_owned(), secret.label.1.to_owned());
+            .insert(label.to_owned(), value.to_owned());
         let written = self.overwrite(ObjectKind::Secret, &desired).await;
         self.redact_error(&desired, written).await.map(drop)
     }
@@ -271,7 +272,10 @@ pub(super) fn fingerprint(object: &DynamicObject) -> Fingerprint {
             .collect::<Vec<_>>()
     });
     let content = ["spec", "type", "data", "immutable"].map(|key| &object.data[key]);
-    let [a, b, c, d, e, f, g, h, ..] =
-        *Sha256Hex::of(json!([metadata, content]).to_string().as_bytes()).as_bytes();
-    Fingerprint(u64::from_be_bytes([a, b, c, d, e, f, g, h]))
+    let hash = Sha256Hex::of(json!([metadata, content]).to_string().as_bytes());
+    let prefix = hash
+        .as_bytes()
+        .first_chunk()
+        .expect("a hash is longer than a u64");
+    Fingerprint(u64::from_be_bytes(*prefix))
 }

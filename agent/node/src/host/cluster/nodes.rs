@@ -187,10 +187,8 @@ impl Cluster {
     ) -> Result<()> {
         for _ in 0..REMOVAL_SECONDS_MAX {
             // Requests can fail while etcd elects a leader.
-            if self
-                .node(node)
-                .await
-                .is_ok_and(|it| it.is_none_or(|it| super::uid(&it) != *uid))
+            if let Ok(current) = self.node(node).await
+                && current.is_none_or(|current| super::uid(&current) != *uid)
             {
                 return Ok(());
             }

@@ -62,7 +62,8 @@ impl SavedNode {
     fn into_node(mut self, name: &NodeName, others: &[Node]) -> Node {
         let mut taken = others.iter().flat_map(pod_ranges);
         if taken.any(|range| self.pod_ranges().contains(range)) {
-            (self.spec.pod_cidr, self.spec.pod_cidrs) = (None, None);
+            self.spec.pod_cidr = None;
+            self.spec.pod_cidrs = None;
         }
         Node {
             metadata: ObjectMeta {

@@ -25,16 +25,50 @@ const SWITCHES: [(&str, &str); 8] = [
     (ENCRYPTION, "EncryptSecrets"),
     ("supervisor-metrics", "SupervisorMetrics"),
 ];
-/// The texts, with their fields and defaults.
-const TEXTS: [(&str, &str, &str); 4] = [
-    ("cluster-domain", "ClusterDomain", "cluster.local"),
-    ("egress-selector-mode", "EgressSelectorMode", "agent"),
-    ("flannel-backend", "FlannelBackend", "vxlan"),
-    ("secrets-encryption-provider", "EncryptProvider", "aescbc"),
+/// A setting in `CriticalControlArgs` whose value is text.
+struct TextSetting {
+    key: &'static str,
+    field: &'static str,
+    default: &'static str,
+}
+
+const TEXTS: [TextSetting; 4] = [
+    TextSetting {
+        key: "cluster-domain",
+        field: "ClusterDomain",
+        default: "cluster.local",
+    },
+    TextSetting {
+        key: "egress-selector-mode",
+        field: "EgressSelectorMode",
+        default: "agent",
+    },
+    TextSetting {
+        key: "flannel-backend",
+        field: "FlannelBackend",
+        default: "vxlan",
+    },
+    TextSetting {
+        key: "secrets-encryption-provider",
+        field: "EncryptProvider",
+        default: "aescbc",
+    },
 ];
-/// The defaults of a node with IPv4, and of one with only IPv6.
-const POD_RANGES: [&str; 2] = ["10.42.0.0/16", "fd00:42::/56"];
-const SERVICE_RANGES: [&str; 2] = ["10.43.0.0/16", "fd00:43::/112"];
+
+/// The default of an address range on a node with IPv4, and on one with only IPv6.
+struct DefaultRange {
+    ipv4: &'static str,
+    ipv6: &'static str,
+}
+
+const POD_RANGES: DefaultRange = DefaultRange {
+    ipv4: "10.42.0.0/16",
+    ipv6: "fd00:42::/56",
+};
+const SERVICE_RANGES: DefaultRange = DefaultRange {
+    ipv4: "10.43.0.0/16",
+    ipv6: "fd00:43::/112",
+};
 
 /// Describes each critical setting that differs from the response of `/v1-k3s/config`. Fields that the other server's release
 /// lacks are left out, as are settings that may be hidden in a variable.
@@ -55,7 +89,12 @@ pub(in crate::host) fn differences(own: &Settings, cluster: &Map<String, Value>)
     let set = disables_servicelb.then(|| true.to_string());
     let theirs = switch("DisableServiceLB");
     compare("disable: servicelb", set, false.to_string(), theirs);
-    for (key, field, default) in TEXTS {
+    for TextSetting {
+        key,
+        field,
+        default,
+    } in TEXTS
+    {
         let theirs = cluster.get(field).and_then(Value::as_str);
         compare(key, own.text(key), default.into(), theirs.map(Into::into));
     }
@@ -67,9 +106,13 @@ pub(in crate::host) fn differences(own: &Settings, cluster: &Map<String, Value>)
         ("service-cidr", &services, SERVICE_RANGES),
     ] {
         let is_ipv6 = matches!(theirs[..], [IpNet::V6(_)]);
-        let default = defaults[usize::from(is_ipv6)].to_owned();
+        let default = if is_ipv6 {
+            defaults.ipv6
+        } else {
+            defaults.ipv4
+        };
         let set = normalized(own, key, |it| Some(it.parse::<IpNet>().ok()?.trunc()));
-        compare(key, set, default, Some(joined(theirs)));
+        compare(key, set, default.to_owned(), Some(joined(theirs)));
     }
     let set = normalized(own, "cluster-dns", |it| it.parse::<IpAddr>().ok());
     let theirs = items("ClusterDNSs").flatten().filter_map(Value::as_str);
@@ -93,7 +136,7 @@ pub(super) fn overriding_flag(
         // The reset clears `server` itself, and k3s joins no other server once it has data.
         (_, value, Some(flag)) => *value != "" && *value != flag,
     };
-    wanted.iter().find(is_defeated).map(|it| it.0)
+    wanted.iter().find(is_defeated).map(|(key, _)| *key)
 }
 
 fn joined(items: impl IntoIterator<Item = impl ToString>) -> String {
@@ -119,6 +162,7 @@ fn go_range(range: &Value) -> Option<IpNet> {
     IpNet::new(range["IP"].as_str()?.parse().ok()?, length.try_into().ok()?).ok()
 }
 
+/// k3s's default for `cluster-dns` in a service range.
 fn tenth_address(range: &IpNet) -> Option<IpAddr> {
     Some(match range.network() {
         IpAddr::V4(it) => IpAddr::V4(it.to_bits().checked_add(10)?.into()),
@@ -129,10 +173,11 @@ fn tenth_address(range: &IpNet) -> Option<IpAddr> {
 /// A pod range that `cluster-cidr` does not contain. k3s's controllers would not start with such a Node.
 pub(super) fn foreign_pod_range<'a>(own: &Settings, pod_ranges: &'a [String]) -> Option<&'a str> {
     let mut allowed = own.list("cluster-cidr");
-    match (allowed.is_empty(), own.is_incomplete) {
-        (true, true) => return None,
-        (true, false) => allowed.extend(POD_RANGES.map(str::to_owned)),
-        (false, _) => {}
+    if allowed.is_empty() {
+        if own.is_incomplete {
+            return None;
+        }
+        allowed = vec![POD_RANGES.ipv4.to_owned(), POD_RANGES.ipv6.to_owned()];
     }
     let allowed: Vec<IpNet> = allowed.iter().filter_map(|it| it.parse().ok()).collect();
     let is_foreign = |range: IpNet| !allowed.iter().any(|it| it.contains(&range));
@@ -168,14 +213,12 @@ impl Passwords {
     }
 
     pub(super) fn rejects_agent_token(&self, token: &str, agent_token: &str) -> bool {
-        self.rejects(
-            "node",
-            if agent_token.is_empty() {
-                token
-            } else {
-                agent_token
-            },
-        )
+        let effective = if agent_token.is_empty() {
+            token
+        } else {
+            agent_token
+        };
+        self.rejects("node", effective)
     }
 }
 

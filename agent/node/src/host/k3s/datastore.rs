@@ -199,7 +199,8 @@ impl Datastore {
         // still exits successfully.
         let saved = stderr.lines().find_map(|line| {
             let (_, rest) = line.split_once("Snapshot ")?;
-            rest.split_once(" saved")?.0.parse().ok()
+            let (name, _) = rest.split_once(" saved")?;
+            name.parse().ok()
         });
         saved.ok_or(DatastoreError::NothingSaved)
     }

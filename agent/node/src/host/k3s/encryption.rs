@@ -24,6 +24,12 @@ pub(in crate::host) const KEY_FILE: &str =
 pub(in crate::host) const KEY_STATE: &str =
     "/var/lib/rancher/k3s/server/cred/encryption-state.json";
 
+/// How far the end of a key's name is searched for in an encrypted value.
+const NAME_SUFFIX_BYTES_MAX: usize = 40;
+const AES_BLOCK_BYTES: usize = 16;
+const SECRETBOX_NONCE_BYTES: usize = 24;
+const SECRETBOX_TAG_BYTES: usize = 16;
+
 /// Whether a key decrypts some data. `None` if either is too short.
 type Decrypts = fn(&[u8], &[u8]) -> Option<bool>;
 
@@ -83,7 +89,7 @@ impl Keys {
                 ),
             };
         // The name of a rotated key ends with a time, which has colons too.
-        let separators = memchr::memchr_iter(b':', &name[..name.len().min(40)]);
+        let separators = memchr::memchr_iter(b':', &name[..name.len().min(NAME_SUFFIX_BYTES_MAX)]);
         let mut candidates = separators.map(|at| &name[at + 1..]);
         Some(candidates.any(|data| self.0.iter().any(|key| decrypts(key, data) == Some(true))))
     }
@@ -110,16 +116,16 @@ pub(in crate::host) fn stale_key_state(root: &Root) -> Option<PathBuf> {
 
 /// CBC is not authenticated, so this checks that the first block is the start of a Kubernetes object.
 fn decrypts_aescbc(key: &[u8], data: &[u8]) -> Option<bool> {
-    let (vector, blocks) = data.split_first_chunk::<16>()?;
-    let mut block = (*blocks.first_chunk::<16>()?).into();
+    let (vector, blocks) = data.split_first_chunk::<AES_BLOCK_BYTES>()?;
+    let mut block = (*blocks.first_chunk::<AES_BLOCK_BYTES>()?).into();
     Aes256::new_from_slice(key).ok()?.decrypt_block(&mut block);
     let start: Vec<u8> = block.iter().zip(vector).map(|(a, b)| a ^ b).collect();
     Some(start.starts_with(b"k8s\0") || start.starts_with(b"{\"kind\""))
 }
 
 fn decrypts_secretbox(key: &[u8], data: &[u8]) -> Option<bool> {
-    let (nonce, rest) = data.split_first_chunk::<24>()?;
-    let (tag, ciphertext) = rest.split_first_chunk::<16>()?;
+    let (nonce, rest) = data.split_first_chunk::<SECRETBOX_NONCE_BYTES>()?;
+    let (tag, ciphertext) = rest.split_first_chunk::<SECRETBOX_TAG_BYTES>()?;
     let mut buffer = Zeroizing::new(ciphertext.to_vec());
     let cipher = XSalsa20Poly1305::new_from_slice(key).ok()?;
     let opened = cipher.decrypt_in_place_detached(nonce.into(), b"", &mut buffer, tag.into());

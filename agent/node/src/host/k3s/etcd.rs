@@ -57,7 +57,9 @@ pub(in crate::host) struct Member {
 
 impl Member {
     pub(in crate::host) fn node(&self) -> &str {
-        self.name.rsplit_once('-').map_or(&self.name, |it| it.0)
+        self.name
+            .rsplit_once('-')
+            .map_or(&self.name, |(node, _)| node)
     }
 
     pub(in crate::host) fn is_of(&self, node: &NodeName) -> bool {

@@ -170,10 +170,12 @@ impl K3sFiles {
 
     pub(in crate::host) fn set_etcd_only(&self, is_on: bool) -> Result<(), K3sFileError> {
         let path = self.0.path(ETCD_ONLY);
-        match is_on {
-            true => write_if_changed(&path, ETCD_ONLY_SETTINGS.as_bytes()),
-            false if path.exists() => remove(&path),
-            false => Ok(()),
+        if is_on {
+            write_if_changed(&path, ETCD_ONLY_SETTINGS.as_bytes())
+        } else if path.exists() {
+            remove(&path)
+        } else {
+            Ok(())
         }
     }
 
@@ -386,10 +388,10 @@ fn write_if_changed(file: &Path, content: &[u8]) -> Result<(), K3sFileError> {
 }
 
 /// A symbolic link stays one.
-fn write(file: &Path, content: &[u8], outlives: Durability) -> Result<(), K3sFileError> {
+fn write(file: &Path, content: &[u8], durability: Durability) -> Result<(), K3sFileError> {
     let file = &fs::canonicalize(file).unwrap_or_else(|_| file.to_owned());
     let created = file.parent().map_or(Ok(()), fs::create_dir_all);
-    let written = created.and_then(|()| replace(file, 0o600, content, outlives));
+    let written = created.and_then(|()| replace(file, 0o600, content, durability));
     written.map_err(io_error(file))
 }
 

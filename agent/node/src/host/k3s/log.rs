@@ -24,6 +24,10 @@ pub(in crate::host) const JOURNALCTL: &str = "/usr/bin/journalctl";
 /// How long journald may take to store a line.
 pub(in crate::host) const JOURNAL_DELAY: Duration = Duration::from_secs(1);
 
+/// The length of the ID by which k3s's command line refers to an error in the server's log.
+const ERROR_ID_DIGITS: usize = 5;
+const MESSAGE_CHARS_MAX: usize = 500;
+
 /// How the lines begin with which systemd announces a start.
 const START_LINES: [&str; 2] = ["Starting ", "Started "];
 
@@ -75,7 +79,7 @@ impl K3sLog<'_> {
     pub(in crate::host) async fn exit_reason(&self, since: Timestamp) -> Option<String> {
         let log = log_since(self.root, since).await?;
         let reason = latest_exit(&log, || self.redactor())?;
-        Some(escape_controls(&format!("{reason:.500}")))
+        Some(escape_controls(&format!("{reason:.MESSAGE_CHARS_MAX$}")))
     }
 
     /// The last error that k3s has logged since `since`, for a k3s that neither exits nor comes up.
@@ -83,7 +87,7 @@ impl K3sLog<'_> {
         let log = log_since(self.root, since).await?;
         let error = log.lines().rev().find_map(error_message)?;
         let error = printable(error, &self.redactor());
-        Some(escape_controls(&format!("{error:.500}")))
+        Some(escape_controls(&format!("{error:.MESSAGE_CHARS_MAX$}")))
     }
 
     /// The cause that the server logged for an error of which its command line shows only an ID.
@@ -92,13 +96,14 @@ impl K3sLog<'_> {
         error: &str,
         since: Timestamp,
     ) -> Option<String> {
-        let id = error.split_once("error ID ")?.1.get(..5)?;
+        let (_, rest) = error.split_once("error ID ")?;
+        let id = rest.get(..ERROR_ID_DIGITS)?;
         wait(JOURNAL_DELAY).await;
         let log = log_since(self.root, since).await?;
         let prefix = format!("error ID {id}: ");
         let (_, cause) = log.lines().rev().find_map(|it| it.split_once(&prefix))?;
         Some(format!(
-            "{:.500}",
+            "{:.MESSAGE_CHARS_MAX$}",
             self.redactor().redact(cause.trim_end_matches('"'))
         ))
     }
@@ -124,7 +129,7 @@ pub(in crate::host) fn exit_reason(line: &str) -> Option<&str> {
     let reason = match line.trim_start().strip_prefix(r#"{"level":"#) {
         // etcd's line is JSON. The message and the error lie between the caller and the stack trace.
         Some(rest) if rest.starts_with(r#""fatal""#) || rest.starts_with(r#""panic""#) => {
-            let fields = rest.split_once(r#""msg":"#)?.1;
+            let (_, fields) = rest.split_once(r#""msg":"#)?;
             fields
                 .split(r#","stacktrace":"#)
                 .next()?
@@ -132,9 +137,9 @@ pub(in crate::host) fn exit_reason(line: &str) -> Option<&str> {
         }
         _ => {
             let fatal = line.split_once("level=fatal msg=");
-            fatal
-                .or_else(|| line.split_once("level=error msg=\"Shutdown request received: "))?
-                .1
+            let (_, message) = fatal
+                .or_else(|| line.split_once("level=error msg=\"Shutdown request received: "))?;
+            message
         }
     };
     let has_token = reason.contains("K10") && reason.contains("::");
@@ -147,13 +152,11 @@ fn latest_exit(log: &str, redactor: impl FnOnce() -> Redactor) -> Option<String>
     if let Some(reason) = log.lines().rev().find_map(exit_reason) {
         // Each layer of k3s escapes the quotes once more.
         let reason = redactor().redact(reason);
-        return Some(
-            reason
-                .split('"')
-                .map(|it| it.trim_end_matches('\\'))
-                .collect::<Vec<_>>()
-                .join("\""),
-        );
+        let parts: Vec<&str> = reason
+            .split('"')
+            .map(|part| part.trim_end_matches('\\'))
+            .collect();
+        return Some(parts.join("\""));
     }
     // A control process is a command such as `ExecStartPre`.
     let (before, exit) = log
@@ -181,11 +184,12 @@ fn latest_exit(log: &str, redactor: impl FnOnce() -> Redactor) -> Option<String>
 /// The message of an error in the format of logrus, klog or a Go panic.
 fn error_message(line: &str) -> Option<&str> {
     let date = line.strip_prefix(['E', 'F']).and_then(|it| it.get(..4));
-    let (_, message) = match date.is_some_and(|it| it.parse::<u16>().is_ok()) {
-        true => line.split_once("] ")?,
-        false if line.starts_with("panic: ") => ("", line),
-        false => line.split_once("level=error msg=")?,
-    };
+    let is_klog = date.is_some_and(|date| date.parse::<u16>().is_ok());
+    if line.starts_with("panic: ") {
+        return Some(line);
+    }
+    let separator = if is_klog { "] " } else { "level=error msg=" };
+    let (_, message) = line.split_once(separator)?;
     Some(message)
 }
 
@@ -196,7 +200,7 @@ pub(in crate::host) async fn log_since(root: &Root, since: Timestamp) -> Option<
             let time = line
                 .strip_prefix("time=\"")
                 .and_then(|it| it.split_once('"'));
-            let time = time.and_then(|it| it.0.parse::<Timestamp>().ok());
+            let time = time.and_then(|(time, _)| time.parse::<Timestamp>().ok());
             time.is_some_and(|it| it.as_second() >= since.as_second())
         };
         let log = child::read_log(&file).ok()?;

@@ -17,9 +17,8 @@ pub(in crate::host) async fn prune_snapshots(root: &Root, bucket: &Bucket<'_>) {
     let k3s = K3sFiles::of(root);
     let scheduled = k3s.merged().text("etcd-snapshot-name");
     let scheduled = format!("{}-", scheduled.as_deref().unwrap_or("etcd-snapshot"));
-    for (name, path) in surplus(&k3s.snapshot_directory(), SNAPSHOTS_RETAINED, |name| {
-        !name.starts_with(&scheduled)
-    }) {
+    let is_on_demand = |name: &str| !name.starts_with(&scheduled);
+    for (name, path) in surplus(&k3s.snapshot_directory(), SNAPSHOTS_RETAINED, is_on_demand) {
         let (Ok(name), Ok(local)) = (name.parse(), fs::metadata(&path)) else {
             continue;
         };
@@ -36,9 +35,8 @@ pub(in crate::host) async fn prune_snapshots(root: &Root, bucket: &Bucket<'_>) {
 
 /// Deletes the oldest of the datastores that restores have set aside.
 pub(in crate::host) fn prune_datastores(root: &Root) {
-    for (_, path) in surplus(&root.path(DATA), DATASTORES_RETAINED, |name| {
-        name.starts_with("etcd-old-")
-    }) {
+    let is_set_aside = |name: &str| name.starts_with("etcd-old-");
+    for (_, path) in surplus(&root.path(DATA), DATASTORES_RETAINED, is_set_aside) {
         if let Err(error) = fs::remove_dir_all(&path) {
             tracing::warn!("cannot prune {}: {error}", path.display());
         }

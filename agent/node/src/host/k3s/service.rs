@@ -126,8 +126,13 @@ impl Service<'_> {
             ));
         }
         let flags = self.with_command_line(files::Settings::default()).await?;
-        overriding_flag(&flags, wanted).map_or(Ok(()), |key| Err(TaskError(format!(
-"{} passes `--{key}`, which the operation must change; move it to k3s's config.yaml", files::UNIT))))
+        let Some(key) = overriding_flag(&flags, wanted) else {
+            return Ok(());
+        };
+        Err(TaskError(format!(
+            "{} passes `--{key}`, which the operation must change; move it to k3s's config.yaml",
+            files::UNIT
+        )))
     }
 
     /// Restarts k3s when it is this server's turn. A k3s that has failed needs no turn, and a suspended one is left alone.
@@ -253,7 +258,7 @@ impl Service<'_> {
             && self.cluster.version().await.is_ok()
     }
 
-    /// Whether a k3s that is not ready has more against it than a recent start or a slow response.
+    /// Whether a k3s that is not ready is failing, rather than only starting or slow to respond.
     pub(in crate::host) async fn is_k3s_failing(&self) -> Result<bool, TaskError> {
         let units = self.units;
         let hangs = units.state(files::UNIT).await? == UnitState::Activating

@@ -104,10 +104,10 @@ pub(in crate::host) fn required_encryption(
     let bootstrap = current_values(&database, &key, <[u8]>::to_vec)?.remove(&b""[..]);
     let bootstrap = bootstrap.ok_or(SnapshotError::ForeignToken)?;
     let (stored_keys, passwords) = decrypt(Token::parse(token).password, &bootstrap)
-        .and_then(|it| {
-            Keys::of_bootstrap(&it)
+        .and_then(|data| {
+            Keys::of_bootstrap(&data)
                 .ok()
-                .zip(Passwords::of_bootstrap(&it).ok())
+                .zip(Passwords::of_bootstrap(&data).ok())
         })
         .ok_or(SnapshotError::Undecryptable)?;
     if passwords.rejects_agent_token(token, &own.agent_token) {
@@ -156,7 +156,7 @@ pub(super) fn current_token_hash(file: &Path) -> io::Result<Option<String>> {
         .for_each(b"key", &mut |number, encoded| {
             if memchr::memmem::find(encoded, b"/bootstrap/").is_some()
                 && let Some(hash) = Revision::decode(encoded)?.key.strip_prefix(b"/bootstrap/")
-                && number.get(17) != Some(&b't')
+                && !is_deletion(number)
             {
                 newest = newest.take().max(Some((number.to_vec(), hash.to_vec())));
             }
@@ -183,18 +183,24 @@ fn current_values<T>(
     summarize: impl Fn(&[u8]) -> T,
 ) -> io::Result<BTreeMap<Vec<u8>, T>> {
     let mut values = BTreeMap::new();
-    // The bucket's keys are revision numbers. That of a deletion has a `t` after its 17 bytes.
     database.for_each(b"key", &mut |number, encoded| {
         let revision = Revision::decode(encoded)?;
         if let Some(name) = revision.key.strip_prefix(prefix.as_bytes()) {
-            match number.get(17) {
-                Some(b't') => values.remove(name),
-                _ => values.insert(name.to_vec(), summarize(&revision.value)),
-            };
+            if is_deletion(number) {
+                values.remove(name);
+            } else {
+                values.insert(name.to_vec(), summarize(&revision.value));
+            }
         }
         Ok(())
     })?;
     Ok(values)
+}
+
+/// The keys of etcd's bucket `key` are revision numbers. That of a deletion is followed by a `t`.
+fn is_deletion(revision_number: &[u8]) -> bool {
+    const REVISION_NUMBER_BYTES: usize = 17;
+    revision_number.get(REVISION_NUMBER_BYTES) == Some(&b't')
 }
 
 /// Decrypts k3s's bootstrap data: `SALT:BASE64(nonce, ciphertext)`, in AES-GCM with a key derived from the password.

@@ -35,12 +35,12 @@ impl Node<'_> {
                 self.0.slots.report().image_sha256,
             ])),
         };
-        if self
+        let is_reopened = self
             .0
             .credentials
             .records()
-            .reopen_enrollment(settings, durable)
-        {
+            .reopen_enrollment(settings, durable);
+        if is_reopened {
             tracing::info!("the enrollment settings have changed; enrolling with the new ones");
         }
     }

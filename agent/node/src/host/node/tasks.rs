@@ -135,7 +135,8 @@ impl Node<'_> {
             }
             Task::WriteSecrets(Secrets::Document(secrets)) => {
                 self.write_secrets(secrets, is_enrolling).await?;
-                // The upkeep is the leader's. A failure is reported, but must not block the add-ons.
+                // Outside an enrollment, this task also does the leader's maintenance.
+                // A failure is reported, but must not block the add-ons.
                 if !is_enrolling {
                     let result = Box::pin(self.cleanup().reconcile_editors()).await;
                     problems.record(HostDuty::EditRole, result);
@@ -249,12 +250,11 @@ impl Node<'_> {
                 options,
                 grace_period_seconds,
             } => {
-                let remaining = drain::with_reasons(
-                    &self
-                        .drain()
-                        .evict(task, node, *options, *grace_period_seconds, log_line)
-                        .await?,
-                );
+                let obstacles = self
+                    .drain()
+                    .evict(task, node, *options, *grace_period_seconds, log_line)
+                    .await?;
+                let remaining = drain::with_reasons(&obstacles);
                 remaining.iter().for_each(|pod| log_line(pod));
                 return Ok(TaskOutput::Evicted { left: remaining });
             }
@@ -383,7 +383,57 @@ impl Node<'_> {
             }
             Task::ClearDatastore(_) => self.0.datastore.join_evidence(operation),
             Task::Reboot { entry, .. } => self.0.slots.evidence(operation, entry),
-            _ => no_evidence(),
+            Task::CheckK3s
+            | Task::StartK3sAgain
+            | Task::CommitDatastore
+            | Task::LeaveCluster
+            | Task::UndoDatastore { .. }
+            | Task::MakeKeys(..)
+            | Task::PromoteKeys { .. }
+            | Task::ReadServerId
+            | Task::StoreBootstrap(..)
+            | Task::DropToken
+            | Task::WriteK3sConfig
+            | Task::StartK3s
+            | Task::RestartK3s
+            | Task::WaitApi
+            | Task::WriteSecrets(..)
+            | Task::WriteDropIns(..)
+            | Task::LetGoOfManifests(..)
+            | Task::FetchProgram(..)
+            | Task::CheckProgram(..)
+            | Task::KeepProgram
+            | Task::ArmRollback { .. }
+            | Task::SwapPrograms(..)
+            | Task::CommitProgram
+            | Task::LookAtAddons(..)
+            | Task::CheckCharts { .. }
+            | Task::ApplyAddon { .. }
+            | Task::EmptyPlatform(..)
+            | Task::DeleteAddon { .. }
+            | Task::EnsureAccount(..)
+            | Task::RequestToken { .. }
+            | Task::SealKubeconfig { .. }
+            | Task::ListAccounts
+            | Task::DeleteAccounts(..)
+            | Task::CollectDiagnostics
+            | Task::Cordon(..)
+            | Task::Evict(..)
+            | Task::PreviewDrain(..)
+            | Task::Drain { .. }
+            | Task::Uncordon(..)
+            | Task::ConfirmGone { .. }
+            | Task::DeleteNode { .. }
+            | Task::ForgetStaleNodes { .. }
+            | Task::StopK3s(..)
+            | Task::SaveSnapshot { .. }
+            | Task::ConfirmSnapshot { .. }
+            | Task::ListBucket(..)
+            | Task::InspectNode
+            | Task::FetchImage(..)
+            | Task::StageSlot { .. }
+            | Task::CheckHealth
+            | Task::Commit { .. } => no_evidence(),
         }
     }
 }

@@ -139,10 +139,9 @@ impl Server {
     }
 
     fn trust(&self, other: &K3sServer) {
-        other
-            .authority
-            .iter()
-            .for_each(|(path, text)| self.write(path, text));
+        for (path, text) in &other.authority {
+            self.write(path, text);
+        }
     }
 
     /// Makes this server a voter. It votes while it has the member's data, and k3s is ready or runs no API server.

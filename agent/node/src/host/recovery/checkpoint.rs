@@ -67,7 +67,9 @@ impl Checkpoint {
     /// Makes the undo decide again.
     pub(super) fn discard_plan(&mut self) {
         if let Some(undo) = &mut self.undo {
-            (undo.plan, undo.is_reverted, undo.is_complete) = (None, false, false);
+            undo.plan = None;
+            undo.is_reverted = false;
+            undo.is_complete = false;
         }
     }
 }

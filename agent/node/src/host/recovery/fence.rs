@@ -131,8 +131,8 @@ impl Fence<'_> {
         if !self.datastore.is_fenced() {
             return None;
         }
-        let pods = match k3s::pods::running(self.root) {
-            Ok(pods) => pods?.into_iter().collect::<Vec<_>>(),
+        let pods: Vec<String> = match k3s::pods::running(self.root) {
+            Ok(pods) => pods?.into_iter().collect(),
             Err(error) => {
                 let message =
                     format!("cannot check for pods on this fenced server: /proc: {error}");

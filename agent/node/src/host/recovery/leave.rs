@@ -99,7 +99,8 @@ pub(super) async fn remove_old_member(
     own: &Member,
     known: &[Member],
 ) -> Result<(), TaskError> {
-    repeat(|| remove(etcd, own, known)).await.map_err(|TaskError(cause)| {
+    let result = repeat(|| remove(etcd, own, known)).await;
+    result.map_err(|TaskError(cause)| {
         TaskError(format!(
             "cannot remove the etcd member {}: {cause}; start k3s on the cluster's other servers, or send node.forget for those \
              that are gone",

@@ -8,7 +8,7 @@ use futures_util::future::join_all;
 use protocol::id::NodeName;
 
 use super::checkpoint::Checkpoints;
-use crate::host::cluster::Cluster;
+use crate::host::cluster::{Cluster, DEFAULT_API_PORT};
 use crate::host::k3s::K3sFiles;
 use crate::host::k3s::datastore::Datastore;
 use crate::host::k3s::etcd::{Etcd, Member, Quorum};
@@ -138,14 +138,9 @@ impl Peers<'_> {
         let token = k3s.token_with(&settings).unwrap_or_default();
         for url in servers {
             if let Ok(server) = Supervisor::remote(&url, &token, "").await {
-                known.extend(
-                    server
-                        .etcd_members()
-                        .await
-                        .into_iter()
-                        .flatten()
-                        .filter(is_other),
-                );
+                if let Ok(members) = server.etcd_members().await {
+                    known.extend(members.into_iter().filter(is_other));
+                }
                 if etcd.is_err()
                     && let Ok(fetched) = server.etcd().await
                 {
@@ -170,9 +165,12 @@ impl Peers<'_> {
         let quorum = quorum
             .await
             .inspect_err(|error| log(&format!("no other server serves the cluster: {error}")));
-        Ok(quorum
-            .ok()
-            .filter(|it| it.members.iter().any(|it| is_other(it) && !it.is_learner)))
+        Ok(quorum.ok().filter(|quorum| {
+            quorum
+                .members
+                .iter()
+                .any(|member| is_other(member) && !member.is_learner)
+        }))
     }
 
     /// The name of another server that would go on serving the cluster after a reset here.
@@ -198,11 +196,12 @@ impl Peers<'_> {
 
     /// Fails if a reset would split the cluster in two.
     pub(super) async fn ensure_no_peer_serves(&self, log: LogSink<'_>) -> Result<(), TaskError> {
-        self.running_peer(log).await?.map_or(Ok(()), |other| {
-            Err(TaskError(format!(
-                "k3s still runs on {other}: stop it there first, disable it and end its pods, or send server.rejoin to repair only this server"
-            )))
-        })
+        let Some(other) = self.running_peer(log).await? else {
+            return Ok(());
+        };
+        Err(TaskError(format!(
+            "k3s still runs on {other}: stop it there first, disable it and end its pods, or send server.rejoin to repair only this server"
+        )))
     }
 
     /// The URLs of k3s on the other members.
@@ -212,7 +211,7 @@ impl Peers<'_> {
             .k3s
             .supervisor_port()
             .or_else(configured)
-            .unwrap_or(6443);
+            .unwrap_or(DEFAULT_API_PORT);
         let others = members.iter().filter(|it| !it.is_of(self.name));
         others.filter_map(|it| it.server_url(port)).collect()
     }

@@ -78,7 +78,8 @@ impl Rejoin<'_> {
             && let Some(member) = own_of(&home.members)
         {
             // The cluster that the server leaves would keep counting its vote. One that a restore has replaced does not matter.
-            (servers, changes_cluster) = (self.peers.server_urls(&home.members), true);
+            servers = self.peers.server_urls(&home.members);
+            changes_cluster = true;
             Some((own_etcd, member, home.members))
         } else {
             None
@@ -87,10 +88,12 @@ impl Rejoin<'_> {
         let mut checkpoint = self.checkpoints.record(operation).await?;
         // A repeated attempt no longer finds the member that it has removed.
         if old.is_some() || !checkpoint.left_etcd {
-            (checkpoint.servers, checkpoint.changes_cluster) = (servers, changes_cluster);
+            checkpoint.servers = servers;
+            checkpoint.changes_cluster = changes_cluster;
         }
         checkpoint.left_etcd |= old.is_some();
-        (checkpoint.join, checkpoint.members) = (Some(plan), members);
+        checkpoint.join = Some(plan);
+        checkpoint.members = members;
         checkpoint.members.retain(|it| !it.is_of(self.name));
         self.checkpoints.store(&checkpoint)?;
         // The member is removed before k3s stops, because a cluster of two needs its vote for that.
@@ -189,13 +192,15 @@ impl Rejoin<'_> {
         let is_disabled = target.plan.disables_servicelb == Some(true);
         own.set("disable", if is_disabled { "servicelb" } else { "" });
         own.set(ENCRYPTION, target.plan.encrypts_secrets);
-        match differences(&self.service.with_command_line(own).await?, &cluster.fields).join(", ") {
-            found if found.is_empty() => Ok(target),
-            found => Err(TaskError(format!(
-                "k3s would refuse to join {}, because {found}; change this server's k3s configuration",
-                mask_url(url)
-            ))),
+        let own = self.service.with_command_line(own).await?;
+        let found = differences(&own, &cluster.fields).join(", ");
+        if found.is_empty() {
+            return Ok(target);
         }
+        Err(TaskError(format!(
+            "k3s would refuse to join {}, because {found}; change this server's k3s configuration",
+            mask_url(url)
+        )))
     }
 
     fn join_token(&self, params: &ServerRejoinParams) -> Result<Zeroizing<String>, TaskError> {

@@ -44,7 +44,7 @@ impl Undo<'_> {
         cause: &str,
         log: LogSink<'_>,
     ) -> Result<TaskOutput, TaskError> {
-        // It is of no more use, and may have filled the disk.
+        // The downloaded snapshot is of no more use, and may have filled the disk.
         self.datastore.discard_fetched();
         let checkpoint = self.checkpoints.stored()?;
         Ok(match checkpoint.filter(|it| it.operation == *operation) {
@@ -139,10 +139,11 @@ impl Undo<'_> {
         let commits = if checkpoint.is_undone() {
             works
         } else {
-            resolve(Situation {
+            let situation = Situation {
                 works,
                 ..self.situation(&checkpoint).await?
-            }) == Resolution::Commit
+            };
+            resolve(situation) == Resolution::Commit
         };
         if commits {
             self.units.enable(k3s::UNIT).await?;
@@ -179,11 +180,12 @@ impl Undo<'_> {
             self.checkpoints.store(checkpoint)
         };
         // An earlier agent version did not consider the other servers. Its plan stands only once files have moved.
+        let is_unfinished = checkpoint
+            .undo
+            .as_ref()
+            .is_some_and(|undo| !undo.is_reverted && !undo.is_complete);
         if checkpoint.resolution().is_none()
-            && checkpoint
-                .undo
-                .as_ref()
-                .is_some_and(|it| !it.is_reverted && !it.is_complete)
+            && is_unfinished
             && !self
                 .datastore
                 .has_rejected_credentials(&checkpoint.operation)
@@ -231,9 +233,11 @@ impl Undo<'_> {
             crash_point!("undo.complete");
         }
         let changed = self.k3s.rejected_config(&checkpoint.operation).join(", ");
-        plan.remarks.extend((!changed.is_empty()).then(|| {
-            format!("changes to k3s's configuration are reverted, and kept in {changed}")
-        }));
+        if !changed.is_empty() {
+            plan.remarks.push(format!(
+                "changes to k3s's configuration are reverted, and kept in {changed}"
+            ));
+        }
         Ok(Undone {
             cause: progress.cause,
             datastore: plan.outcome(),

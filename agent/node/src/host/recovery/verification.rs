@@ -56,10 +56,14 @@ impl Verification<'_> {
         let state = self.units.state(k3s::UNIT).await?;
         let invocation = self.service.k3s_invocation().await?;
         Ok(TaskOutput::K3sChecked(Box::new(K3sStatus {
-            cluster: cluster.and_then(|cluster| match (before == invocation, state) {
-                (true, UnitState::Active) => Ok(cluster),
-                (true, _) => Err("its unit is not active".to_owned()),
-                (false, _) => Err("k3s restarted during the check".to_owned()),
+            cluster: cluster.and_then(|cluster| {
+                if before != invocation {
+                    Err("k3s restarted during the check".to_owned())
+                } else if state == UnitState::Active {
+                    Ok(cluster)
+                } else {
+                    Err("its unit is not active".to_owned())
+                }
             }),
             invocation,
             is_running: self.service.is_k3s_running().await?,
@@ -86,12 +90,10 @@ impl Verification<'_> {
             let flags = settings.of_component(component);
             if is_started && flags.switch("leader-elect") != Some(false) {
                 let name = flags.text("leader-elect-resource-name");
-                leases.push((
-                    component,
-                    cluster
-                        .renewal(name.as_deref().unwrap_or(component))
-                        .await?,
-                ));
+                let renewal = cluster
+                    .renewal(name.as_deref().unwrap_or(component))
+                    .await?;
+                leases.push((component, renewal));
             }
         }
         let kubelet = if settings.is_on("disable-agent") {
@@ -114,10 +116,12 @@ impl Verification<'_> {
     ) -> Result<TaskOutput, TaskError> {
         self.checkpoints.commit_datastore()?;
         let mut findings = if self.datastore.was_reset_by(operation) {
-            let failure = self.fence.announce_restore().await.err();
-            failure.map(|TaskError(cause)| {
-                format!("the other servers are not fenced, so disable k3s on them and end their pods: {cause:.200}")
-            }).into_iter().collect::<Vec<_>>()
+            match self.fence.announce_restore().await {
+                Ok(()) => Vec::new(),
+                Err(TaskError(cause)) => vec![format!(
+                    "the other servers are not fenced, so disable k3s on them and end their pods: {cause:.200}"
+                )],
+            }
         } else {
             self.saved_nodes.complete().await
         };
@@ -143,7 +147,7 @@ impl Verification<'_> {
         self.problems.set(
             &kinds::HOUSEKEEPING_FAILED,
             "cannot store the cluster's servers",
-            failure.map(|it| it.0),
+            failure.map(|TaskError(cause)| cause),
         );
     }
 

@@ -7,6 +7,7 @@ use std::fs::{self, OpenOptions};
 use std::io::{self, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 use agent_core::journal::{StepRecord, Work};
 use agent_core::limits::{OPERATION_LOG_BYTES_MAX, OPERATION_LOGS_BYTES_MAX};
@@ -94,21 +95,33 @@ fn shorten(file: &Path) -> io::Result<()> {
     replace(file, 0o600, complete_lines, Durability::ProgramEnd)
 }
 
+/// A log file. The order of the fields sorts the oldest first.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct LogFile {
+    modified: SystemTime,
+    bytes: usize,
+    path: PathBuf,
+}
+
 fn drop_oldest(directory: &Path) -> io::Result<()> {
     let mut logs = Vec::new();
     for entry in fs::read_dir(directory)? {
         let entry = entry?;
         let metadata = entry.metadata()?;
-        logs.push((metadata.modified()?, bytes(&metadata), entry.path()));
+        logs.push(LogFile {
+            modified: metadata.modified()?,
+            bytes: bytes(&metadata),
+            path: entry.path(),
+        });
     }
     logs.sort();
-    let mut total: usize = logs.iter().map(|(_, bytes, _)| bytes).sum();
-    for (_, bytes, log) in logs {
+    let mut total: usize = logs.iter().map(|log| log.bytes).sum();
+    for log in logs {
         if total <= OPERATION_LOGS_BYTES_MAX {
             break;
         }
-        fs::remove_file(log)?;
-        total -= bytes;
+        fs::remove_file(log.path)?;
+        total -= log.bytes;
     }
     Ok(())
 }

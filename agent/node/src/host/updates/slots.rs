@@ -312,12 +312,10 @@ impl Slots {
             self.copy(image, &path)?;
         }
         for other in self.inactive_images()? {
-            let is_needed = [keep, &image.entry].iter().any(|it| {
-                other
-                    .path
-                    .file_name()
-                    .is_some_and(|name| is_named(name, it))
-            });
+            let is_needed = other
+                .path
+                .file_name()
+                .is_some_and(|name| is_named(name, keep) || is_named(name, &image.entry));
             if !is_needed {
                 fs::remove_file(&other.path).map_err(io_error(&other.path, "removing it"))?;
             }

@@ -92,7 +92,7 @@ impl Datastore {
     pub(in crate::host) fn save_credentials(&self, operation: &OperationId) -> Result<()> {
         for name in CREDENTIALS.into_iter().chain(["token"]) {
             let current = self.at(name);
-            let saved = before(&self.at(name), operation);
+            let saved = before(&current, operation);
             if current.exists() && !saved.exists() {
                 copy(&current, &saved)?;
             }
@@ -148,7 +148,7 @@ impl Datastore {
         }
         let put_back_copy = |name| {
             let current = self.at(name);
-            let saved = before(&self.at(name), operation);
+            let saved = before(&current, operation);
             // Without a copy, the file is either untouched or belongs to the rejected datastore.
             if saved.exists() || is_replaced {
                 reject(&current, operation)?;
@@ -238,9 +238,11 @@ fn rename(path: &Path, target: &Path) -> Result<()> {
 }
 
 fn rename_within(directory: &Path, name: &str, target: &str) -> Result<()> {
-    match directory.join(name) {
-        path if path.exists() => rename(&path, &directory.join(target)),
-        _ => Ok(()),
+    let path = directory.join(name);
+    if path.exists() {
+        rename(&path, &directory.join(target))
+    } else {
+        Ok(())
     }
 }
 

@@ -14,6 +14,8 @@ use crate::host::scratch::ScratchFile;
 
 /// A snapshot ends with the SHA-256 of its content.
 const HASH_BYTES: usize = 32;
+/// The content before the hash is a multiple of this.
+const SECTOR_BYTES: u64 = 512;
 const ZIP_MAGIC: [u8; 4] = *b"PK\x03\x04";
 
 /// Where the downloaded and the unpacked copy of a snapshot go.
@@ -57,7 +59,7 @@ impl SnapshotFile {
         let size = reader.metadata().map_err(read_error)?.len();
         let pages = size
             .checked_sub(HASH_BYTES as u64)
-            .filter(|pages| *pages > 0 && pages % 512 == 0);
+            .filter(|pages| *pages > 0 && pages % SECTOR_BYTES == 0);
         let pages = pages.ok_or_else(|| self.corrupt("it does not end with a hash"))?;
         reader.rewind().map_err(read_error)?;
         let mut hash = Sha256::new();

@@ -127,7 +127,7 @@ pub(super) fn with_setting(text: &str, key: &str, value: Value) -> String {
     let mut expected = parse(text);
     let is_new = expected.insert(key.to_owned(), value).is_none();
     let has_key = |line: &str| {
-        let name = line.split_once(':').map(|it| it.0.trim_end());
+        let name = line.split_once(':').map(|(name, _)| name.trim_end());
         name.is_some_and(|it| it.trim_matches(['"', '\'']) == key)
     };
     let lines = text.split_inclusive('\n');
@@ -135,7 +135,9 @@ pub(super) fn with_setting(text: &str, key: &str, value: Value) -> String {
         .map(|it| if has_key(it) { &line } else { it })
         .collect();
     if is_new {
-        edited.extend((!edited.is_empty() && !edited.ends_with('\n')).then_some('\n'));
+        if !edited.is_empty() && !edited.ends_with('\n') {
+            edited.push('\n');
+        }
         edited.push_str(&line);
     }
     if parse(&edited) == expected {

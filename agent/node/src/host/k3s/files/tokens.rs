@@ -16,6 +16,9 @@ const TOKEN_FILE: &str = "/var/lib/rancher/k3s/server/token";
 pub(in crate::host) const OUTDATED_TOKEN: &str = "k3s would not start with the `token` in its configuration, which was rotated; \
                                                   set it to the one in /var/lib/rancher/k3s/server/token and restart k3s";
 
+/// The length of a SHA-256 hash in hexadecimal.
+const CA_HASH_CHARS: usize = 64;
+
 /// The parts of `K10<hash>::<user>:<password>`, or a bare password.
 #[derive(Debug, PartialEq, Eq)]
 pub(in crate::host) struct Token<'a> {
@@ -35,7 +38,9 @@ impl<'a> Token<'a> {
         {
             Some((hash, login)) => (
                 Some(hash).filter(|it| !it.is_empty()),
-                login.split_once(':').map_or(login, |it| it.1),
+                login
+                    .split_once(':')
+                    .map_or(login, |(_, password)| password),
             ),
             None => (None, token),
         };
@@ -48,8 +53,8 @@ impl<'a> Token<'a> {
             None => !token.is_empty(),
             Some(rest) => {
                 let (hash, login) = rest.split_once("::").unwrap_or(("", rest));
-                let password = login.split_once(':').map(|it| it.1);
-                matches!(hash.len(), 0 | 64) && password.is_some_and(|it| !it.is_empty())
+                let password = login.split_once(':').map(|(_, password)| password);
+                matches!(hash.len(), 0 | CA_HASH_CHARS) && password.is_some_and(|it| !it.is_empty())
             }
         };
         is_valid.then_some(()).ok_or(InvalidToken(name))
@@ -109,15 +114,14 @@ impl K3sFiles {
         let new = Token::parse(token);
         let current = self.token_in(&self.merged(), "token");
         let current = current.as_deref().map(|it| Token::parse(it));
-        if current.is_some_and(|it| it == new || (it.password, it.ca_hash) == (new.password, None))
-        {
+        let is_equivalent = |current: Token<'_>| {
+            current == new || (current.password == new.password && current.ca_hash.is_none())
+        };
+        if current.is_some_and(is_equivalent) {
             return Ok(false);
         }
-        match self
-            .merged()
-            .text("token-file")
-            .and(self.source_of("token-file"))
-        {
+        let token_file = self.merged().text("token-file");
+        match token_file.and(self.source_of("token-file")) {
             Some(path) => Err(K3sFileError::Overridden {
                 path,
                 key: "token-file",

@@ -60,8 +60,9 @@ impl K3sFiles {
     pub(in crate::host) fn config_files(&self) -> Result<ConfigFiles, K3sFileError> {
         // An undo removes the drop-ins that are not in this copy, so a failed listing must not count as an empty one.
         let drop_ins = self.0.path(DROP_INS);
-        if let Err(error) =
-            fs::read_dir(&drop_ins).and_then(|mut it| it.try_for_each(|entry| entry.map(drop)))
+        let listing = fs::read_dir(&drop_ins)
+            .and_then(|mut entries| entries.try_for_each(|entry| entry.map(drop)));
+        if let Err(error) = listing
             && error.kind() != io::ErrorKind::NotFound
         {
             return Err(io_error(&drop_ins)(error));
@@ -99,8 +100,14 @@ impl K3sFiles {
         if let Ok(RunningConfig { files: earlier, .. }) = read_json(&record) {
             files.0.retain(|path, text| {
                 let modified = fs::metadata(self.0.path(path)).and_then(|it| it.modified());
-                modified.is_ok_and(|it| it <= started_at)
-                    || earlier.0.get(path).map(|it| text.clone_from(it)).is_some()
+                if modified.is_ok_and(|modified| modified <= started_at) {
+                    return true;
+                }
+                let Some(earlier_text) = earlier.0.get(path) else {
+                    return false;
+                };
+                text.clone_from(earlier_text);
+                true
             });
         }
         let invocation = invocation.to_owned();
@@ -191,9 +198,13 @@ fn read_json<T: DeserializeOwned>(file: &Path) -> Result<T, K3sFileError> {
     serde_json::from_slice(&text).map_err(|_| io_error(file)(io::ErrorKind::InvalidData.into()))
 }
 
-fn write_json(file: &Path, value: &impl Serialize, lasts: Durability) -> Result<(), K3sFileError> {
+fn write_json(
+    file: &Path,
+    value: &impl Serialize,
+    durability: Durability,
+) -> Result<(), K3sFileError> {
     let text = serde_json::to_vec(value).map_err(|error| io_error(file)(error.into()))?;
-    write(file, &Zeroizing::new(text), lasts)
+    write(file, &Zeroizing::new(text), durability)
 }
 
 #[cfg(test)]

@@ -7,7 +7,9 @@ use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
-const MAGIC_AND_VERSION: (u32, u32) = (0xED0C_DAED, 2);
+const MAGIC: u32 = 0xED0C_DAED;
+const VERSION: u32 = 2;
+const PAGE_BYTES_MIN: u32 = 512;
 /// The size of a page's header, of each of its elements, and of a bucket's header.
 const HEADER_BYTES: usize = 16;
 const BRANCH: u16 = 1;
@@ -16,6 +18,46 @@ const LEAF: u16 = 2;
 const PAGE_BYTES_MAX: u64 = 256 << 20;
 
 type Visitor<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> io::Result<()>;
+
+// The offsets of the fields in a page's header.
+const PAGE_KIND_AT: usize = 8;
+const ELEMENT_COUNT_AT: usize = 10;
+const OVERFLOW_PAGES_AT: usize = 12;
+// The offsets of the fields in an element of a branch or a leaf.
+const CHILD_PAGE_AT: usize = 8;
+const ENTRY_OFFSET_AT: usize = 4;
+const KEY_BYTES_AT: usize = 8;
+const VALUE_BYTES_AT: usize = 12;
+
+/// A meta page, which describes one transaction. The order of the fields makes the later transaction the greater.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Meta {
+    transaction: u64,
+    root: u64,
+    page_bytes: u32,
+}
+
+impl Meta {
+    const BYTES: usize = 80;
+    const MAGIC_AT: usize = 16;
+    const VERSION_AT: usize = 20;
+    const PAGE_BYTES_AT: usize = 24;
+    const ROOT_AT: usize = 32;
+    const TRANSACTION_AT: usize = 64;
+
+    fn read(file: &File, offset: u64) -> io::Result<Self> {
+        let mut page = [0; Self::BYTES];
+        file.read_exact_at(&mut page, offset)?;
+        if u32_at(&page, Self::MAGIC_AT)? != MAGIC || u32_at(&page, Self::VERSION_AT)? != VERSION {
+            return Err(invalid("it is not an etcd database"));
+        }
+        Ok(Self {
+            transaction: u64_at(&page, Self::TRANSACTION_AT)?,
+            root: u64_at(&page, Self::ROOT_AT)?,
+            page_bytes: u32_at(&page, Self::PAGE_BYTES_AT)?,
+        })
+    }
+}
 
 pub(super) struct Database {
     file: File,
@@ -31,18 +73,12 @@ impl Database {
 
     pub(super) fn of(file: File) -> io::Result<Self> {
         // The first two pages describe the last two transactions.
-        let meta = |offset| {
-            let mut page = [0; 80];
-            file.read_exact_at(&mut page, offset)?;
-            if (u32_at(&page, 16)?, u32_at(&page, 20)?) == MAGIC_AND_VERSION {
-                Ok((u64_at(&page, 64)?, u64_at(&page, 32)?, u32_at(&page, 24)?))
-            } else {
-                Err(invalid("it is not an etcd database"))
-            }
-        };
-        let first = meta(0)?;
-        let (_transaction, root, page_bytes) = first.max(meta(first.2.into())?);
-        if page_bytes < 512 {
+        let first = Meta::read(&file, 0)?;
+        let second = Meta::read(&file, first.page_bytes.into())?;
+        let Meta {
+            root, page_bytes, ..
+        } = first.max(second);
+        if page_bytes < PAGE_BYTES_MIN {
             return Err(invalid("its page size is invalid"));
         }
         Ok(Self {
@@ -86,7 +122,7 @@ impl Database {
             let offset = id.saturating_mul(self.page_bytes);
             let mut header = [0; HEADER_BYTES];
             self.file.read_exact_at(&mut header, offset)?;
-            let size = (u64::from(u32_at(&header, 12)?) + 1) * self.page_bytes;
+            let size = (u64::from(u32_at(&header, OVERFLOW_PAGES_AT)?) + 1) * self.page_bytes;
             if size > unread.min(PAGE_BYTES_MAX) {
                 return Err(invalid("its pages do not form a tree"));
             }
@@ -105,16 +141,19 @@ impl Database {
 
 /// Visits the entries of a leaf, or returns the children of a branch.
 fn visit_page(page: &[u8], visit: Visitor<'_>) -> io::Result<Vec<u64>> {
-    let [kind, count] = [8, 10].map(|at| array_at(page, at).map(u16::from_le_bytes));
-    let elements = (1..=usize::from(count?)).map(|index| index * HEADER_BYTES);
-    match kind? {
-        BRANCH => elements.map(|at| u64_at(page, at + 8)).collect(),
+    let kind = u16::from_le_bytes(array_at(page, PAGE_KIND_AT)?);
+    let count = u16::from_le_bytes(array_at(page, ELEMENT_COUNT_AT)?);
+    let elements = (1..=usize::from(count)).map(|index| index * HEADER_BYTES);
+    match kind {
+        BRANCH => elements
+            .map(|at| u64_at(page, at + CHILD_PAGE_AT))
+            .collect(),
         LEAF => {
             for at in elements {
                 let field = |offset| u32_at(page, at + offset).map(|it| it as usize);
-                let start = at + field(4)?;
-                let key_bytes = field(8)?;
-                let entry = slice_at(page, start, key_bytes + field(12)?)?;
+                let start = at + field(ENTRY_OFFSET_AT)?;
+                let key_bytes = field(KEY_BYTES_AT)?;
+                let entry = slice_at(page, start, key_bytes + field(VALUE_BYTES_AT)?)?;
                 let (key, value) = entry.split_at(key_bytes);
                 visit(key, value)?;
             }

@@ -14,6 +14,15 @@ use crate::host::task::{LogSink, TaskError, file_error};
 /// The lines of k3s's log that go into the log of the failed operation.
 const LOG_LINES: usize = 30;
 
+/// The response of the cluster that the server has left. The default means that none of its servers responded.
+#[derive(Default)]
+struct PreviousCluster {
+    /// The URL of a server that accepts the previous token.
+    server: Option<String>,
+    /// Whether the cluster has an etcd member of this node, if that is known.
+    is_member: Option<bool>,
+}
+
 impl Undo<'_> {
     /// Changes no datastore, but removes the new etcd member if the decision depends on that.
     pub(super) async fn plan_undo(
@@ -43,10 +52,10 @@ impl Undo<'_> {
             };
             remarks.extend(obstacle);
         }
-        let (server, is_member) = if checkpoint.left_etcd {
+        let PreviousCluster { server, is_member } = if checkpoint.left_etcd {
             self.find_previous_cluster(checkpoint).await?
         } else {
-            (None, None)
+            PreviousCluster::default()
         };
         situation.lost_membership &= is_replaced || is_member != Some(true);
 
@@ -63,10 +72,10 @@ impl Undo<'_> {
         match resolution {
             Resolution::Revert if is_replaced => {
                 plan.reversal = Reversal::Restored;
-                let operation = &checkpoint.operation;
-                let directory = k3s::SERVER;
                 plan.remarks.push(format!(
-                    "the rejected data is kept as *-rejected-{operation} in {directory}"
+                    "the rejected data is kept as *-rejected-{} in {}",
+                    checkpoint.operation,
+                    k3s::SERVER
                 ));
             }
             Resolution::Revert => {
@@ -154,11 +163,10 @@ impl Undo<'_> {
         })
     }
 
-    /// A server that accepts the previous token, and whether its cluster has a member of this node.
     async fn find_previous_cluster(
         &self,
         checkpoint: &Checkpoint,
-    ) -> Result<(Option<String>, Option<bool>), TaskError> {
+    ) -> Result<PreviousCluster, TaskError> {
         let k3s = self.k3s;
         let settings = k3s.config_before(&checkpoint.operation)?.settings();
         let settings = self.service.with_command_line(settings).await?;
@@ -172,9 +180,12 @@ impl Undo<'_> {
                 && server.bootstrap().await.is_ok()
             {
                 let member = server.etcd_member(self.name).await;
-                return Ok((Some(url), member.ok().map(|it| it.is_some())));
+                return Ok(PreviousCluster {
+                    server: Some(url),
+                    is_member: member.ok().map(|member| member.is_some()),
+                });
             }
         }
-        Ok((None, None))
+        Ok(PreviousCluster::default())
     }
 }

@@ -58,7 +58,8 @@ pub(in crate::host) fn save_etc(root: &Root) -> Result<(), SlotError> {
     if !has_overlay(root) {
         return Ok(());
     }
-    let [path, marker] = [SCRIPT, MARKER].map(|it| root.path(it));
+    let path = root.path(SCRIPT);
+    let marker = root.path(MARKER);
     if !marker.exists() {
         if path.exists() {
             let remedy = "/etc was reset and not restored; run this file, or delete it to keep /etc as it is";
@@ -440,7 +441,7 @@ mod tests {
     // rule OP-6
     #[test]
     fn hook_restores_local_cas_but_not_those_of_the_image() {
-        let pem = |name: &str| local_ca::pem(name.as_bytes());
+        let pem = |name: &str| crate::host::support::certificate_pem(name.as_bytes());
         let broken = "-----BEGIN CERTIFICATE-----\n*\n-----END CERTIFICATE-----\n";
         let bundle = [
             pem("public"),

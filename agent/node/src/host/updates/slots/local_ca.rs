@@ -9,13 +9,12 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use agent_drive::files::Root;
-use base64::Engine as _;
-use base64::prelude::BASE64_STANDARD;
 use protocol::hash::Sha256Hex;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 
 use super::{SlotError, io_error};
+use crate::host::support::certificate_pem;
 
 /// Relative to `/etc`.
 pub(super) const STORE: &str = "ssl/certs";
@@ -37,7 +36,7 @@ pub(super) fn files(
     }
     let file = |der: &Vec<u8>| {
         let hash = Sha256Hex::of(der).to_string();
-        (format!("local-ca-{hash:.16}.pem"), pem(der))
+        (format!("local-ca-{hash:.16}.pem"), certificate_pem(der))
     };
     Ok(trusted.difference(&shipped).map(file).collect())
 }
@@ -63,13 +62,4 @@ fn read_file(path: &Path, certificates: &mut BTreeSet<Vec<u8>>) -> Result<(), Sl
         certificates.extend(sections.flatten().map(|it| it.to_vec()));
     }
     Ok(())
-}
-
-pub(super) fn pem(der: &[u8]) -> String {
-    let mut pem = "-----BEGIN CERTIFICATE-----\n".to_owned();
-    for line in der.chunks(48) {
-        BASE64_STANDARD.encode_string(line, &mut pem);
-        pem.push('\n');
-    }
-    pem + "-----END CERTIFICATE-----\n"
 }
