@@ -291,10 +291,11 @@ pub fn without_token(text: &str) -> Result<String, ConfigError> {
         Ok(remaining) => remaining == expected,
         Err(_) => expected.is_empty(),
     };
-    edits.find(is_correct).ok_or(ConfigError::Value {
-            key: TOKEN,
-            why: "it must be on its own line, as `enrollment_token: …`, so that it can be removed after use",
-        })
+    let unremovable = ConfigError::Value {
+        key: TOKEN,
+        why: "it must be on its own line, as `enrollment_token: …`, so that it can be removed after use",
+    };
+    edits.find(is_correct).ok_or(unremovable)
 }
 
 /// Block style: removes the token's line and the more deeply indented lines after it.

@@ -72,12 +72,18 @@ pub(super) fn exposed_secrets(root: &Root) -> Vec<String> {
     let files = EnvironmentFiles::read(root);
     let mut warnings = Vec::new();
     if let Some(names) = secret_names(&files.shared) {
-        warnings.push(format!("{SHARED} has {names}, and PAM exports that file to every login; move secrets to {PRIVATE} (mode 600), and change them"));
+        warnings.push(format!(
+            "{SHARED} has {names}, and PAM exports that file to every login; \
+             move secrets to {PRIVATE} (mode 600), and change them"
+        ));
     }
     if let Some(names) = files.private.as_ref().ok().and_then(secret_names)
         && fs::metadata(root.path(PRIVATE)).is_ok_and(|it| it.mode() & 0o004 != 0)
     {
-        warnings.push(format!("{PRIVATE} has {names}, and is world-readable; run `chmod 600 {PRIVATE}`, and change its secrets"));
+        warnings.push(format!(
+            "{PRIVATE} has {names}, and is world-readable; run `chmod 600 {PRIVATE}`, \
+             and change its secrets"
+        ));
     }
     warnings
 }

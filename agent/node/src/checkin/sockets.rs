@@ -30,9 +30,9 @@ pub(super) fn streams_in_use(root: &Root, streams: &[TrackedStream]) -> Vec<u64>
         }
     }
     // UDP clients share the listening socket, so only the backend's side is visible.
-    let is_in_use = |it: &&TrackedStream| {
-        peers.contains(&(it.backend, it.is_udp))
-            && (it.is_udp || local_ports.contains(&(it.port, false)))
+    let is_in_use = |stream: &&TrackedStream| {
+        peers.contains(&(stream.backend, stream.is_udp))
+            && (stream.is_udp || local_ports.contains(&(stream.port, false)))
     };
     streams.iter().filter(is_in_use).map(|it| it.id).collect()
 }

@@ -45,8 +45,8 @@ impl Host<'_> {
     /// Follows a link. A file that cannot be read is an error, because the daemon would lose its settings.
     pub(super) fn read_local_settings(&self, name: &str) -> io::Result<Option<FileState>> {
         let path = self.path(name);
-        let content = fs::metadata(&path).and_then(|it| {
-            if it.len() > FILE_BYTES_MAX {
+        let content = fs::metadata(&path).and_then(|metadata| {
+            if metadata.len() > FILE_BYTES_MAX {
                 Err(io::Error::other("larger than 1 MiB"))
             } else {
                 read_regular_file(&path)

@@ -150,9 +150,9 @@ impl Rbac {
             "Role" => self
                 .roles
                 .iter()
-                .find(|it| {
-                    it.name_any() == role.name
-                        && it.metadata.namespace.as_deref() == Some(namespace)
+                .find(|candidate| {
+                    candidate.name_any() == role.name
+                        && candidate.metadata.namespace.as_deref() == Some(namespace)
                 })
                 .map(|it| &it.rules),
             _ => self

@@ -41,10 +41,10 @@ impl Cluster {
         let deployments: Vec<Deployment> =
             self.list(&self.namespaced(KUBE_SYSTEM).await?, "").await?;
         let unavailable = deployments.iter().filter(|it| !is_available(it));
-        findings.extend(unavailable.map(|it| {
+        findings.extend(unavailable.map(|deployment| {
             format!(
                 "Deployment {KUBE_SYSTEM}/{} is not available",
-                it.name_any()
+                deployment.name_any()
             )
         }));
         Ok(findings)

@@ -216,8 +216,9 @@ pub(super) fn empty_object(kind: ObjectKind, name: &str) -> DynamicObject {
 
 /// The API server's record of the agents' applies.
 pub(super) fn own_apply(object: &DynamicObject) -> Option<&ManagedFieldsEntry> {
-    object.managed_fields().iter().find(|it| {
-        it.manager.as_deref() == Some(FIELD_MANAGER) && it.operation.as_deref() == Some("Apply")
+    object.managed_fields().iter().find(|entry| {
+        entry.manager.as_deref() == Some(FIELD_MANAGER)
+            && entry.operation.as_deref() == Some("Apply")
     })
 }
 
@@ -235,8 +236,8 @@ fn is_from_controller(object: &DynamicObject, key: &str, value: &str) -> bool {
             .manager
             .as_ref()
             .is_some_and(|name| !name.starts_with("kubectl"))
-            && entries.iter().any(|it| {
-                it.manager == entry.manager && it.subresource.as_deref() == Some("status")
+            && entries.iter().any(|other| {
+                other.manager == entry.manager && other.subresource.as_deref() == Some("status")
             })
     });
     let mut owned = controllers.filter_map(|entry| entry.fields_v1.as_ref()?.0.get("f:metadata"));

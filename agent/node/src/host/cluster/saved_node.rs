@@ -101,13 +101,19 @@ impl SavedNode {
             && annotations.is_empty()
             && added.is_empty()
             && unschedulable == spec.unschedulable;
-        (!is_complete).then(|| {
-            json!({
-                // The list of taints is replaced as a whole.
-                "metadata": {"resourceVersion": node.resource_version(), "labels": labels, "annotations": annotations},
-                "spec": {"taints": current.iter().chain(added).collect::<Vec<_>>(), "unschedulable": unschedulable},
-            })
-        })
+        if is_complete {
+            return None;
+        }
+        // The list of taints is replaced as a whole.
+        let taints: Vec<&Taint> = current.iter().chain(added).collect();
+        Some(json!({
+            "metadata": {
+                "resourceVersion": node.resource_version(),
+                "labels": labels,
+                "annotations": annotations,
+            },
+            "spec": {"taints": taints, "unschedulable": unschedulable},
+        }))
     }
 
     /// The labels and taints as kubectl takes them, without those that Kubernetes and k3s set on every Node.

@@ -253,7 +253,7 @@ mod tests {
         let changes = SWITCHES
             .iter()
             .map(|it| (it.0, "true"))
-            .chain(TEXTS.iter().map(|it| (it.0, "other")))
+            .chain(TEXTS.iter().map(|it| (it.key, "other")))
             .chain([
                 ("disable", "traefik,servicelb"),
                 ("cluster-cidr", "10.42.0.0/16,fd00:42::/56"),

@@ -392,10 +392,12 @@ StandardOutput=append:{}
 
     /// The installed units of resets.
     pub(in crate::host) fn reset_units(&self) -> Vec<String> {
-        let units = leftovers(&self.0).into_iter().filter_map(|it| match it {
-            Leftover::Unit(path) => Some(path.file_name()?.to_str()?.to_owned()),
-            _ => None,
-        });
+        let units = leftovers(&self.0)
+            .into_iter()
+            .filter_map(|leftover| match leftover {
+                Leftover::Unit(path) => Some(path.file_name()?.to_str()?.to_owned()),
+                _ => None,
+            });
         units
             .filter(|name| name.starts_with(RESET_UNIT_PREFIX))
             .collect()
@@ -463,9 +465,9 @@ fn launch_lines(binary: &Path, k3s: &Launch, arguments: &[&str]) -> String {
         .skip_while(|it| *it != "server")
         .skip(1);
     // k3s rejects a flag that is given in both of its forms.
-    let flags = flags.map(|it| match it.split('=').next() {
-        Some("-s") => it.replacen("-s", "--server", 1),
-        _ => it.clone(),
+    let flags = flags.map(|flag| match flag.split('=').next() {
+        Some("-s") => flag.replacen("-s", "--server", 1),
+        _ => flag.clone(),
     });
     let words = flags.chain(arguments.iter().map(|it| it.replace('$', "$$")));
     let words: Vec<_> = words.map(|it| quote_for_unit(&it)).collect();

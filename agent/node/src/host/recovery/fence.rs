@@ -115,14 +115,16 @@ impl Fence<'_> {
                 Decision::Report => {}
             }
         }
-        let is_serving = self.service.is_k3s_ready().await;
-        Ok(is_serving.then(|| {
-            kinds::CLUSTER_REPLACED.with(format!(
-                "k3s runs a cluster that a restore has replaced: {0} serves another copy of it; send server.rejoin to this server, \
-                 which discards what was written here, or to {0} to keep this copy",
-                copy.node
-            ))
-        }))
+        if !self.service.is_k3s_ready().await {
+            return Ok(None);
+        }
+        let message = format!(
+            "k3s runs a cluster that a restore has replaced: {0} serves another copy of it; \
+             send server.rejoin to this server, which discards what was written here, \
+             or to {0} to keep this copy",
+            copy.node
+        );
+        Ok(Some(kinds::CLUSTER_REPLACED.with(message)))
     }
 
     /// The agent does not end them, because it cannot know whether they have work to finish.
@@ -148,9 +150,11 @@ impl Fence<'_> {
                 count - NAMED_MAX
             ),
         };
-        Some(kinds::FENCED_WITH_PODS.with(format!(
-            "pods still run on this fenced server{names}, and the restored cluster may run them too; end them, for example with a reboot"
-        )))
+        let message = format!(
+            "pods still run on this fenced server{names}, and the restored cluster may run them too; \
+             end them, for example with a reboot"
+        );
+        Some(kinds::FENCED_WITH_PODS.with(message))
     }
 
     /// Whether no restore, rejoin or undo is about to move the datastore.

@@ -99,20 +99,23 @@ pub(super) async fn remove_old_member(
     own: &Member,
     known: &[Member],
 ) -> Result<(), TaskError> {
-    let result = repeat(|| remove(etcd, own, known)).await;
-    result.map_err(|TaskError(cause)| {
-        TaskError(format!(
-            "cannot remove the etcd member {}: {cause}; start k3s on the cluster's other servers, or send node.forget for those \
-             that are gone",
-            own.name
-        ))
-    })
+    let Err(TaskError(cause)) = repeat(|| remove(etcd, own, known)).await else {
+        return Ok(());
+    };
+    Err(TaskError(format!(
+        "cannot remove the etcd member {}: {cause}; start k3s on the cluster's other servers, \
+         or send node.forget for those that are gone",
+        own.name
+    )))
 }
 
 /// Succeeds only if a quorum of the others no longer lists the member.
 async fn remove(etcd: &Etcd, own: &Member, known: &[Member]) -> Result<(), TaskError> {
-    let is_own = |it: &Member| match it.name.as_str() {
-        "" => it.peer_urls.iter().any(|url| own.peer_urls.contains(url)),
+    let is_own = |member: &Member| match member.name.as_str() {
+        "" => member
+            .peer_urls
+            .iter()
+            .any(|url| own.peer_urls.contains(url)),
         name => name == own.name,
     };
     let mut others = known.to_vec();

@@ -54,8 +54,8 @@ impl Peers<'_> {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
             members => members.map_err(|error| {
                 TaskError(format!(
-                    "cannot read the cluster's servers from {}: {error}; delete it, and before a restore make sure that k3s is \
-                     stopped on all of them",
+                    "cannot read the cluster's servers from {}: {error}; delete it, \
+                     and before a restore make sure that k3s is stopped on all of them",
                     path.display()
                 ))
             }),

@@ -156,9 +156,9 @@ impl Undo<'_> {
             if !was_undone {
                 tracing::warn!("{cause}; {}", datastore.describe());
             }
-            problem = datastore.remedy().map(|it| {
+            problem = datastore.remedy().map(|remedy| {
                 format!(
-                    "a restore or rejoin has failed: {}; {it}",
+                    "a restore or rejoin has failed: {}; {remedy}",
                     datastore.describe()
                 )
             });

@@ -402,7 +402,8 @@ impl Slots {
         match self.variables.text(Variable::OneShot) {
             Ok(Some(set)) if set == entry.as_str() => Evidence::NotStarted,
             _ => Evidence::Unclear(
-                "the node has not rebooted, and the one-shot boot entry is not set to the new image"
+                "the node has not rebooted, \
+                 and the one-shot boot entry is not set to the new image"
                     .to_owned(),
             ),
         }

@@ -192,7 +192,11 @@ async fn only_components_with_an_election_need_a_lease() {
         let leases = status.cluster.unwrap().leases;
         assert!(leases.iter().all(|it| it.1.is_some()));
         assert_eq!(
-            leases.iter().map(|it| it.0).collect::<Vec<_>>().join(" "),
+            leases
+                .iter()
+                .map(|(component, _)| *component)
+                .collect::<Vec<_>>()
+                .join(" "),
             expected
         );
     }

@@ -195,8 +195,8 @@ pub(crate) async fn stop(units: &Units) -> Result<(), UnitError> {
 /// The agent's credentials on the ESP, for any image.
 pub(crate) fn files(root: &Root) -> Vec<PathBuf> {
     let entries = fs::read_dir(entry::esp(root).join(IMAGES));
-    let directories = entries.into_iter().flatten().flatten().filter(|it| {
-        let name = it.file_name().to_string_lossy().to_ascii_lowercase();
+    let directories = entries.into_iter().flatten().flatten().filter(|entry| {
+        let name = entry.file_name().to_string_lossy().to_ascii_lowercase();
         name.starts_with("pbx-") && name.ends_with(".efi.extra.d")
     });
     let mut files = Vec::new();
