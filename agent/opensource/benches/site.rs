@@ -101,7 +101,12 @@ fn measure(binary: &str) {
 
     let resident_mib = resident_mib(gateway, start);
 
-    host.exec(&["sh", "-c", "cd /etc/ssl && cp certs/ssl-cert-snakeoil.pem certs/example.com.crt && cp private/ssl-cert-snakeoil.key private/example.com.key"]);
+    host.exec(&[
+        "sh",
+        "-c",
+        "cd /etc/ssl && cp certs/ssl-cert-snakeoil.pem certs/example.com.crt && \
+         cp private/ssl-cert-snakeoil.key private/example.com.key",
+    ]);
     let mut results = json!({"pass_ms": pass_ms, "node_ms": node_ms, "resident_mib": resident_mib});
     let test = || {
         assert!(

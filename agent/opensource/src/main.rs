@@ -143,7 +143,7 @@ fn run_and_publish(root: &Root, retries: Retries) -> anyhow::Result<()> {
     let facts = settings.as_ref().ok().map(|it| it.facts.clone());
     let result = settings.and_then(|it| run(root, it, retries, &recorder));
     let error = result.as_ref().err();
-    // These say nothing about the timer's runs.
+    // These errors do not show whether the timer's runs work, so the stored status stays.
     if let Some(StateError::AnotherRuns { .. } | StateError::NotAllowed { .. }) =
         error.and_then(anyhow::Error::downcast_ref)
     {
@@ -220,7 +220,10 @@ fn run(
         let reason = driver.run_until(stop).await;
         recorder.lock().findings.revived_units = host.revived_units();
         if reason == ExitReason::Stopped {
-            bail!("the run was interrupted or took longer than {RUN_TIMEOUT:?}; the next run continues");
+            bail!(
+                "the run was interrupted or took longer than {RUN_TIMEOUT:?}; \
+                 the next run continues"
+            );
         }
         let outcome = recorder.lock().outcome.clone();
         let has_checked_in = outcome == Some(RunOutcome::Finished);
@@ -339,9 +342,12 @@ async fn report_last_use(
 /// `nginx -t` inherits the limit, and opens a socket for every stream service.
 fn raise_file_limit() {
     let maximum = getrlimit(Resource::Nofile).maximum;
-    let current = maximum;
+    let limit = Rlimit {
+        current: maximum,
+        maximum,
+    };
     // On failure, nginx reports that it has too many open files.
-    let _ = setrlimit(Resource::Nofile, Rlimit { current, maximum });
+    let _ = setrlimit(Resource::Nofile, limit);
 }
 
 /// Captures a run's results from the engine's actions.

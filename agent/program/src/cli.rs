@@ -46,6 +46,12 @@ name, is gone when the command ends, and is refused if it would fill the disk.
 Exit codes:
   0 it passes   1 it could not be checked   2 wrong usage   3 a restore would fail";
 
+const SHARDS_HELP: &str =
+    "Number of worker processes [default: as many as the open-file limit requires]";
+
+/// A shorter timeout would restart a healthy agent on a busy node.
+const WATCHDOG_TIMEOUT_MIN: Duration = Duration::from_secs(10);
+
 const SIMULATE: &str = "\
 Examples:
   pbx-agent simulate enrollment-storm --agents 100 \\
@@ -99,7 +105,7 @@ pub(crate) enum Command {
         mut_arg("manager", |manager| manager.hide(true)),
         mut_arg("api_key_file", |file| file.hide(true)),
         mut_arg("out", |out| out.help("Directory for result.json [default: write no files]")),
-        mut_arg("shards", |shards| shards.help("Number of worker processes [default: as many as the open-file limit requires]"))
+        mut_arg("shards", |shards| shards.help(SHARDS_HELP))
     )]
     Simulate(Box<crate::simulate::Options>),
     /// Internal: run one shard of a simulation.
@@ -235,10 +241,9 @@ pub(crate) struct Monitoring {
     pub watchdog: Duration,
 }
 
-/// A shorter timeout would restart a healthy agent on a busy node.
 fn watchdog_timeout(text: &str) -> Result<Duration, Box<dyn std::error::Error + Send + Sync>> {
     let timeout = scenario::read_duration(text)?;
-    if timeout.is_zero() || timeout >= Duration::from_secs(10) {
+    if timeout.is_zero() || timeout >= WATCHDOG_TIMEOUT_MIN {
         Ok(timeout)
     } else {
         Err("use at least 10s, or 0s for no watchdog".into())

@@ -70,7 +70,8 @@ pub(crate) fn run(
     let dialect = dialect_in(dialect_file)?;
     let config = read_config(root, &dialect)?;
     let state_dir = StateDir::open(root)?;
-    let (records, stored_state) = Records::open(&state_dir).map_err(anyhow::Error::from)?;
+    let (records, recovered) = Records::open(&state_dir).map_err(anyhow::Error::from)?;
+    let stored = StoredState { records, recovered };
     let facts = BootFacts {
         config: config.base.agent.clone(),
         agent_version: build::version(),
@@ -83,19 +84,27 @@ pub(crate) fn run(
     Restarts::record_start(root);
     runtime()?.block_on(monitored(root, monitoring, async |status| {
         let status = status.with_release_keys(facts.release_keys.ids());
-        drive(
-            root,
-            &state_dir,
-            config,
-            facts,
-            (DialectHeaders::new(dialect), dialect_file),
-            (records, stored_state),
-            status,
-        )
-        .await
+        let dialect = PortalDialect {
+            headers: DialectHeaders::new(dialect),
+            file: dialect_file,
+        };
+        drive(root, &state_dir, config, facts, dialect, stored, status).await
     }))?;
     Restarts::record_orderly_exit(root);
     Ok(())
+}
+
+/// The portal's wire format.
+struct PortalDialect<'a> {
+    headers: DialectHeaders,
+    /// The file that describes it, which the check before a self-update reads again.
+    file: Option<&'a Path>,
+}
+
+/// The open state files, and their content at the start.
+struct StoredState<'a> {
+    records: Records<'a>,
+    recovered: RecoveredState,
 }
 
 async fn drive<'a>(
@@ -103,15 +112,16 @@ async fn drive<'a>(
     state_dir: &'a StateDir,
     config: NodeConfig,
     facts: BootFacts,
-    (dialect_headers, dialect_file): (DialectHeaders, Option<&Path>),
-    (records, stored_state): (Records<'a>, RecoveredState),
+    dialect: PortalDialect<'_>,
+    stored: StoredState<'a>,
     status: StatusWriter,
 ) -> anyhow::Result<()> {
+    let StoredState { records, recovered } = stored;
     let Clients { portal, downloads } = Clients::new(root, &config.base)?;
     let RecoveredState {
         mut durable,
         problems,
-    } = stored_state;
+    } = recovered;
     for problem in &problems {
         tracing::warn!("{problem}");
     }
@@ -120,12 +130,12 @@ async fn drive<'a>(
         root, state_dir, records, problems, &config, version, downloads,
     )
     .await?;
-    node.rehearse_updates(check::rehearsal(root, dialect_file));
+    node.rehearse_updates(check::rehearsal(root, dialect.file));
     let config = config.base;
-    node.review_enrollment(&mut durable, &config, dialect_headers.dialect());
+    node.review_enrollment(&mut durable, &config, dialect.headers.dialect());
     let errors = Box::new(PortalErrors::of(&config));
     let world = World {
-        portal: HttpPortal::new(&portal, dialect_headers, node.clone(), ())
+        portal: HttpPortal::new(&portal, dialect.headers, node.clone(), ())
             .intercepted_by(Some(errors)),
         host: Port(node.clone()),
         store: Port(node.clone()),
@@ -162,7 +172,8 @@ async fn drive<'a>(
         while !is_verified && binding.and_then(Binding::mismatch).is_none() {
             retry.tick().await;
             if let Ok(current) = node.verify_server().await {
-                (binding, is_verified) = (Some(current), true);
+                binding = Some(current);
+                is_verified = true;
             }
         }
         match binding.and_then(Binding::mismatch) {

@@ -110,7 +110,9 @@ fn next_steps(report: &CheckReport) -> String {
     )];
     if let Some(server) = &report.running_server {
         lines.push(format!(
-            "k3s still runs on {server}. Disable it on all other servers and end their pods first, or the restore is refused."
+            "k3s still runs on {server}. \
+             Disable it on all other servers and end their pods first, \
+             or the restore is refused."
         ));
     }
     lines.push(format!(

@@ -65,7 +65,10 @@ fn assert_named((log, report): &(String, Value), service: &str, parts: &[&str]) 
 fn invalid_entries_are_named_and_the_rest_is_served() {
     let host = Host::new(&IMAGE, "LOG_LEVEL=loud\nMAIL_POSTFIX_DB_PASSWORD=made#up\n");
     host.sh(r"printf '# caf\351\nexport EDITOR=vi\nnonsense\n' >> /etc/environment");
-    host.sh("openssl req -x509 -newkey rsa:1024 -nodes -subj /CN=weak.org -keyout /etc/ssl/private/weak.org.key -out /etc/ssl/certs/weak.org.crt 2>&1");
+    host.sh(
+        "openssl req -x509 -newkey rsa:1024 -nodes -subj /CN=weak.org -keyout \
+         /etc/ssl/private/weak.org.key -out /etc/ssl/certs/weak.org.crt 2>&1",
+    );
     host.wait_until("dnsmasq has port 53", |host| {
         host.sh("ss -Hltn").contains(":53 ")
     });
@@ -135,7 +138,8 @@ fn invalid_entries_are_named_and_the_rest_is_served() {
         !log.contains("applied") && log.contains("LOG_LEVEL"),
         "{log}"
     );
-    assert_eq!(report["services"], first.1["services"]);
+    let (_, first_report) = &first;
+    assert_eq!(report["services"], first_report["services"]);
     assert!(
         host.sh("curl -s http://127.0.0.1:2222/stream")
             .contains("/stream")
@@ -146,7 +150,8 @@ fn invalid_entries_are_named_and_the_rest_is_served() {
         "echo '{} gone.invalid' >> /etc/hosts",
         host.backend.ip()
     ));
-    assert!(!run(&host, "", &site).1.to_string().contains("gone.invalid"));
+    let (_, report) = run(&host, "", &site);
+    assert!(!report.to_string().contains("gone.invalid"));
     host.wait_until_served("https://web.weak.org/");
 }
 
@@ -235,18 +240,18 @@ fn mail_stops_only_on_a_host_that_held_the_claim() {
         "db": {"dialect": "postgres", "port": "5432", "database": "accounts", "dovecotUser": "d", "postfixUser": "p"},
     });
     host.write(STATE, r#"{"lastApply": {}, "mailManaged": true}"#);
-    assert_eq!(
-        run(&host, "check", &holder).1["enabledServices"],
-        json!(["mail"])
-    );
+    let (_, report) = run(&host, "check", &holder);
+    assert_eq!(report["enabledServices"], json!(["mail"]));
     let applied = run(&host, "", &holder);
     assert_named(&applied, "opendkim", &["dkim[0]", "dkim[2]"]);
     assert_named(&applied, "postfix", &["receiveDomains[0]"]);
-    assert_eq!(host.sh("postconf -h myhostname relayhost; postmap -q example.com texthash:/etc/postfix/vdomains"), "mx.example.com\n[relay.example.net]:submission\nok");
-
     assert_eq!(
-        run(&host, "", &other).0.matches("stopped because").count(),
-        4
+        host.sh("postconf -h myhostname relayhost; \
+         postmap -q example.com texthash:/etc/postfix/vdomains"),
+        "mx.example.com\n[relay.example.net]:submission\nok"
     );
+
+    let (log, _) = run(&host, "", &other);
+    assert_eq!(log.matches("stopped because").count(), 4);
     assert_eq!(postfix(), "inactive");
 }

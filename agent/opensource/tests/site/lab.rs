@@ -148,7 +148,7 @@ impl Lab {
                 if path.is_dir() {
                     directories.push(path);
                 } else {
-                    _ = files.insert(path.clone(), fs::read(path).unwrap());
+                    files.insert(path.clone(), fs::read(path).unwrap());
                 }
             }
         }

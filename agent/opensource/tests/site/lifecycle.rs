@@ -79,9 +79,13 @@ impl Host {
         let is_killed = output.code == -1 && self.faults.kind == FaultKind::Crash;
         assert!(output.code == 0 || is_killed, "{output:?} after {point:?}");
         for (path, content) in served_files(&self.lab) {
-            let mut desired = self.desired.iter().filter(|it| it.0 == path).peekable();
+            let mut desired = self
+                .desired
+                .iter()
+                .filter(|(file, _)| *file == path)
+                .peekable();
             assert!(
-                desired.peek().is_none() || desired.any(|it| it.1 == content),
+                desired.peek().is_none() || desired.any(|(_, desired)| *desired == content),
                 "{} has content that was never desired: {} after {point:?}",
                 path.display(),
                 content.escape_ascii()

@@ -26,7 +26,10 @@ pub(crate) fn add_client_network(host: &Host) {
 }
 
 pub(crate) fn lease(host: &Host, mac: &str) -> String {
-    let output = host.sh(&format!("ip -n client link set eth0 address {mac} && ip netns exec client busybox udhcpc -fnq -t 20 -T 1 -s /bin/true 2>&1"));
+    let output = host.sh(&format!(
+        "ip -n client link set eth0 address {mac} && \
+         ip netns exec client busybox udhcpc -fnq -t 20 -T 1 -s /bin/true 2>&1"
+    ));
     output
         .split_once("lease of ")
         .unwrap()
@@ -191,7 +194,10 @@ fn operator_decisions_and_open_connections_last() {
     kill(&host, "nginx");
     host.assert_suspended("dnsmasq", "is disabled");
     assert_eq!(host.status("https://web.example.com/"), 200);
-    host.sh("grep dhcp-authoritative /etc/dnsmasq.conf && systemctl revert nginx && systemctl mask --now nginx");
+    host.sh(
+        "grep dhcp-authoritative /etc/dnsmasq.conf && systemctl revert nginx && \
+         systemctl mask --now nginx",
+    );
     host.reboot();
     host.sh("rm /etc/nginx/nginx.conf /var/lib/opensource-agent/state.json*");
     host.assert_suspended("dnsmasq", "is disabled");

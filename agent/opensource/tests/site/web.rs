@@ -73,7 +73,10 @@ fn uploads_pass_and_used_services_are_reported(host: &Host) {
     // One TCP session ends. Another one and a UDP session stay open.
     host.sh("curl -s http://127.0.0.1:2005/");
     let udp_backend = std::net::UdpSocket::bind(host.backend).unwrap();
-    host.sh("systemd-run --quiet bash -c 'exec 3<> /dev/tcp/127.0.0.1/2006; echo > /dev/udp/127.0.0.1/2007; sleep infinity'");
+    host.sh(
+        "systemd-run --quiet bash -c 'exec 3<> /dev/tcp/127.0.0.1/2006; \
+         echo > /dev/udp/127.0.0.1/2007; sleep infinity'",
+    );
     udp_backend
         .set_read_timeout(Some(crate::lab::TIMEOUT))
         .unwrap();
@@ -123,7 +126,8 @@ fn certificates_that_nginx_can_serve_are_accepted(host: &Host) {
         // nginx loads this pair, but cannot complete a handshake.
         ("mixed", "openssl genrsa 2048 > $k"),
     ];
-    host.sh("echo phrase > /etc/nginx/phrases; echo 'ssl_password_file phrases;' > /etc/nginx/conf.d/phrases.conf");
+    host.sh("echo phrase > /etc/nginx/phrases; \
+         echo 'ssl_password_file phrases;' > /etc/nginx/conf.d/phrases.conf");
     let services = variants.map(|(name, script)| {
         let domain = format!("{name}.example");
         host.create_certificate(&domain);

@@ -284,10 +284,8 @@ impl Host for SimulatedHost {
     fn add_other_server(&mut self, serves: bool) {
         let other: NodeName = OTHER.parse().unwrap();
         let mut cluster = self.cluster.lock().unwrap();
-        if serves {
-            cluster.serve(&other, self.now)
-        } else {
-            cluster.serve(&other, self.now);
+        cluster.serve(&other, self.now);
+        if !serves {
             cluster.withdraw(&other);
         }
         self.now = self.now.plus_ms(1_000);

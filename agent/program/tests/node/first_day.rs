@@ -1,6 +1,7 @@
 //! An operator's first mistakes: wrong settings, an untrusted or unreachable portal, and waiting for the result.
 
 use std::net::{Ipv4Addr, TcpListener};
+use std::ops::Range;
 
 use mock_portal::tls::Certificate;
 use rcgen::{
@@ -58,9 +59,10 @@ impl Lab {
     }
 
     /// Serves TLS handshakes for `name` on a free port, with a certificate from `authority` that is valid in `years`.
-    fn serve_tls(&self, authority: &Authority, name: &str, years: [i32; 2]) -> String {
+    fn serve_tls(&self, authority: &Authority, name: &str, valid_years: Range<i32>) -> String {
         let mut leaf = CertificateParams::new([name.to_owned()]).unwrap();
-        [leaf.not_before, leaf.not_after] = years.map(|year| date_time_ymd(year, 1, 1));
+        leaf.not_before = date_time_ymd(valid_years.start, 1, 1);
+        leaf.not_after = date_time_ymd(valid_years.end, 1, 1);
         let key = KeyPair::generate().unwrap();
         let chain = vec![leaf.signed_by(&key, authority).unwrap().into()];
         let key = PrivatePkcs8KeyDer::from(key.serialize_der()).into();
@@ -269,7 +271,7 @@ fn unusable_ca_file_leaves_the_previous_cas_trusted() {
 fn download_client_uses_the_renewed_ca_file() {
     let lab = Lab::secured(Ipv4Addr::LOCALHOST.into());
     let renewed = authority("renewed");
-    let server = lab.serve_tls(&renewed, "127.0.0.1", [2000, 2999]);
+    let server = lab.serve_tls(&renewed, "127.0.0.1", 2000..2999);
     lab.configure("metadata_url", &format!("https://{server}/id"));
     let _agent = lab.start();
     lab.problem(r#"TLS to 127.0.0.1 failed: the certificate was issued by "CN=renewed, O=Lab""#);
@@ -283,7 +285,7 @@ fn download_client_uses_the_renewed_ca_file() {
 fn connection_errors_name_the_host_the_cause_and_a_remedy() {
     let servers = Lab::new();
     let trusted = authority("trusted");
-    let tls = |authority: &Authority| servers.serve_tls(authority, "127.0.0.1", [2000, 2999]);
+    let tls = |authority: &Authority| servers.serve_tls(authority, "127.0.0.1", 2000..2999);
     let closed = tokio::net::TcpSocket::new_v4().unwrap();
     closed.bind((Ipv4Addr::LOCALHOST, 0).into()).unwrap();
     let closed = closed.local_addr().unwrap().to_string();
@@ -320,17 +322,17 @@ fn connection_errors_name_the_host_the_cause_and_a_remedy() {
             "the trusted CA of that name has another key",
         ),
         (
-            servers.serve_tls(&trusted, "other.invalid", [2000, 2999]),
+            servers.serve_tls(&trusted, "other.invalid", 2000..2999),
             None,
             "other.invalid",
         ),
         (
-            servers.serve_tls(&trusted, "127.0.0.1", [2000, 2001]),
+            servers.serve_tls(&trusted, "127.0.0.1", 2000..2001),
             None,
             "expired at 2001-01-01T00:00:00Z, and this node's clock shows 2",
         ),
         (
-            servers.serve_tls(&trusted, "127.0.0.1", [2998, 2999]),
+            servers.serve_tls(&trusted, "127.0.0.1", 2998..2999),
             None,
             "not valid before 2998-01-01T00:00:00Z, and this node's clock shows 2",
         ),

@@ -334,12 +334,10 @@ impl Lab {
         while let Some(dir) = dirs.pop() {
             for entry in fs::read_dir(dir).unwrap() {
                 let path = entry.unwrap().path();
-                match path.is_dir() {
-                    true => dirs.push(path),
-                    false if file_contains(&path, needle) => {
-                        matches.push(path.strip_prefix(self.root.path()).unwrap().to_owned());
-                    }
-                    false => {}
+                if path.is_dir() {
+                    dirs.push(path);
+                } else if file_contains(&path, needle) {
+                    matches.push(path.strip_prefix(self.root.path()).unwrap().to_owned());
                 }
             }
         }

@@ -119,10 +119,8 @@ impl Node {
             (Some((before, since)), Some(run)) if before == run => Some((run, since)),
             (_, run) => run.map(|run| (run, Instant::now())),
         };
-        if self
-            .timer
-            .as_ref()
-            .is_some_and(|(_, since)| since.elapsed() > ROLLBACK_AFTER)
+        if let Some((_, since)) = &self.timer
+            && since.elapsed() > ROLLBACK_AFTER
         {
             self.timer = None;
             self.stop();
@@ -427,7 +425,7 @@ fn modification_times(lab: &Lab) -> BTreeMap<PathBuf, SystemTime> {
             for file in fs::read_dir(dir).unwrap() {
                 let file = file.unwrap();
                 if file.file_type().unwrap().is_dir() {
-                    dirs.push(file.path())
+                    dirs.push(file.path());
                 } else {
                     let modified = file.metadata().unwrap().modified().unwrap();
                     times.insert(file.path(), modified);

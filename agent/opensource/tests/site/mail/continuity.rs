@@ -153,7 +153,8 @@ fn suspended_daemons_stay_down(host: &Host) {
     assert_works(host);
 
     // The helper's unit wants Postfix, which was stopped with its own command.
-    host.sh("printf '[Unit]\\nWants=postfix.service\\n' | systemctl edit --stdin opensource-mail-helper; postfix stop");
+    host.sh("printf '[Unit]\\nWants=postfix.service\\n' | \
+         systemctl edit --stdin opensource-mail-helper; postfix stop");
     kill(host, "opensource-mail-helper");
     kill(host, "dovecot");
     host.assert_suspended("postfix", "was stopped");

@@ -55,7 +55,10 @@ fn mail_faults_are_reported_with_their_cause() {
     certificates_are_chosen_by_name(&host);
     relay_password_needs_tls(&host);
     mail_runs_on_while_its_section_is_withheld(&host);
-    host.sh(&format!("echo 'import signal; signal.pause()' > {HELPER}/helper.py; systemctl restart opensource-mail-helper"));
+    host.sh(&format!(
+        "echo 'import signal; signal.pause()' > {HELPER}/helper.py; \
+         systemctl restart opensource-mail-helper"
+    ));
     assert_fails(&host, "opensource-mail-helper", "nothing listens on");
     host.sh(&format!(
         "echo 'import missing' > {HELPER}/helper.py; systemctl restart opensource-mail-helper"
@@ -92,7 +95,10 @@ fn database_access_is_probed(host: &Host) {
     }
     host.sh("systemctl restart dovecot");
     assert_fails(host, "dovecot", "password authentication failed");
-    host.sh(&format!("cat >> /etc/environment <<'END'\nMAIL_DOVECOT_DB_PASSWORD='{password}'\nMAIL_POSTFIX_DB_PASSWORD='{password}'\nEND"));
+    host.sh(&format!(
+        "cat >> /etc/environment \
+         <<'END'\nMAIL_DOVECOT_DB_PASSWORD='{password}'\nMAIL_POSTFIX_DB_PASSWORD='{password}'\nEND"
+    ));
     assert_works(host);
 }
 

@@ -94,12 +94,13 @@ fn only_own_settings_cause_a_restart(host: &Host) {
         ["postfix", "dovecot"]
             .map(|unit| host.sh(&format!("systemctl show -p InvocationID {unit}")))
     };
-    let before = (invocations(), host.sh(FILES));
+    let invocations_before = invocations();
+    let files_before = host.sh(FILES);
     host.sh("printf '\\n# comment\\n' | tee -a /etc/opensource-agent/*");
     edit_mail(host, |mail| mail["relay"]["host"] = "[10.9.0.9]:587".into());
     assert_works(host);
-    assert_ne!(host.sh(FILES), before.1);
-    assert_eq!(invocations(), before.0);
+    assert_ne!(host.sh(FILES), files_before);
+    assert_eq!(invocations(), invocations_before);
     edit_mail(host, |_| {});
 
     // A reload would keep the IPv6 sockets.
@@ -112,7 +113,10 @@ fn only_own_settings_cause_a_restart(host: &Host) {
     let [postfix, dovecot] = invocations();
     assert!(postfix != before.0[0] && dovecot == before.0[1]);
 
-    host.sh("systemctl stop dovecot; echo 'mail_max_userip_connections = 9' >> /etc/opensource-agent/dovecot.conf");
+    host.sh(
+        "systemctl stop dovecot; echo 'mail_max_userip_connections = 9' >> \
+         /etc/opensource-agent/dovecot.conf",
+    );
     assert_fails(host, "dovecot", "stopped");
     assert_eq!(host.sh("systemctl is-active dovecot; true"), "inactive");
     host.sh("systemctl start dovecot");
