@@ -56,12 +56,8 @@ impl PrivateCa {
     /// The file's current certificates, without any key. `None` while there is a [`Self::problem`].
     fn pem(&self) -> Option<String> {
         let certificates = self.file.read().ok()?;
-        Some(
-            certificates
-                .iter()
-                .map(|der| certificate_pem(der))
-                .collect(),
-        )
+        let blocks = certificates.iter().map(|der| certificate_pem(der));
+        Some(blocks.collect())
     }
 
     /// Whether the system's CAs do not suffice for an endpoint. None if it does not respond.

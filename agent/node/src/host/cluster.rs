@@ -277,11 +277,12 @@ impl Cluster {
         let url = &config.cluster_url;
         let scheme = url.scheme_str().unwrap_or("https");
         let host = url.host().unwrap_or_default();
-        let port = url.port_u16().unwrap_or(if scheme == "http" {
+        let default_port = if scheme == "http" {
             HTTP_PORT
         } else {
             HTTPS_PORT
-        });
+        };
+        let port = url.port_u16().unwrap_or(default_port);
         let address = match host.trim_matches(['[', ']']).parse() {
             Ok(ip) => SocketAddr::new(ip, port),
             Err(_) => reachable_address(host, port)

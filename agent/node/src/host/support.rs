@@ -48,12 +48,8 @@ pub(super) fn now() -> jiff::Timestamp {
 pub(super) fn file_contains(file: &Path, text: &str) -> io::Result<bool> {
     let mut file = File::open(file)?;
     let mut window = Vec::new();
-    while file
-        .by_ref()
-        .take(CHUNK_BYTES as u64)
-        .read_to_end(&mut window)?
-        > 0
-    {
+    let chunk_bytes = CHUNK_BYTES as u64;
+    while file.by_ref().take(chunk_bytes).read_to_end(&mut window)? > 0 {
         if memchr::memmem::find(&window, text.as_bytes()).is_some() {
             return Ok(true);
         }

@@ -25,6 +25,7 @@ const SWITCHES: [(&str, &str); 8] = [
     (ENCRYPTION, "EncryptSecrets"),
     ("supervisor-metrics", "SupervisorMetrics"),
 ];
+
 /// A setting in `CriticalControlArgs` whose value is text.
 struct TextSetting {
     key: &'static str,

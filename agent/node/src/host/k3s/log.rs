@@ -183,11 +183,12 @@ fn latest_exit(log: &str, redactor: impl FnOnce() -> Redactor) -> Option<String>
 
 /// The message of an error in the format of logrus, klog or a Go panic.
 fn error_message(line: &str) -> Option<&str> {
-    let date = line.strip_prefix(['E', 'F']).and_then(|it| it.get(..4));
-    let is_klog = date.is_some_and(|date| date.parse::<u16>().is_ok());
     if line.starts_with("panic: ") {
         return Some(line);
     }
+    // klog starts a line with the level's letter, the month and the day, as in `E0102`.
+    let date = line.strip_prefix(['E', 'F']).and_then(|it| it.get(..4));
+    let is_klog = date.is_some_and(|date| date.parse::<u16>().is_ok());
     let separator = if is_klog { "] " } else { "level=error msg=" };
     let (_, message) = line.split_once(separator)?;
     Some(message)
