@@ -1,8 +1,11 @@
-//! Ed25519 key files in PEM, as in RFC 8410. No error quotes a file's content.
+//! Ed25519 key files in PEM or DER, as in RFC 8410. No error quotes a file's content.
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
 use pkcs8::der::Decode as _;
 use pkcs8::der::asn1::OctetStringRef;
 use pkcs8::{AlgorithmIdentifierRef, ObjectIdentifier, PrivateKeyInfoRef, SubjectPublicKeyInfoRef};
+use zeroize::Zeroizing;
 
 use crate::sign::{SigningKey, SigningPublicKey};
 
@@ -20,8 +23,15 @@ pub enum PemKey {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum KeyFormatError {
-    #[error("not a complete PEM file")]
+    #[error("not a complete PEM file, and no key in DER; export the key in one of those formats")]
     NotPem,
+    #[error(
+        "a binary file, but no public or unencrypted private key in DER; convert it to PEM with `openssl pkey -inform DER -in FILE`, \
+         or a raw public key of 32 bytes with `base64 FILE`"
+    )]
+    Binary,
+    #[error("the file is in UTF-16; convert it with `iconv -f UTF-16 -t UTF-8 FILE`")]
+    Utf16,
     #[error("damaged key")]
     Damaged,
     #[error("not an Ed25519 key; create one with `pbx-release keygen`")]
@@ -86,6 +96,33 @@ impl PemKey {
     }
 }
 
+/// The content of a key file as text, without a byte order mark. Key services export DER, raw or in base64, which becomes PEM.
+pub fn key_file_text(content: &[u8]) -> Result<Zeroizing<String>, KeyFormatError> {
+    if let Some(pem) = der_to_pem(content) {
+        return Ok(pem);
+    }
+    if content.starts_with(b"\xff\xfe") || content.starts_with(b"\xfe\xff") {
+        return Err(KeyFormatError::Utf16);
+    }
+    let text = std::str::from_utf8(content).map_err(|_| KeyFormatError::Binary)?;
+    let text = text.trim_start_matches('\u{feff}');
+    let unwrapped: Zeroizing<String> = Zeroizing::new(text.split_whitespace().collect());
+    let decoded = BASE64.decode(&*unwrapped).map(Zeroizing::new);
+    let pem = decoded.ok().and_then(|der| der_to_pem(&der));
+    Ok(pem.unwrap_or_else(|| Zeroizing::new(text.to_owned())))
+}
+
+fn der_to_pem(der: &[u8]) -> Option<Zeroizing<String>> {
+    let label = if SubjectPublicKeyInfoRef::from_der(der).is_ok() {
+        "PUBLIC KEY"
+    } else if PrivateKeyInfoRef::from_der(der).is_ok() {
+        "PRIVATE KEY"
+    } else {
+        return None;
+    };
+    Some(Zeroizing::new(pem::encode(&pem::Pem::new(label, der))))
+}
+
 fn key_bytes(
     algorithm: AlgorithmIdentifierRef<'_>,
     bytes: &[u8],
@@ -112,4 +149,42 @@ fn private_key(der: &[u8]) -> Result<PemKey, KeyFormatError> {
         .map_err(|_| KeyFormatError::Damaged)?;
     let seed = key_bytes(info.algorithm, seed.as_bytes())?;
     Ok(PemKey::Private(Box::new(SigningKey::from_seed(seed))))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The two halves of the example in RFC 8410, section 10.
+    const PUBLIC: &str = "MCowBQYDK2VwAyEAGb9ECWmEzf6FQbrBZ9w7lshQhqowtrbLDFw4rXAxZuE=";
+    const PRIVATE: &str = "MC4CAQAwBQYDK2VwBCIEINTuctv5E1hK1bbY8fdp+K06/nwoy/HU++CXqI9EdVhC";
+
+    fn read(content: &[u8]) -> Result<SigningPublicKey, KeyFormatError> {
+        Ok(PemKey::parse(&key_file_text(content)?)?.public())
+    }
+
+    #[test]
+    fn key_is_read_from_pem_der_and_base64_of_der() {
+        let public = BASE64.decode(PUBLIC).unwrap();
+        let expected = SigningPublicKey(*public.last_chunk().unwrap());
+        for (label, text) in [("PUBLIC KEY", PUBLIC), ("PRIVATE KEY", PRIVATE)] {
+            let pem = format!("-----BEGIN {label}-----\n{text}\n-----END {label}-----\n");
+            let wrapped = format!("\u{feff}{}\r\n{}\r\n", &text[..20], &text[20..]);
+            for content in [pem.into(), wrapped.into(), BASE64.decode(text).unwrap()] {
+                assert_eq!(read(&content), Ok(expected), "{label}");
+            }
+        }
+    }
+
+    #[test]
+    fn other_content_is_named() {
+        let mut der = BASE64.decode(PUBLIC).unwrap();
+        assert_eq!(read(&der[..40]), Err(KeyFormatError::Binary));
+        assert_eq!(read(&der[12..]), Err(KeyFormatError::Binary));
+        assert_eq!(read(b"\xff\xfe-\0-\0"), Err(KeyFormatError::Utf16));
+        assert_eq!(read(br#"{"kty": "OKP"}"#), Err(KeyFormatError::NotPem));
+        // 1.3.101.110 is X25519.
+        der[8] = 110;
+        assert_eq!(read(&der), Err(KeyFormatError::OtherAlgorithm));
+    }
 }

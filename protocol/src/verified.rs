@@ -27,7 +27,7 @@ pub const PAYLOAD_TYPE: &str = "application/vnd.pbx.release+json";
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 pub struct SignedManifest {
     /// The manifest's bytes, in base64 on the wire.
-    #[serde(with = "base64_text")]
+    #[serde(with = "dsse_base64")]
     #[schemars(schema_with = "crate::string_enum::base64_schema")]
     pub payload: Arc<[u8]>,
     /// The payload's declared media type.
@@ -44,7 +44,7 @@ pub struct ManifestSignature {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keyid: Option<String>,
     /// The signature. Any length other than 64 bytes is ignored.
-    #[serde(with = "base64_text")]
+    #[serde(with = "dsse_base64")]
     #[schemars(schema_with = "crate::string_enum::base64_schema")]
     pub sig: Arc<[u8]>,
 }
@@ -279,6 +279,36 @@ pub fn pae(payload_type: &str, payload: &[u8]) -> Vec<u8> {
     bytes
 }
 
+/// DSSE lets a signer choose either base64 alphabet, and requires a verifier to accept both (WIRE-6). Padding is optional too.
+/// Output is always standard and padded, which is all that agents up to 0.5.0 read.
+mod dsse_base64 {
+    use base64::alphabet;
+    use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
+
+    pub(super) use super::base64_text::serialize;
+    use super::*;
+
+    const ANY_PADDING: GeneralPurposeConfig =
+        GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent);
+    const STANDARD: GeneralPurpose = GeneralPurpose::new(&alphabet::STANDARD, ANY_PADDING);
+    const URL_SAFE: GeneralPurpose = GeneralPurpose::new(&alphabet::URL_SAFE, ANY_PADDING);
+
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(
+        deserializer: D,
+    ) -> Result<Arc<[u8]>, D::Error> {
+        deserializer.deserialize_str(crate::string_enum::StrVisitor {
+            expecting: "standard or URL-safe base64",
+            read: |text: &str| {
+                STANDARD
+                    .decode(text)
+                    .or_else(|_| URL_SAFE.decode(text))
+                    .map(Arc::from)
+                    .map_err(|_| "not standard or URL-safe base64")
+            },
+        })
+    }
+}
+
 /// Serializes bytes as canonical standard base64 with padding (WIRE-6, KEY-2).
 pub(crate) mod base64_text {
     use super::*;
@@ -466,5 +496,27 @@ mod tests {
         let ids: Vec<_> = keys(&[2, 1]).ids().collect();
         assert_eq!(ids, [key(2).public().key_id(), key(1).public().key_id()]);
         assert!(ReleaseKeys::none().is_empty());
+    }
+
+    #[test]
+    fn envelope_is_read_in_either_alphabet_and_written_in_the_standard_one_wire_6() {
+        let parse = |payload: &str, sig: &str| {
+            let envelope =
+                json!({"payloadType": "t", "payload": payload, "signatures": [{"sig": sig}]});
+            json::parse::<SignedManifest>(envelope.to_string().as_bytes())
+        };
+        let canonical =
+            json!({"payloadType": "t", "payload": "+/8=", "signatures": [{"sig": "+/8="}]});
+        let spellings = ["+/8=", "+/8", "-_8=", "-_8"];
+        for payload in spellings {
+            for sig in spellings {
+                let signed = parse(payload, sig).unwrap();
+                assert_eq!(serde_json::to_value(signed).unwrap(), canonical);
+            }
+        }
+        for invalid in ["+_8=", "+/9=", "+/8==", "+/ 8", "+"] {
+            assert!(parse(invalid, "+/8=").is_err(), "{invalid}");
+            assert!(parse("+/8=", invalid).is_err(), "{invalid}");
+        }
     }
 }

@@ -31,6 +31,13 @@ class Refused(Exception):
     """A value is not spelled as the rules want it."""
 
 
+def read_dsse_base64(text):
+    """WIRE-6: an envelope may use either alphabet, with or without padding."""
+    if not set("+/") & set(text):
+        text = text.replace("-", "+").replace("_", "/")
+    return read_base64(text + "=" * (-len(text) % 4))
+
+
 def read_base64(text, length=None):
     """KEY-2: standard alphabet, padded, canonical."""
     try:
@@ -229,8 +236,8 @@ SHAPES = {
         addons=list_of(object_of(
             name=text_of(read_name), requires=list_of(text_of(read_name)), conflicts=list_of(text_of(read_name)),
             template=STRING, health=may_be_null(object_of(deployments=list_of(object_of(namespace=STRING, name=STRING))))))),
-    "SignedManifest": object_of(payloadType=STRING, payload=text_of(read_base64), signatures=list_of(object_of(
-        keyid=may_be_null(STRING), sig=text_of(read_base64)))),
+    "SignedManifest": object_of(payloadType=STRING, payload=text_of(read_dsse_base64), signatures=list_of(object_of(
+        keyid=may_be_null(STRING), sig=text_of(read_dsse_base64)))),
 }
 
 
@@ -429,12 +436,12 @@ def check_pae(given):
 def check_manifest(given):
     try:
         envelope = read_shape(given["envelope"].encode(), "SignedManifest")
-        payload = read_base64(envelope["payload"])
+        payload = read_dsse_base64(envelope["payload"])
         signed = pae(envelope["payloadType"], payload)
         if envelope["payloadType"] != "application/vnd.pbx.release+json":
             raise Refused("payload type")
         # DSSE's keyid is a hint that nobody signs, so it decides nothing.
-        if not any(verifies(read_base64(key, 32), signed, read_base64(signature["sig"]))
+        if not any(verifies(read_base64(key, 32), signed, read_dsse_base64(signature["sig"]))
                    for signature in envelope["signatures"] for key in given["release_keys_b64"]):
             raise Refused("no signature of a release key")
         if read_shape(payload, "Manifest")["version"] != given["release"]:

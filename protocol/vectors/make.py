@@ -764,11 +764,15 @@ def manifest():
     fancy = next(p for p in (compact(release_payload(template_engine="minijinja", notes="x" * i + "???>>>")) for i in range(12))
                  if b64(p).endswith("=") and set("+/") & set(b64(p)))
     text = b64(fancy)
-    manifest("SYNC-4", "the payload that the two following spell differently",
+    manifest("SYNC-4", "the payload that the following spell differently",
              envelope(signature(first, fancy), payload_text=text), True)
     manifest("WIRE-6", "the payload in URL-safe base64",
-             envelope(signature(first, fancy), payload_text=text.replace("+", "-").replace("/", "_")), False)
-    manifest("WIRE-6", "the payload without its padding", envelope(signature(first, fancy), payload_text=text.rstrip("=")), False)
+             envelope(signature(first, fancy), payload_text=text.replace("+", "-").replace("/", "_")), True)
+    manifest("WIRE-6", "the payload without its padding", envelope(signature(first, fancy), payload_text=text.rstrip("=")), True)
+    url_safe = base64.urlsafe_b64encode(raw).decode()
+    assert set("-_") & set(url_safe)
+    manifest("WIRE-6", "the signature in URL-safe base64", envelope({**right, "sig": url_safe}), True)
+    manifest("WIRE-6", "the signature in URL-safe base64 without its padding", envelope({**right, "sig": url_safe.rstrip("=")}), True)
 
     def signed_payload(rules, comment, payload, expected, **more):
         payload = payload if isinstance(payload, bytes) else compact(payload)
