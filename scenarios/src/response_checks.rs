@@ -1,5 +1,6 @@
 //! The user's own checks on responses: the `[[check]]` tables of a scenario, and their expressions.
 
+mod arguments;
 mod compare;
 mod evaluate;
 mod methods;

@@ -11,7 +11,7 @@ use minijinja::machinery::ast::{
 use minijinja::value::ValueKind;
 
 use super::evaluate::{is_filter, is_test};
-use super::{compare, methods, names};
+use super::{arguments, compare, methods, names};
 
 pub(super) const VARIABLES: [&str; 8] = [
     "status", "headers", "body", "text", "request", "endpoint", "node", "cluster",
@@ -99,6 +99,7 @@ impl Parser {
         let mut node = self.convert(expression)?;
         self.depth -= 1;
         node.validate()?;
+        arguments::validate(&node)?;
         names::simplify(&mut node);
         names::validate(&node)?;
         Ok(node)
@@ -352,7 +353,7 @@ impl Node {
         }
     }
 
-    fn text(&self) -> Option<&str> {
+    pub(super) fn text(&self) -> Option<&str> {
         match self {
             Self::Constant(value) => value.as_str(),
             _ => None,

@@ -131,6 +131,40 @@ fn mistakes_are_rejected_in_any_branch() {
 }
 
 #[test]
+fn wrong_arguments_are_rejected_with_the_right_form() {
+    assert_all(
+        "rejected",
+        "text | replace('a') != '' => too few arguments; write `replace(old, new, [count])`
+        status == 200 or text | replace('a', 'b', 1, 2) != '' => too many
+        text | replace('a', 'b', 'c') != '' => text as `count`
+        text | replace(old='a', new='b') != '' => unknown named argument `old`
+        text | length(1) > 0 => too many arguments; write `length`
+        body.list | sort(atribute='a') != [] => atribute
+        body.list | sort('a') != [] => [attribute=…]
+        body.list | sum('a', attribute='a') > 0 => twice
+        body.list | groupby != [] => too few
+        body.list | map != [] => map(attribute='NAME')
+        body.list | map('replace', 'a') != [] => `replace` too few
+        body.list | select('eq') != [] => `eq` too few
+        body.list | selectattr != [] => too few
+        body.list | rejectattr('a', 'odd', 1) != [] => `odd` too many
+        status is divisibleby => too few
+        status is not odd(1) => too many
+        text is startingwith('a', 'b') => too many
+        status in range() => too few
+        status in range(1, 2, 3, 4) => too many
+        body == dict(body, body) => too many",
+    );
+    assert_all(
+        "passed",
+        "body.s | replace('h', 'H', count=1) == 'Hunter2' and body.n | round(precision=1) == 2
+        body.list | groupby(attribute='a') | length == body.list | groupby('a') | length
+        body.list | map(attribute='b', default='y') | map('replace', 'x', 'z', count=1) | join(d='') == 'zy'
+        body.list | select | length == 2 and [1] | chain([2], [3]) | length == 3",
+    );
+}
+
+#[test]
 fn memory_is_bounded() {
     assert_all(
         "failed",
