@@ -12,7 +12,10 @@ pub const HAR_ENTRIES_MAX: usize = 100;
 /// The length at which a body is cut.
 pub const RECORDED_BODY_BYTES_MAX: usize = 8 << 10;
 const HEADERS_MAX: usize = 40;
+/// The length of a header's name, and the length to which any value is kept.
 const HEADER_BYTES_MAX: usize = 200;
+/// The bytes that all longer values of a message may use in addition.
+const LONG_VALUES_BYTES_MAX: usize = 4 << 10;
 
 /// A request and its response, without secrets.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -52,10 +55,16 @@ pub struct RecordedMessage {
 impl RecordedMessage {
     /// Truncates the headers and the body.
     pub fn new(headers: impl Iterator<Item = (String, String)>, body: &str, bytes: usize) -> Self {
+        let mut spare_bytes = LONG_VALUES_BYTES_MAX;
         let headers = headers.take(HEADERS_MAX).map(|(name, value)| {
+            let extra_bytes = value
+                .len()
+                .saturating_sub(HEADER_BYTES_MAX)
+                .min(spare_bytes);
+            spare_bytes -= extra_bytes;
             (
                 truncate(&name, HEADER_BYTES_MAX),
-                truncate(&value, HEADER_BYTES_MAX),
+                truncate(&value, HEADER_BYTES_MAX + extra_bytes),
             )
         });
         Self {
@@ -238,5 +247,16 @@ mod tests {
         assert_eq!(entries[0]["time"], 1.5);
         assert_eq!(entries[0]["request"]["bodySize"], 200_000);
         assert_eq!(entries[0]["response"]["status"], 0);
+    }
+
+    #[test]
+    fn long_header_values_are_kept_while_they_fit() {
+        let timer = r#"edge;dur=1.2;desc="Time in the edge proxy and its filters", "#;
+        let value = format!("{}db;dur=41", timer.repeat(30));
+        let headers = vec![("server-timing".to_owned(), value.clone()); 4];
+        let kept = RecordedMessage::new(headers.into_iter(), "", 0).headers;
+        assert_eq!([&kept[0].1, &kept[1].1], [&value, &value]);
+        assert!(kept[2].1.ends_with('…'));
+        assert_eq!(kept[3].1, truncate(&value, HEADER_BYTES_MAX));
     }
 }
