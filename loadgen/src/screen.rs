@@ -157,10 +157,7 @@ fn load_replay(style: Theme, result: &RunResult) -> (Screen, Replay) {
     }
     screen.set_findings(&result.details.findings);
     let mut details = Dashboard::of_result(result);
-    let reactions = result.details.reactions.iter();
-    details.sentences = reactions
-        .filter_map(|it| Some((it.expectation, it.sentence.clone()?)))
-        .collect();
+    details.sentences = result.details.sentences();
     screen.set_details(details);
     (screen, Replay::new(replay::snapshots(result)))
 }

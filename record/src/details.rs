@@ -97,7 +97,8 @@ pub struct Details {
     #[serde(skip_serializing_if = "crate::is_default")]
     pub findings: Vec<Finding>,
     /// The metrics of the expectations that select versions or statuses or limit each agent, by the index of the first that uses
-    /// them. One that selects a status has all requests with it under one outcome.
+    /// them. Each further expectation that selects versions has a copy. One that selects a status has all requests with it under
+    /// one outcome.
     #[serde(skip_serializing_if = "crate::is_default", with = "as_pairs")]
     #[schemars(schema_with = "as_pairs::schema")]
     pub cohorts: BTreeMap<usize, PopulationMetrics>,
@@ -159,6 +160,12 @@ impl Details {
     /// The result of the expectation at `index` as one sentence, if it has one.
     pub fn sentence_of(&self, index: usize) -> Option<&str> {
         self.reactions_of(index)?.sentence.as_deref()
+    }
+
+    /// All such sentences, by the index of their expectation.
+    pub fn sentences(&self) -> BTreeMap<usize, String> {
+        let sentence = |it: &Reactions| Some((it.expectation, it.sentence.clone()?));
+        self.reactions.iter().filter_map(sentence).collect()
     }
 
     pub fn add(&mut self, other: Self) {

@@ -121,6 +121,7 @@ impl Scenario {
         };
         self.explain_reactions(result, details, &mut evaluations);
         self.explain_failures(result, &mut details.cohorts, &mut evaluations);
+        self.copy_shared_cohorts(&mut details.cohorts);
         if result.shard.is_none() {
             details.composition.retain_varying();
         }
@@ -231,6 +232,9 @@ impl Scenario {
         }
         if decision.exit == Exit::NotHeld {
             clauses.extend(too_short.map(|it| format!("also, {it}")));
+        }
+        if decision.exit == Exit::NothingToJudge {
+            clauses.extend(self.remedy_for_incomplete_run(result).map(str::to_owned));
         }
         // A panic may have caused a violation.
         if decision.exit == Exit::Broken {
@@ -357,6 +361,23 @@ impl Scenario {
             }
         }
         unavailable
+    }
+
+    /// The remedy for a `NO_DATA` whose cause is a message of Kubernetes, of a shard or of the user's control adapter.
+    fn remedy_for_incomplete_run(&self, result: &RunResult) -> Option<&'static str> {
+        if result.stopped.is_some() {
+            return Some(
+                "remedy: remove the cause of the early stop and repeat the run, because a partial run cannot pass",
+            );
+        }
+        let mut steps = self.timeline.iter().zip(&result.timeline);
+        let has_failed_call = steps.any(|(entry, step)| {
+            entry.action.capability().is_some()
+                && matches!(&step.became, StepStatus::Done(execution) if execution.refused > 0)
+        });
+        (has_failed_call && portal_kind_of(result) == PortalKind::Foreign).then_some(
+            "remedy: for an error from --control, read your adapter's log and fix that call (docs/target-reference.md)",
+        )
     }
 
     /// Writes each fault rule's injection count into its timeline step.

@@ -430,7 +430,10 @@ impl Shard<'_> {
             return Some(format!("two pods are running shard {}", self.index));
         }
         if self.terminated.is_none() {
-            return Some(format!("Kubernetes terminated shard {}", self.index));
+            return Some(format!(
+                "Kubernetes terminated shard {}; `kubectl get events` shows why",
+                self.index
+            ));
         }
         // The Job does not notice a killed shard whose sidecar runs on.
         self.state

@@ -129,6 +129,8 @@ fn merges_complete_shard_set_exactly() {
         "NO_DATA stopped early: evicted"
     );
     assert_eq!(dir.result().exit_code, 5);
+    let remedy = "; remedy: remove the cause of the early stop";
+    assert!(dir.result().reason.contains(remedy));
 }
 
 #[test]

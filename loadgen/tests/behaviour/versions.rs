@@ -86,3 +86,19 @@ fn the_report_charts_clock_offsets_that_differ() {
         report.contains("Agents by reported clock offset") && !report.contains("Agents by version")
     );
 }
+
+#[test]
+fn each_expectation_that_selects_versions_has_an_entry_in_the_result() {
+    let count = "[[expect]]\ncount = { agent_version = '1.4.0', endpoint = 'sync', outcome = 'ok', at_least = 1 }\n";
+    let dir = ten_seconds(&[count, &count.replace("at_least = 1", "at_least = 2")].concat());
+    dir.call(&["sim", "s.toml", "--out", "out"])
+        .assert_verdict(0, "PASS");
+    let result = fs::read_to_string(dir.path("out/result.json")).unwrap();
+    let result: serde_json::Value = serde_json::from_str(&result).unwrap();
+    let [first, second] = &result["details"]["cohorts"].as_array().unwrap()[..] else {
+        panic!("{}", result["details"]["cohorts"]);
+    };
+    assert_eq!(second[0], first[0].as_u64().unwrap() + 1);
+    assert_eq!(second[1], first[1]);
+    dir.call(&["view", "out"]).assert_verdict(0, "PASS");
+}

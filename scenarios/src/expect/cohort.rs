@@ -115,6 +115,19 @@ impl Scenario {
         Some(first.unwrap_or(index))
     }
 
+    /// Gives each expectation that selects versions an entry of its own. Version 0.4.0 stored them so, and a reader of `result.json`
+    /// may select an entry by its position.
+    pub(crate) fn copy_shared_cohorts(&self, cohorts: &mut BTreeMap<usize, PopulationMetrics>) {
+        for (index, expectation) in self.expect.iter().enumerate() {
+            if expectation.agent_version.is_some()
+                && !cohorts.contains_key(&index)
+                && let Some(shared) = self.cohort_of(index).and_then(|it| cohorts.get(&it))
+            {
+                cohorts.insert(index, shared.clone());
+            }
+        }
+    }
+
     /// The evidence on which to evaluate the expectation at `index`.
     pub fn evidence_for<'a>(
         &self,
@@ -126,7 +139,7 @@ impl Scenario {
         let Some(cohort) = self.cohort_of(index) else {
             return *whole;
         };
-        // Version 0.4.0 stored a cohort for each expectation.
+        // A stored result can have an entry for each expectation that shares the cohort.
         whole.of_part(
             cohorts
                 .get(&index)

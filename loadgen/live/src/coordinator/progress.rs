@@ -373,10 +373,7 @@ impl Coordinator {
                 dashboard.responses = latest.responses;
                 dashboard.traffic = latest.traffic;
                 dashboard.composition = latest.composition;
-                let reactions = details.reactions.iter();
-                dashboard.sentences = reactions
-                    .filter_map(|it| Some((it.expectation, it.sentence.clone()?)))
-                    .collect();
+                dashboard.sentences = details.sentences();
             });
         }
         if self.generator.overload.is_none() {
