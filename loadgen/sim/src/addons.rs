@@ -11,7 +11,7 @@ use std::hash::{Hash, Hasher as _};
 use std::sync::Arc;
 
 use agent_core::pbx::addon::object::{
-    ADDON_LABEL, Content, MANAGED_LABEL, NAMESPACE, Object, ObjectId, ObjectKind,
+    ADDON_LABEL, Content, MANAGED_LABEL, NAMESPACE, Object, ObjectId, ObjectKind, SecretTextError,
 };
 use agent_core::pbx::addon::observed::{
     AddonQuery, AppliedObject, Fingerprint, ObservedAddons, ObservedObject, Release, Status,
@@ -445,21 +445,34 @@ fn status(object: &SimObject, now: Monotonic, costs: &AddonCosts, obstacles: &Ob
     }
 }
 
+/// Why an object cannot be applied.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum InvalidObject {
+    /// The message is that of the API server.
+    #[error("{id}: .spec.{field}: field not declared in schema")]
+    UnknownField { id: ObjectId, field: String },
+    #[error("{id}: {key}: {error}")]
+    Secret {
+        id: ObjectId,
+        key: String,
+        error: SecretTextError,
+    },
+}
+
 /// Validates an object strictly, decrypts its secrets and returns the fingerprint of the content.
-///
-/// # Errors
-/// The API server's message for an unknown field, or the secret that cannot be decrypted.
 pub(crate) fn validate(
     object: &Object,
     mut open: impl FnMut(&Sealed) -> Option<Arc<Secret>>,
-) -> Result<Fingerprint, String> {
+) -> Result<Fingerprint, InvalidObject> {
     let content = match &object.content {
         Content::Spec(spec) => {
             let is_chart = object.id.kind() == ObjectKind::HelmChart;
             let is_unknown = |field: &&String| !CHART_SPEC_FIELDS.contains(&field.as_str());
             if let Some(field) = spec.keys().find(is_unknown).filter(|_| is_chart) {
-                let id = &object.id;
-                return Err(format!("{id}: .spec.{field}: field not declared in schema"));
+                return Err(InvalidObject::UnknownField {
+                    id: object.id.clone(),
+                    field: field.clone(),
+                });
             }
             serde_json::to_vec(spec).unwrap_or_default()
         }
@@ -467,7 +480,11 @@ pub(crate) fn validate(
             let mut content = kind.clone().into_bytes();
             for (key, text) in data {
                 let text = text.open(&mut open);
-                let text = text.map_err(|error| format!("{}: {key}: {error}", object.id))?;
+                let text = text.map_err(|error| InvalidObject::Secret {
+                    id: object.id.clone(),
+                    key: key.clone(),
+                    error,
+                })?;
                 content.extend_from_slice(key.as_bytes());
                 content.extend_from_slice(Sha256Hex::of(text.expose()).as_bytes());
             }

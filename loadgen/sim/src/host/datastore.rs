@@ -164,7 +164,7 @@ impl SimHost {
 
     /// Checks that the node's token has this hash, in k3s's format: the first 12 hex digits of its
     /// SHA-256.
-    pub(super) fn check_token_hash(&self, hash: Option<&str>) -> Result<(), String> {
+    pub(super) fn check_token_hash(&self, hash: Option<&str>) -> Result<(), TaskError> {
         let Some(expected) = hash else { return Ok(()) };
         let bootstrap = self.bootstrap.as_ref().ok_or(NO_BOOTSTRAP)?;
         let token = self.open_one(&bootstrap.token);
@@ -172,17 +172,17 @@ impl SimHost {
         if token_hash(token.expose_text().unwrap_or_default()) == expected {
             Ok(())
         } else {
-            Err("the snapshot was taken with another token than this node's".to_owned())
+            Err("the snapshot was taken with another token than this node's".into())
         }
     }
 
     /// Checks that the token decrypts and that another server is up to join.
-    pub(super) fn check_joinable(&self, params: &ServerRejoinParams) -> Result<(), String> {
+    pub(super) fn check_joinable(&self, params: &ServerRejoinParams) -> Result<(), TaskError> {
         self.open_one(&params.token).ok_or(UNDECRYPTABLE_TOKEN)?;
         if self.others_serve() {
             Ok(())
         } else {
-            Err(format!("cannot reach {}", params.server_url))
+            Err(format!("cannot reach {}", params.server_url).into())
         }
     }
 
@@ -190,7 +190,7 @@ impl SimHost {
         &self,
         snapshot: &SnapshotName,
         source: &RestoreSource,
-    ) -> Result<Data, String> {
+    ) -> Result<Data, TaskError> {
         let (location, data) = match source {
             RestoreSource::Local => ("this node", self.local_snapshots.get(snapshot).cloned()),
             RestoreSource::S3(bucket) => {
@@ -199,17 +199,17 @@ impl SimHost {
                 ("the bucket", data)
             }
         };
-        data.ok_or_else(|| format!("there is no snapshot {snapshot} on {location}"))
+        data.ok_or_else(|| format!("there is no snapshot {snapshot} on {location}").into())
     }
 
-    pub(super) fn check_bucket_keys(&self, bucket: &Bucket) -> Result<(), String> {
+    pub(super) fn check_bucket_keys(&self, bucket: &Bucket) -> Result<(), TaskError> {
         let s3 = match bucket {
             Bucket::Bootstrap => &self.bootstrap.as_ref().ok_or(NO_BOOTSTRAP)?.secrets.s3,
             Bucket::Document(s3) => s3,
         };
         match (self.open_one(&s3.access_key), self.open_one(&s3.secret_key)) {
             (Some(_), Some(_)) => Ok(()),
-            _ => Err("the S3 keys cannot be decrypted".to_owned()),
+            _ => Err("the S3 keys cannot be decrypted".into()),
         }
     }
 }

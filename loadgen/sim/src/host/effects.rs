@@ -76,3 +76,9 @@ impl From<crate::cluster::ApiDown> for TaskError {
         Self::Failed(error.to_string())
     }
 }
+
+impl From<crate::addons::InvalidObject> for TaskError {
+    fn from(error: crate::addons::InvalidObject) -> Self {
+        Self::Failed(error.to_string())
+    }
+}

@@ -15,7 +15,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::SimHost;
 use super::effects::{EffectCounter, TaskError};
-use crate::addons::{self};
+use crate::addons::{self, InvalidObject};
 
 impl SimHost {
     pub(super) fn skip_manifests(
@@ -53,7 +53,7 @@ impl SimHost {
     ) -> Result<TaskOutput, TaskError> {
         // Validate all objects before applying any.
         let open = |sealed: &Sealed| self.open_one(sealed);
-        let fingerprints: Result<Vec<_>, String> = objects
+        let fingerprints: Result<Vec<_>, InvalidObject> = objects
             .iter()
             .map(|it| addons::validate(it, open))
             .collect();
@@ -118,7 +118,7 @@ impl SimHost {
     }
 
     /// The hash of a Secret that consists of these values.
-    pub(super) fn secret_hash(&self, sealed: &[&Sealed]) -> Result<Sha256Hex, String> {
+    pub(super) fn secret_hash(&self, sealed: &[&Sealed]) -> Result<Sha256Hex, TaskError> {
         let mut hash = Sha256::new();
         for sealed in sealed {
             let secret = self
