@@ -38,10 +38,16 @@ pub struct SimCluster {
     bucket: Bucket,
     /// Issued tokens. Their validity depends on the ServiceAccounts in `data` (OP-7).
     tokens: Vec<Token>,
-    /// The holder of the restart Lease, and when the Lease expires.
-    restarting: Option<Box<(NodeName, Monotonic)>>,
+    restart_lease: Option<Box<RestartLease>>,
     restore_cleanup: Option<Box<restore_cleanup::RestoreCleanup>>,
     uids: u64,
+}
+
+/// The Lease that lets one server at a time restart its k3s.
+#[derive(Debug, Clone)]
+struct RestartLease {
+    holder: NodeName,
+    expires_at: Monotonic,
 }
 
 /// The contents of etcd. A snapshot is a copy of it, and its size and hash are computed from the
@@ -130,7 +136,7 @@ impl SimCluster {
         }
         if !self.serving.contains(node) {
             self.serving.insert(node.clone());
-            self.restarting.take_if(|turn| turn.0 == *node);
+            self.restart_lease.take_if(|lease| lease.holder == *node);
         }
         self.record_heartbeat(node, now);
     }
@@ -138,17 +144,17 @@ impl SimCluster {
     /// Takes the restart Lease, unless another server holds it or is down. The Lease is released when the server is back.
     pub(crate) fn take_restart_turn(&mut self, node: &NodeName, now: Monotonic) -> bool {
         let is_taken = self
-            .restarting
+            .restart_lease
             .as_deref()
-            .is_some_and(|(holder, until)| holder != node && now < *until);
-        if is_taken
-            || self
-                .nodes()
-                .any(|other| other != node && !self.serving.contains(other))
-        {
+            .is_some_and(|lease| lease.holder != *node && now < lease.expires_at);
+        let is_down = |other: &NodeName| other != node && !self.serving.contains(other);
+        if is_taken || self.nodes().any(is_down) {
             return false;
         }
-        self.restarting = Some(Box::new((node.clone(), now.plus_ms(RESTART_TURN_MS))));
+        self.restart_lease = Some(Box::new(RestartLease {
+            holder: node.clone(),
+            expires_at: now.plus_ms(RESTART_TURN_MS),
+        }));
         true
     }
 

@@ -134,8 +134,7 @@ pub struct SimHost {
     k3s_enabled: bool,
     /// Counts the starts of k3s.
     invocation: u32,
-    /// The fault of k3s with its datastore, and the invocation that first used that.
-    k3s_fault: Option<(K3sFault, u32)>,
+    k3s_fault: Option<DatastoreFault>,
     /// The state before the latest restore or rejoin, unless that was committed.
     checkpoint: Option<Box<Checkpoint>>,
     damage: Option<Box<damage::Damage>>,
@@ -241,6 +240,14 @@ impl K3s {
     const RESTARTING: Self = Self::Up {
         api_at: Monotonic::from_ms(u64::MAX),
     };
+}
+
+/// A fault that k3s has with its current datastore.
+#[derive(Debug, Clone, Copy)]
+struct DatastoreFault {
+    kind: K3sFault,
+    /// The invocation of k3s that first used the datastore.
+    first_invocation: u32,
 }
 
 /// The evidence of a cluster reset: the unit that ran it, and its result file.

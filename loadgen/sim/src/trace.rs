@@ -103,12 +103,23 @@ pub struct Tap {
     leasing: Option<(Holder, Timestamp)>,
     /// The last report, so that its free text is emitted only when it changes.
     last_report: Option<Arc<SyncReport>>,
-    /// The document in the last stored state and the hashes of its other parts, for the same
-    /// reason.
-    last_stored: (Option<Arc<AcceptedDocument>>, [Option<u64>; 6]),
+    /// The parts of the last stored state, for the same reason.
+    last_stored: StoredParts,
     /// The argument hashes of the two tasks that repeat every few minutes, for the same reason.
     secrets_hash: Option<u64>,
     addon_query_hash: Option<u64>,
+}
+
+/// The document in a stored state, and the hashes of its other parts.
+#[derive(Debug, Clone, Default)]
+struct StoredParts {
+    document: Option<Arc<AcceptedDocument>>,
+    rarely_changed: Option<u64>,
+    addons: Option<u64>,
+    update: Option<u64>,
+    operation: Option<u64>,
+    finished: Option<u64>,
+    outbox: Option<u64>,
 }
 
 impl Tap {
@@ -308,17 +319,17 @@ impl Tap {
             is_after_loss: _,
         } = durable;
         let rarely_changed = (identity, idle, bans, tried, undeliverable, revocations);
-        let (previous_document, [a, b, c, d, e, f]) = &mut self.last_stored;
+        let last = &mut self.last_stored;
         let changed = [
-            if_changed(a, &rarely_changed),
-            if_changed(b, addons),
-            if_changed(c, update),
-            if_changed(d, operation),
-            if_changed(e, finished),
-            if_changed(f, outbox),
+            if_changed(&mut last.rarely_changed, &rarely_changed),
+            if_changed(&mut last.addons, addons),
+            if_changed(&mut last.update, update),
+            if_changed(&mut last.operation, operation),
+            if_changed(&mut last.finished, finished),
+            if_changed(&mut last.outbox, outbox),
         ];
         let mut texts: Vec<String> = changed.into_iter().flatten().collect();
-        let previous = std::mem::replace(previous_document, document.clone());
+        let previous = std::mem::replace(&mut last.document, document.clone());
         if let Some(current) = document
             && !previous.is_some_and(|previous| Arc::ptr_eq(&previous, current))
         {

@@ -12,7 +12,7 @@ use scenario::internal::K3sFault;
 
 use super::damage::DatastoreEvent;
 use super::effects::{EffectCounter, TaskError};
-use super::{K3s, SimHost, operation};
+use super::{DatastoreFault, K3s, SimHost, operation};
 use crate::cluster::etcd::Member;
 use crate::cluster::{ApiDown, Data};
 
@@ -29,7 +29,7 @@ pub(super) struct Checkpoint {
     restored_working_data: bool,
     had_datastore: bool,
     join_url: Option<String>,
-    k3s_fault: Option<(K3sFault, u32)>,
+    k3s_fault: Option<DatastoreFault>,
     left_etcd: bool,
     is_replaced: bool,
     /// The contents of etcd before a reset.
@@ -90,7 +90,10 @@ impl SimHost {
         now: Monotonic,
     ) {
         let fault = self.choose_k3s_fault(record, &|it| !it.precedes_operation(), now);
-        self.k3s_fault = fault.map(|it| (it.0, self.invocation + 1));
+        self.k3s_fault = fault.map(|(kind, _)| DatastoreFault {
+            kind,
+            first_invocation: self.invocation + 1,
+        });
         self.is_separate = false;
         self.cluster().stopped.remove(&self.server.node);
         let is_working_snapshot = previous.is_some() && self.exit_reason().is_none();
@@ -283,7 +286,9 @@ impl SimHost {
                 // A new member that the rejoin has added is kept.
                 self.has_datastore &= checkpoint.is_replaced;
                 self.join_url.get_or_insert_default();
-                self.k3s_fault = checkpoint.k3s_fault.filter(|it| !it.0.precedes_operation());
+                self.k3s_fault = checkpoint
+                    .k3s_fault
+                    .filter(|it| !it.kind.precedes_operation());
                 self.k3s_enabled = resolution == Resolution::JoinAgain;
                 if self.k3s_enabled {
                     Reversal::JoinsAgain
@@ -318,12 +323,12 @@ impl SimHost {
     }
 
     fn has_ready_workloads(&self) -> bool {
-        !matches!(self.k3s_fault, Some((K3sFault::WorkloadsNeverReady, _)))
+        !self.has_k3s_fault(K3sFault::WorkloadsNeverReady)
     }
 
     /// `None` if k3s works with its datastore.
     fn exit_reason(&self) -> Option<&'static str> {
-        match self.k3s_fault?.0 {
+        match self.k3s_fault?.kind {
             K3sFault::ExitsAfterReady => Some("controller-manager exited"),
             K3sFault::FailsAtNextStart => Some("cred/passwd newer than datastore"),
             K3sFault::CorruptDatastore => Some("failed to open database"),

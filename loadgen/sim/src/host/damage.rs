@@ -4,7 +4,7 @@ use agent_core::journal::StepRecord;
 use agent_core::time::Monotonic;
 use scenario::internal::K3sFault;
 
-use super::{K3s, SimHost};
+use super::{DatastoreFault, K3s, SimHost};
 use crate::cluster::etcd::Member;
 
 /// A fact of the model, which does not depend on what the agent concludes.
@@ -72,7 +72,10 @@ impl SimHost {
             self.cluster().etcd.remove(&self.server.node);
             self.is_separate = true;
         } else {
-            self.k3s_fault = Some((fault, self.invocation));
+            self.k3s_fault = Some(DatastoreFault {
+                kind: fault,
+                first_invocation: self.invocation,
+            });
             self.record_event(DatastoreEvent::Corrupted);
             self.exit_k3s(now);
         }
@@ -106,7 +109,11 @@ impl SimHost {
     }
 
     pub(super) fn is_corrupt(&self) -> bool {
-        matches!(self.k3s_fault, Some((K3sFault::CorruptDatastore, _)))
+        self.has_k3s_fault(K3sFault::CorruptDatastore)
+    }
+
+    pub(super) fn has_k3s_fault(&self, kind: K3sFault) -> bool {
+        self.k3s_fault.is_some_and(|fault| fault.kind == kind)
     }
 
     pub(super) fn set_member(&self, state: Member) {

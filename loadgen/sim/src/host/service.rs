@@ -130,9 +130,10 @@ impl SimHost {
         self.restart_pending = false;
         self.manifests_pending = true;
         self.invocation += 1;
-        if self.is_corrupt()
-            || matches!(self.k3s_fault, Some((K3sFault::FailsAtNextStart, first)) if first < self.invocation)
-        {
+        let fails_to_restart = self.k3s_fault.is_some_and(|fault| {
+            fault.kind == K3sFault::FailsAtNextStart && fault.first_invocation < self.invocation
+        });
+        if self.is_corrupt() || fails_to_restart {
             self.exit_k3s(now);
         } else if self.join_url.is_some() && !self.has_datastore {
             self.k3s = K3s::Joining;
@@ -168,8 +169,8 @@ impl SimHost {
 
     /// Lets a k3s with a fault exit, and systemd start it again.
     fn advance_fault(&mut self, now: Monotonic) {
-        if let (K3s::Up { api_at }, Some((K3sFault::ExitsAfterReady, _))) =
-            (self.k3s, self.k3s_fault)
+        if let K3s::Up { api_at } = self.k3s
+            && self.has_k3s_fault(K3sFault::ExitsAfterReady)
             && api_at.plus_ms(self.server.costs.api_ready_ms) <= now
         {
             // Observations are far apart, so the exit counts from this one. Otherwise they could all miss it.

@@ -626,12 +626,9 @@ fn boot_entry_is_one_shot_until_committed() {
     let rollback_at = fixture.now.plus_ms(ROLLBACK_MS);
     assert_eq!(fixture.host.image_rollback_at(), Some(rollback_at));
     fixture.host.crash(CrashScope::Power, fixture.now);
-    assert_eq!(fixture.host.entries().2, old, "the new entry was one-shot");
-    assert_eq!(
-        fixture.host.entries().0,
-        [old],
-        "the failed image is removed"
-    );
+    let (entries, _, running) = fixture.host.entries();
+    assert_eq!(running, old, "the new entry was one-shot");
+    assert_eq!(entries, [old], "the failed image is removed");
     assert_eq!(
         fixture.host.image_rollback_at(),
         None,
@@ -652,7 +649,9 @@ fn boot_entry_is_one_shot_until_committed() {
 #[test]
 fn probe_reports_evidence_after_crash_during_reboot() {
     let new = Some(image().entry);
-    let old = Some(staged().0.host.entries().1);
+    let (fixture, _) = staged();
+    let (_, default_entry, _) = fixture.host.entries();
+    let old = Some(default_entry);
     let rows = [
         (0, CrashScope::Program, "not started", None),
         (1, CrashScope::Program, "not started", None),
@@ -698,7 +697,8 @@ fn staging_third_entry_removes_oldest() {
         keep: first.clone(),
     };
     fixture.run(stage).unwrap();
-    assert_eq!(fixture.host.entries().0, [first, next.entry]);
+    let (entries, ..) = fixture.host.entries();
+    assert_eq!(entries, [first, next.entry]);
 }
 
 // rule OP-11: the k3s log contains a token, but the bundle does not.

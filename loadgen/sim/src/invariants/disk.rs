@@ -20,16 +20,38 @@ use crate::trace::{Event, StartedTask, is_recorded};
 #[derive(Debug, Clone, Default)]
 pub(super) struct DiskChecker {
     durable: Option<Arc<Durable>>,
-    /// The last destructive step that began, and whether a probe has since allowed a repeat.
-    destructive: Option<(OperationId, Step, bool)>,
+    /// The last destructive step that began.
+    destructive: Option<DestructiveStep>,
     /// Whether the next task belongs to the undo of its step, and so does not repeat it.
     is_undo: bool,
-    /// The last manifest checked, and whether a built-in key verifies it.
-    manifest: Option<(Arc<SignedManifest>, ReleaseVersion, bool)>,
+    /// The last manifest that was checked.
+    manifest: Option<CheckedManifest>,
     /// The hashes of the binaries and images in recently verified manifests.
     verified: VecDeque<Sha256Hex>,
     /// The binary and image hashes that were already in the stored state at boot.
     inherited: [Option<Sha256Hex>; 2],
+}
+
+#[derive(Debug, Clone)]
+struct DestructiveStep {
+    operation: OperationId,
+    step: Step,
+    /// A probe has since shown that the step had no effect.
+    may_repeat: bool,
+}
+
+impl DestructiveStep {
+    fn is(&self, operation: &OperationId, step: Step) -> bool {
+        self.operation == *operation && self.step == step
+    }
+}
+
+#[derive(Debug, Clone)]
+struct CheckedManifest {
+    signed: Arc<SignedManifest>,
+    release: ReleaseVersion,
+    /// Whether a built-in key verifies it.
+    is_verified: bool,
 }
 
 /// The number of binary and image hashes to remember.
@@ -107,11 +129,11 @@ impl DiskChecker {
                 record,
                 not_started: true,
             } => {
-                if let (Work::Operation { operation, step }, Some(last)) =
-                    (&record.work, &mut self.destructive)
-                    && (&last.0, last.1) == (operation, *step)
+                if let Work::Operation { operation, step } = &record.work
+                    && let Some(last) = &mut self.destructive
+                    && last.is(operation, *step)
                 {
-                    last.2 = true;
+                    last.may_repeat = true;
                 }
             }
             _ => {}
@@ -125,10 +147,14 @@ impl DiskChecker {
 
     fn check_destructive_repeat(&mut self, operation: &OperationId, step: Step) -> Option<String> {
         let is_repeat = match &self.destructive {
-            Some((last, last_step, allowed)) => last == operation && *last_step == step && !allowed,
+            Some(last) => last.is(operation, step) && !last.may_repeat,
             None => false,
         };
-        self.destructive = Some((operation.clone(), step, false));
+        self.destructive = Some(DestructiveStep {
+            operation: operation.clone(),
+            step,
+            may_repeat: false,
+        });
         is_repeat.then(|| {
             format!("{step:?} of {operation} was repeated without evidence that it had not started")
         })
@@ -143,20 +169,25 @@ impl DiskChecker {
             return Some("a task of a document began, and no document is on disk".to_owned());
         };
         let verified = match &self.manifest {
-            Some((manifest, release, verified))
-                if Arc::ptr_eq(manifest, &document.manifest) && *release == document.release =>
+            Some(last)
+                if Arc::ptr_eq(&last.signed, &document.manifest)
+                    && last.release == document.release =>
             {
-                *verified
+                last.is_verified
             }
             _ => {
                 let manifest = Arc::clone(&document.manifest);
                 let release = document.release.clone();
                 let verified = self.verify_and_remember(keys, &manifest, &release);
-                self.manifest = Some((manifest, release, verified));
+                self.manifest = Some(CheckedManifest {
+                    signed: manifest,
+                    release,
+                    is_verified: verified,
+                });
                 verified
             }
         };
-        let release = self.manifest.as_ref().map(|(_, release, _)| release);
+        let release = self.manifest.as_ref().map(|checked| &checked.release);
         release.filter(|_| !verified).map(|release| {
             format!("a task of a document began, and no key verifies the manifest of {release}")
         })

@@ -75,7 +75,19 @@ struct Failure {
 }
 
 /// Identifies a request within a boot. Requests with equal keys have the same bytes.
-type RequestKey = (Endpoint, [u64; 2]);
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+struct RequestKey {
+    endpoint: Endpoint,
+    /// Distinguishes the requests to one endpoint.
+    id: [u64; 2],
+}
+
+/// The range in which a wake-up must be, relative to `from`.
+struct WaitBounds {
+    from: Monotonic,
+    low_ms: u64,
+    high_ms: u64,
+}
 
 /// Identifies a signature within a boot by its second, its key prefix and its request. It is a
 /// hash, because every request is compared with all remembered ones.
@@ -117,7 +129,7 @@ impl PacingChecker {
     /// Whether the request for this document's manifest was rejected too often to be sent again (ANS-2).
     pub(super) fn forbids_manifest_of(&self, document: &RawJson) -> bool {
         self.rejected.iter().any(|(rejected, times)| {
-            rejected.0 == Endpoint::Manifest
+            rejected.endpoint == Endpoint::Manifest
                 && *times >= REJECTIONS_MAX
                 && DesiredState::read(document)
                     .is_ok_and(|it| key_of(&Request::Manifest(it.release)) == *rejected)
@@ -351,7 +363,7 @@ impl PacingChecker {
     fn forget_manifests(&mut self, named: Option<&ReleaseVersion>) {
         let named = named.map(|release| key_of(&Request::Manifest(release.clone())));
         self.rejected.retain(|(rejected, _)| {
-            rejected.0 != Endpoint::Manifest || named.as_ref() == Some(rejected)
+            rejected.endpoint != Endpoint::Manifest || named.as_ref() == Some(rejected)
         });
     }
 
@@ -401,60 +413,97 @@ impl PacingChecker {
             WakeReason::SyncDue => self.last_sync.map(|last| {
                 let interval = limits.sync_interval_ms;
                 let jitter = limits.sync_jitter_ms;
-                (last, interval.saturating_sub(jitter), interval + jitter)
+                WaitBounds {
+                    from: last,
+                    low_ms: interval.saturating_sub(jitter),
+                    high_ms: interval + jitter,
+                }
             }),
-            WakeReason::FirstSync => self
-                .booted
-                .map(|booted| (booted, 0, limits.first_sync_ms_max)),
+            WakeReason::FirstSync => self.booted.map(|booted| WaitBounds {
+                from: booted,
+                low_ms: 0,
+                high_ms: limits.first_sync_ms_max,
+            }),
             WakeReason::PortalsWord { seconds } => self.failed.and_then(|failure| {
                 let retry_after = failure.retry_after_seconds.unwrap_or(seconds);
                 let ms = retry_after * 1000;
-                Some((failure.at, ms, ms + limits.retry_after_spread_ms_max)).filter(|_| {
-                    failure
-                        .retry_after_seconds
-                        .is_none_or(|retry_after| retry_after == seconds)
+                (retry_after == seconds).then_some(WaitBounds {
+                    from: failure.at,
+                    low_ms: ms,
+                    high_ms: ms + limits.retry_after_spread_ms_max,
                 })
             }),
             WakeReason::Backoff { failures } => self.failed.map(|failure| {
-                let (low, high) = backoff_ms(limits, failures);
-                (failure.at, low, high)
+                let (low_ms, high_ms) = backoff_ms(limits, failures);
+                WaitBounds {
+                    from: failure.at,
+                    low_ms,
+                    high_ms,
+                }
             }),
             WakeReason::TaskRetry { failures } => {
-                let (low, high) = backoff_ms(limits, failures);
-                let matches_backoff =
-                    |failed: &Monotonic| at >= failed.plus_ms(low) && at <= failed.plus_ms(high);
+                let (low_ms, high_ms) = backoff_ms(limits, failures);
+                let matches_backoff = |failed: &Monotonic| {
+                    at >= failed.plus_ms(low_ms) && at <= failed.plus_ms(high_ms)
+                };
                 let failed = self
                     .update_failed
                     .filter(matches_backoff)
                     .or(self.enrollment_failed.filter(matches_backoff))
                     .or(self.host_failed)
                     .or(self.enrollment_failed);
-                failed.map(|failed| (failed, low, high))
+                failed.map(|failed| WaitBounds {
+                    from: failed,
+                    low_ms,
+                    high_ms,
+                })
             }
             WakeReason::StoreRetry { failures } => self.store_failed.map(|failed| {
-                let (low, high) = backoff_ms(limits, failures);
-                (failed, low, high)
+                let (low_ms, high_ms) = backoff_ms(limits, failures);
+                WaitBounds {
+                    from: failed,
+                    low_ms,
+                    high_ms,
+                }
             }),
-            WakeReason::LooksAgain => Some((recorder.now.monotonic, 0, limits.health_look_ms)),
-            WakeReason::SignAgain => Some((recorder.now.monotonic, 0, SIGN_AGAIN_MS)),
+            WakeReason::LooksAgain => Some(WaitBounds {
+                from: recorder.now.monotonic,
+                low_ms: 0,
+                high_ms: limits.health_look_ms,
+            }),
+            WakeReason::SignAgain => Some(WaitBounds {
+                from: recorder.now.monotonic,
+                low_ms: 0,
+                high_ms: SIGN_AGAIN_MS,
+            }),
             WakeReason::Lease => {
                 let latest = recorder.now.monotonic.plus_ms(limits.lease_alone_ms);
-                Some((Monotonic::default(), 0, latest.as_ms()))
+                Some(WaitBounds {
+                    from: Monotonic::default(),
+                    low_ms: 0,
+                    high_ms: latest.as_ms(),
+                })
             }
             WakeReason::Reapply | WakeReason::WindowOpens | WakeReason::TaskDeadline => None,
         };
-        let Some((from, low, high)) = bounds else {
+        let Some(WaitBounds {
+            from,
+            low_ms,
+            high_ms,
+        }) = bounds
+        else {
             return;
         };
-        let earliest = from.plus_ms(low);
-        let latest = from.plus_ms(high);
+        let earliest = from.plus_ms(low_ms);
+        let latest = from.plus_ms(high_ms);
         // A slow cycle delays the next one, so an overdue wake-up is due immediately (SYNC-9).
         let fits = at >= earliest && (at <= latest || at <= recorder.now.monotonic);
         recorder.record(
             Invariant::Pacing,
             (!fits).then(|| {
-                let [wait, low, high] = [at.as_ms().saturating_sub(from.as_ms()), low, high]
-                    .map(record::Micros::from_ms);
+                let wait = record::Micros::from_ms(at.as_ms().saturating_sub(from.as_ms()));
+                let low = record::Micros::from_ms(low_ms);
+                let high = record::Micros::from_ms(high_ms);
                 format!("waits {wait} for {reason:?}, which is not {low} to {high}")
             }),
         );
@@ -501,7 +550,10 @@ fn key_of(request: &Request) -> RequestKey {
         Request::Manifest(release) => [hash(release.as_str()), 0],
         Request::RotateKey(request) => [u64::from_le_bytes(first_eight(&request.signing_key.0)), 0],
     };
-    (request.endpoint(), id)
+    RequestKey {
+        endpoint: request.endpoint(),
+        id,
+    }
 }
 
 fn first_eight(bytes: &[u8; 32]) -> [u8; 8] {

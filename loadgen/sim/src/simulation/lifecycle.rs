@@ -36,8 +36,7 @@ pub(super) struct SimNode {
     /// The number of the current or next boot. Events from earlier boots are ignored.
     pub(super) boot: u32,
     pub(super) timer: WakeTimer,
-    /// The running task, and whether the host has begun it.
-    pub(super) running: Option<(Recorded<Task>, bool)>,
+    pub(super) running: Option<RunningTask>,
     /// The deadline of the running task.
     pub(super) task_deadline: Monotonic,
     frozen_until: Monotonic,
@@ -60,6 +59,13 @@ pub(super) struct SimNode {
     pub(super) loop_detector: LoopDetector,
     /// Planned crashes, if any.
     pub(super) crash_plan: Option<Box<CrashPlan>>,
+}
+
+/// The task whose result the agent waits for.
+pub(super) struct RunningTask {
+    pub(super) task: Recorded<Task>,
+    /// False if an injected fault keeps the task from reaching the host.
+    pub(super) has_begun: bool,
 }
 
 /// Counts an agent's inputs within one millisecond.
@@ -242,13 +248,7 @@ impl SimNode {
             .take()
             .unwrap_or((interruption, write));
         self.disk.crash(write);
-        match self.running.take() {
-            Some((task, true)) => {
-                self.host
-                    .interrupt_task(task.record(), &task, interruption, now.monotonic);
-            }
-            Some((_, false)) | None => self.host.crash(interruption.fall, now.monotonic),
-        }
+        self.interrupt_host(now, interruption);
         self.end_boot();
     }
 
@@ -258,14 +258,20 @@ impl SimNode {
             plan.crashed();
         }
         self.disk.crash(InFlight::Lost);
-        match self.running.take() {
-            Some((task, true)) => {
-                self.host
-                    .interrupt_task(task.record(), &task, interruption, now.monotonic);
-            }
-            Some((_, false)) | None => self.host.crash(interruption.fall, now.monotonic),
-        }
+        self.interrupt_host(now, interruption);
         self.end_boot();
+    }
+
+    /// Crashes the host, within its task if one has begun.
+    fn interrupt_host(&mut self, now: Now, interruption: Interruption) {
+        if let Some(RunningTask { task, has_begun }) = self.running.take()
+            && has_begun
+        {
+            self.host
+                .interrupt_task(task.record(), &task, interruption, now.monotonic);
+        } else {
+            self.host.crash(interruption.fall, now.monotonic);
+        }
     }
 
     /// Ends the boot after a task rebooted the node.

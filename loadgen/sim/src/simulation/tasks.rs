@@ -5,6 +5,7 @@ use agent_core::journal::{Recorded, Work};
 use agent_core::machine::{Deadline, Input, LogLine, TaskFailure, Ticket};
 
 use super::events::EventKind;
+use super::lifecycle::RunningTask;
 use super::observer::ChosenFault;
 use super::{CrashTiming, Observer, RandomFault, Simulation, Site, TightLoop, UniformRange};
 use crate::host;
@@ -44,7 +45,10 @@ impl<O: Observer> Simulation<O> {
                 (Task::StartK3s | Task::WaitApi, Work::Enrollment { .. }) => FIRST_START_MS,
                 _ => deadline.0.as_ms().saturating_sub(now.as_ms()),
             };
-            node.running = Some((task, false));
+            node.running = Some(RunningTask {
+                task,
+                has_begun: false,
+            });
             return self.schedule_after(
                 agent,
                 limit_ms,
@@ -52,7 +56,10 @@ impl<O: Observer> Simulation<O> {
             );
         }
         if chosen == Some(ChosenFault::Fails) || matches!(fault, Some(RandomFault::TaskFails)) {
-            node.running = Some((task, false));
+            node.running = Some(RunningTask {
+                task,
+                has_begun: false,
+            });
             let failure_ms = node.fault_rng.within(FAILING_TASK_MS);
             return self.schedule_after(
                 agent,
@@ -61,7 +68,10 @@ impl<O: Observer> Simulation<O> {
             );
         }
         let cost_ms = node.host.begin_task(task.record(), &task, now);
-        node.running = Some((task, true));
+        node.running = Some(RunningTask {
+            task,
+            has_begun: true,
+        });
         node.task_deadline = deadline.0;
         if let Some(interruption) = planned {
             return self.crash_as(agent, interruption);
@@ -91,7 +101,7 @@ impl<O: Observer> Simulation<O> {
     ) -> Result<(), TightLoop> {
         let now = self.clock.now();
         let node = &mut self.nodes[agent];
-        let Some((task, _)) = node.running.take() else {
+        let Some(RunningTask { task, .. }) = node.running.take() else {
             return Ok(());
         };
         // An agent that was frozen during the task can miss its deadline.

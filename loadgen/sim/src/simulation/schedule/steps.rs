@@ -19,12 +19,27 @@ use super::{is_checkable, other_operation, workload};
 use crate::simulation::rng::{Purpose, SeededRng};
 use crate::simulation::{CrashTiming, RandomFault, RandomFaults, Site};
 
-/// The releases that documents name in turn, with their agent versions. The first is the initial
-/// one, and the second may be defective.
-const RELEASES: [(&str, &str); 3] = [
-    ("2026.11.1", "1.4.0"),
-    ("2026.12.1", "1.5.0"),
-    ("2026.12.2", "1.6.0"),
+#[derive(Clone, Copy)]
+struct Release<'a> {
+    version: &'a str,
+    agent_version: &'a str,
+}
+
+/// The releases that documents name in turn. The first is the initial one, and the second may be
+/// defective.
+const RELEASES: [Release<'static>; 3] = [
+    Release {
+        version: "2026.11.1",
+        agent_version: "1.4.0",
+    },
+    Release {
+        version: "2026.12.1",
+        agent_version: "1.5.0",
+    },
+    Release {
+        version: "2026.12.2",
+        agent_version: "1.6.0",
+    },
 ];
 /// The longest `Retry-After` in seconds. It does not scale with the tempo.
 const RETRY_AFTER_MAX: u64 = 120;
@@ -153,14 +168,18 @@ impl Builder {
         self.steps.push((self.start + self.scaled(at), action));
     }
 
-    fn document_for(&self, (release, agent_version): (&str, &str)) -> Value {
+    fn document_for(&self, release: Release<'_>) -> Value {
         let mut document = self.document.clone();
-        document["release"] = release.into();
-        document["agent_version"] = agent_version.into();
+        document["release"] = release.version.into();
+        document["agent_version"] = release.agent_version.into();
         document
     }
 
-    fn publish(&mut self, at: u64, (version, agent_version): (&str, &str), defect: Option<&str>) {
+    fn publish(&mut self, at: u64, release: Release<'_>, defect: Option<&str>) {
+        let Release {
+            version,
+            agent_version,
+        } = release;
         let mut release = json!({"version": version, "agent_version": agent_version});
         if let Some(addons) = self.document["addons"].as_array() {
             release["addons"] = addons.iter().map(|it| it["name"].clone()).collect();
@@ -205,7 +224,12 @@ impl Builder {
                 for number in [first, first + 1] {
                     let (kind, params) = other_operation(number, "last");
                     if let Some(release) = params["release"].as_str() {
-                        self.publish(at, (release, RELEASES[2].1), None);
+                        let [.., latest] = RELEASES;
+                        let upgrade = Release {
+                            version: release,
+                            ..latest
+                        };
+                        self.publish(at, upgrade, None);
                         if release == UPGRADES[1] {
                             let rule = json!({"name": "unhealthy", "fault": "unhealthy"});
                             self.inject(at, FAULT_SECONDS, rule);
