@@ -69,13 +69,14 @@ pub struct Obstacles {
     pub broken_charts: BTreeSet<String>,
     /// If set, the Platform rejects its removal with this message.
     pub platform_refuses: Option<String>,
-    /// Deployments that never become available.
+    /// The namespace and name of each Deployment that never becomes available.
     pub unavailable: BTreeSet<(String, String)>,
     /// Whether the helm-controller lacks the `retry` failure policy and `forceConflicts`.
     pub is_old_controller: bool,
 }
 
-/// The state of a Helm release.
+/// The state of a Helm release. The variant names are part of a snapshot's hash (see
+/// [`Data`](crate::cluster::Data)), so renaming one changes the digest of a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Installed {
     /// Helm's release Secret exists.
@@ -178,10 +179,12 @@ impl AddonsApi<'_> {
             status: status(object, now, costs, obstacles),
         };
         let has_chart = |release: &Release| {
-            let mut charts = addons.objects.values();
-            charts.any(
-                |it| matches!(&it.body, Body::Chart { release: chart_release, .. } if chart_release.name == release.name),
-            )
+            addons.objects.values().any(|object| match &object.body {
+                Body::Chart {
+                    release: installed, ..
+                } => installed.name == release.name,
+                Body::Plain | Body::Platform { .. } => false,
+            })
         };
         let orphaned = addons.releases.iter().filter(|(release, installed)| {
             let is_listed = match installed {
@@ -219,10 +222,13 @@ impl AddonsApi<'_> {
         now: Monotonic,
     ) -> AppliedObject {
         let label = |key: &str| object.labels.get(key).map(String::as_str);
-        let is_managed = label(MANAGED_LABEL.0) == Some(MANAGED_LABEL.1);
+        let (managed_key, managed_value) = MANAGED_LABEL;
+        let is_managed = label(managed_key) == Some(managed_value);
         let addon = label(ADDON_LABEL).unwrap_or_default().to_owned();
         let stored = self.write(&object.id, fingerprint, body(object), now);
-        (stored.is_managed, stored.addon, stored.is_applied) = (is_managed, addon, true);
+        stored.is_managed = is_managed;
+        stored.addon = addon;
+        stored.is_applied = true;
         AppliedObject {
             uid: uid(stored.uid),
             fingerprint,
@@ -279,7 +285,9 @@ impl AddonsApi<'_> {
             }
         });
         if stored.fingerprint != fingerprint {
-            (stored.fingerprint, stored.body, stored.changed_at) = (fingerprint, body, now);
+            stored.fingerprint = fingerprint;
+            stored.body = body;
+            stored.changed_at = now;
         }
         stored
     }
@@ -330,7 +338,8 @@ impl AddonsApi<'_> {
     /// Creates an object that has an add-on's labels but appears in no template.
     pub fn create_by_hand(&mut self, id: &ObjectId, addon: &AddonName, now: Monotonic) {
         let stored = self.write(id, Fingerprint(0), Body::Plain, now);
-        (stored.is_managed, stored.addon) = (true, addon.to_string());
+        stored.is_managed = true;
+        stored.addon = addon.to_string();
     }
 
     /// Makes the `pre-delete` hook of an installed release fail, until its chart is applied again.
@@ -468,7 +477,7 @@ pub(crate) fn validate(
         Content::Spec(spec) => {
             let is_chart = object.id.kind() == ObjectKind::HelmChart;
             let is_unknown = |field: &&String| !CHART_SPEC_FIELDS.contains(&field.as_str());
-            if let Some(field) = spec.keys().find(is_unknown).filter(|_| is_chart) {
+            if is_chart && let Some(field) = spec.keys().find(is_unknown) {
                 return Err(InvalidObject::UnknownField {
                     id: object.id.clone(),
                     field: field.clone(),

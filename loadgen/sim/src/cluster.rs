@@ -412,12 +412,11 @@ impl SimCluster {
 
     /// Undoes [`SimCluster::cordon`]. Returns false if there is no such Node.
     pub(crate) fn uncordon(&mut self, node: &NodeName) -> Result<bool, ApiDown> {
-        Ok(self
-            .api()?
-            .nodes
-            .get_mut(node)
-            .map(|entry| entry.cordoned = false)
-            .is_some())
+        let Some(entry) = self.api()?.nodes.get_mut(node) else {
+            return Ok(false);
+        };
+        entry.cordoned = false;
+        Ok(true)
     }
 
     /// Puts a pod under a disruption budget that allows no eviction.

@@ -94,9 +94,9 @@ impl NodeFaults {
             return 0;
         }
         let triggered = self.trigger_all(FaultSite::NodeClock, TargetNode { node, cluster }, now);
-        let offsets = triggered.iter().map(|it| match &it.rule.fault {
+        let offsets = triggered.iter().map(|fault| match &fault.rule.fault {
             Fault::NodeClock(clock) => {
-                clock.total_offset_ms(now.as_ms().saturating_sub(it.since_ms))
+                clock.total_offset_ms(now.as_ms().saturating_sub(fault.since_ms))
             }
             _ => 0,
         });
@@ -155,7 +155,10 @@ impl NodeFaults {
 
     /// Whether a rule that has triggered has not ended yet.
     pub(crate) fn is_active(&self, name: &str, now: Monotonic) -> bool {
-        let lasts = |it: &ActiveRule| it.active_period().1.is_none_or(|end| now.as_ms() < end);
+        let lasts = |rule: &ActiveRule| {
+            let (_, until_ms) = rule.active_period();
+            until_ms.is_none_or(|end| now.as_ms() < end)
+        };
         self.rules()
             .rules()
             .iter()

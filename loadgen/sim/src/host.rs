@@ -196,11 +196,9 @@ impl Bootstrap {
         let BootstrapSecrets {
             hcloud_token, s3, ..
         } = &*self.secrets;
-        let token = &self.token;
-        let agent_token = &self.agent_token;
         [
-            token,
-            agent_token,
+            &self.token,
+            &self.agent_token,
             hcloud_token,
             &s3.access_key,
             &s3.secret_key,
@@ -515,14 +513,17 @@ impl SimHost {
             Task::StageSlot { .. } => costs.stage_ms,
             Task::Reboot { .. } | Task::Commit { .. } => costs.file_ms,
         };
-        let cost = self
-            .cost_override(record, task)
-            .unwrap_or(cost)
-            .max(match task {
-                // An override cannot shorten a wait for an external event.
-                Task::WaitApi | Task::ForgetStaleNodes { .. } | Task::ConfirmGone { .. } => cost,
-                _ => 0,
-            });
+        let overridden = self.cost_override(record, task).unwrap_or(cost);
+        // An override cannot shorten a wait for an external event.
+        let is_wait = matches!(
+            task,
+            Task::WaitApi | Task::ForgetStaleNodes { .. } | Task::ConfirmGone { .. }
+        );
+        let cost = if is_wait {
+            overridden.max(cost)
+        } else {
+            overridden
+        };
         let cost = match (task, &record.work) {
             (Task::WaitApi, Work::Enrollment { .. }) => cost.min(FIRST_START_MS),
             _ => cost,
@@ -531,7 +532,7 @@ impl SimHost {
             self.fault,
             Some(InjectedTaskFault::Fails(_) | InjectedTaskFault::Crash(0))
         );
-        if let (Task::RestartK3s, K3s::Up { .. }, true) = (task, self.k3s, will_run) {
+        if will_run && matches!(task, Task::RestartK3s) && matches!(self.k3s, K3s::Up { .. }) {
             if !self.cluster().take_restart_turn(&self.server.node, now) {
                 return self.server.costs.api_call_ms;
             }
@@ -561,16 +562,11 @@ impl SimHost {
     ) -> outcome::TaskOutcome {
         let fault = self.fault.take();
         if let Some(InjectedTaskFault::Crash(effects)) = fault {
-            let scope = CrashScope::Power;
-            self.interrupt_task(
-                record,
-                task,
-                Interruption {
-                    effects,
-                    fall: scope,
-                },
-                now,
-            );
+            let interruption = Interruption {
+                effects,
+                fall: CrashScope::Power,
+            };
+            self.interrupt_task(record, task, interruption, now);
             return outcome::TaskOutcome::WentDown;
         }
         let mut effects = EffectCounter::all();
@@ -672,15 +668,16 @@ impl SimHost {
             Task::ResetRestore { .. } => match self.resets.get(operation) {
                 None => Evidence::NotStarted,
                 Some(Reset::Complete) => Evidence::Completed(TaskOutput::Plain),
-                Some(Reset::Begun) => Evidence::Unclear(
-                    "the reset unit ran but left no result".to_owned(),
-                ),
+                Some(Reset::Begun) => {
+                    Evidence::Unclear("the reset unit ran but left no result".to_owned())
+                }
             },
             Task::Reboot { entry, .. } => match self.slots.reboot_evidence(operation, entry) {
                 RebootEvidence::NotIssued => Evidence::NotStarted,
                 RebootEvidence::Booted(booted) => Evidence::Completed(TaskOutput::Booted(booted)),
                 RebootEvidence::Unclear => Evidence::Unclear(
-                    "a reboot was about to be issued in this boot, and no entry is set for one boot"
+                    "a reboot was about to be issued in this boot, \
+                     and no entry is set for one boot"
                         .to_owned(),
                 ),
             },
@@ -704,11 +701,11 @@ impl SimHost {
         now: Monotonic,
         effects: &mut EffectCounter,
     ) -> Result<TaskOutput, TaskError> {
-        if !matches!(
+        let belongs_to_undo = matches!(
             task,
             Task::CheckK3s | Task::UndoDatastore { .. } | Task::LeaveCluster
-        ) && let Some(cause) = self.failure_of(record)
-        {
+        );
+        if !belongs_to_undo && let Some(cause) = self.failure_of(record) {
             return Err(cause.into());
         }
         match task {

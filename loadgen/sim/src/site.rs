@@ -104,16 +104,17 @@ impl SimSite {
                         continue;
                     };
                     let previous = self.files.insert(replacement.path.clone(), new);
-                    self.backups
-                        .extend(previous.map(|it| (replacement.path.clone(), it)));
+                    if let Some(previous) = previous {
+                        self.backups.insert(replacement.path.clone(), previous);
+                    }
                 }
             }
             Task::PutBack(replacements) => {
                 for replacement in replacements {
-                    match self.backups.remove(&replacement.path) {
-                        Some(previous) => _ = self.files.insert(replacement.path.clone(), previous),
-                        None if replacement.was_there => {}
-                        None => _ = self.files.remove(&replacement.path),
+                    if let Some(previous) = self.backups.remove(&replacement.path) {
+                        self.files.insert(replacement.path.clone(), previous);
+                    } else if !replacement.was_there {
+                        self.files.remove(&replacement.path);
                     }
                 }
             }

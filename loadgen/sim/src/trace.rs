@@ -254,17 +254,7 @@ impl Tap {
                 let began = StartedTask {
                     record: task.record().clone(),
                     changes_cluster: changes_cluster(&task.record().work),
-                    moves_k3s: matches!(
-                        **task,
-                        Task::StartK3s
-                            | Task::StopK3s(_)
-                            | Task::RestartK3s
-                            | Task::StartK3sAgain
-                            | Task::UndoDatastore { .. }
-                            | Task::LeaveCluster
-                            | Task::ResetRestore { .. }
-                            | Task::ClearDatastore(_)
-                    ),
+                    moves_k3s: stops_or_starts_k3s(task),
                 };
                 self.performing = Some((*ticket, began.clone()));
                 emit(&Event::Began(began));
@@ -393,6 +383,65 @@ pub(crate) fn text_of(bundle: &Bundle) -> String {
     // On an error, keep the part that was readable.
     let _ = GzDecoder::new(bundle.as_bytes()).read_to_end(&mut bytes);
     String::from_utf8_lossy(&bytes).into_owned()
+}
+
+fn stops_or_starts_k3s(task: &Task) -> bool {
+    match task {
+        Task::StartK3s
+        | Task::StopK3s(_)
+        | Task::RestartK3s
+        | Task::StartK3sAgain
+        | Task::UndoDatastore { .. }
+        | Task::LeaveCluster
+        | Task::ResetRestore { .. }
+        | Task::ClearDatastore(_) => true,
+        Task::MakeKeys(_)
+        | Task::ReadServerId
+        | Task::StoreBootstrap(_)
+        | Task::DropToken
+        | Task::WriteK3sConfig
+        | Task::WaitApi
+        | Task::WriteSecrets(_)
+        | Task::WriteDropIns(_)
+        | Task::LookAtAddons(_)
+        | Task::LetGoOfManifests(_)
+        | Task::ApplyAddon { .. }
+        | Task::EmptyPlatform(_)
+        | Task::DeleteAddon { .. }
+        | Task::SaveSnapshot { .. }
+        | Task::ConfirmSnapshot { .. }
+        | Task::ForgetStaleNodes { .. }
+        | Task::PromoteKeys { .. }
+        | Task::FetchProgram(_)
+        | Task::CheckProgram(_)
+        | Task::KeepProgram
+        | Task::ArmRollback { .. }
+        | Task::SwapPrograms(_)
+        | Task::CommitProgram
+        | Task::EnsureAccount(_)
+        | Task::RequestToken { .. }
+        | Task::SealKubeconfig { .. }
+        | Task::ListAccounts
+        | Task::DeleteAccounts(_)
+        | Task::ListBucket(_)
+        | Task::CollectDiagnostics
+        | Task::InspectNode
+        | Task::FetchImage(_)
+        | Task::StageSlot { .. }
+        | Task::Reboot { .. }
+        | Task::CheckHealth
+        | Task::Commit { .. }
+        | Task::Cordon(_)
+        | Task::Evict(_)
+        | Task::Drain { .. }
+        | Task::Uncordon(_)
+        | Task::ConfirmGone { .. }
+        | Task::DeleteNode { .. }
+        | Task::PreviewDrain(..)
+        | Task::CheckK3s
+        | Task::CommitDatastore
+        | Task::CheckCharts { .. } => false,
+    }
 }
 
 fn changes_cluster(work: &Work) -> bool {

@@ -47,10 +47,11 @@ impl StoppedServers {
     }
 
     pub(crate) fn replaced_cluster_has_quorum(&self) -> bool {
-        let servers = self.servers.values();
-        2 * servers
+        let running = self
+            .servers
+            .values()
             .filter(|server| **server == StoppedServer::RunsReplaced)
-            .count()
-            > self.replaced_size
+            .count();
+        2 * running > self.replaced_size
     }
 }

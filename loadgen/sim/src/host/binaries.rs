@@ -204,7 +204,8 @@ impl Binaries {
         let new = self.new.clone().filter(|new| new.sha256 == Some(sha256));
         let new = new.ok_or(NO_NEW_BINARY)?;
         effects.next()?;
-        (self.running, self.new) = (*new, None);
+        self.running = *new;
+        self.new = None;
         Ok(())
     }
 

@@ -53,7 +53,9 @@ impl SimHost {
 
     /// Stops k3s, after recording its state if the operation has not done so yet.
     pub(super) fn stop_reversibly(&mut self, record: &StepRecord, leaves_etcd: bool) {
-        if let (None, Some(operation)) = (self.checkpoint_of(record), operation(record)) {
+        if self.checkpoint_of(record).is_none()
+            && let Some(operation) = operation(record)
+        {
             let was_ready = self.cluster().is_served_by(&self.server.node);
             let was_viable = self.cluster().etcd.is_viable();
             self.checkpoint = Some(Box::new(Checkpoint {
@@ -101,7 +103,8 @@ impl SimHost {
             checkpoint.restored_working_data = is_working_snapshot;
         }
         if let Some(checkpoint) = self.checkpoint.as_deref_mut().filter(|it| !it.is_replaced) {
-            (checkpoint.is_replaced, checkpoint.data) = (true, previous);
+            checkpoint.is_replaced = true;
+            checkpoint.data = previous;
         }
     }
 
@@ -153,11 +156,11 @@ impl SimHost {
             }
             self.record_end(&checkpoint);
         }
-        let finding = (!self.has_ready_workloads())
-            .then(|| format!("Node {} is not Ready", self.server.node));
-        Ok(TaskOutput::Committed(
-            finding.into_iter().collect::<Vec<_>>(),
-        ))
+        let mut findings = Vec::new();
+        if !self.has_ready_workloads() {
+            findings.push(format!("Node {} is not Ready", self.server.node));
+        }
+        Ok(TaskOutput::Committed(findings))
     }
 
     pub(super) fn undo_again(
@@ -170,12 +173,11 @@ impl SimHost {
             return Ok(TaskOutput::Plain);
         };
         effects.next()?;
-        if let Some(checkpoint) = self
-            .checkpoint
-            .as_deref_mut()
-            .filter(|it| it.reversal == Some(Reversal::JoinsAgain))
+        if let Some(checkpoint) = self.checkpoint.as_deref_mut()
+            && checkpoint.reversal == Some(Reversal::JoinsAgain)
         {
-            (checkpoint.before, checkpoint.reversal) = (Before::FailingAsNewMember, None);
+            checkpoint.before = Before::FailingAsNewMember;
+            checkpoint.reversal = None;
             checkpoint.is_replaced = true;
         }
         self.undo(record, &cause, now, effects)
@@ -230,7 +232,8 @@ impl SimHost {
         })
     }
 
-    /// Decides, and leaves etcd if the decision depends on that.
+    /// Decides which datastore the server keeps. If that depends on whether it can leave etcd, it
+    /// tries that first.
     fn decide(&mut self, checkpoint: &Checkpoint) -> Resolution {
         let mut situation = Situation {
             works: false,
@@ -272,8 +275,8 @@ impl SimHost {
                     None if checkpoint.is_replaced => self.set_member(Member::Lost),
                     None => {}
                 }
-                (self.has_datastore, self.is_separate) =
-                    (checkpoint.had_datastore, checkpoint.was_separate);
+                self.has_datastore = checkpoint.had_datastore;
+                self.is_separate = checkpoint.was_separate;
                 self.join_url.clone_from(&checkpoint.join_url);
                 self.k3s_fault = checkpoint.k3s_fault;
                 if checkpoint.is_replaced {

@@ -100,15 +100,26 @@ impl Costs {
         let start_ms = self.k3s_start_ms + self.api_ready_ms;
         let restart_ms = self.k3s_stop_ms + start_ms;
         // A faulty new agent is rolled back first, and then another may be downloaded.
-        let update_ms = limits.rollback_ms + 2 * self.fetch_program_ms + 20_000;
+        let update_ms = limits.rollback_ms + 2 * self.fetch_program_ms + UPDATE_MARGIN_MS;
         let longest = |cost: &Cost| ms(cost.at(1.0));
         let override_ms = self.said.steps.values().map(longest).sum::<u64>()
             + TASKS_BEFORE_DOCUMENT_MAX * self.said.tasks.as_ref().map_or(0, longest);
         // Two starts are verified, and a third after an undo.
         let verification_ms = 3 * (restart_ms + 5 * limits.health_look_ms);
-        restore_ms + verification_ms + start_ms + restart_ms + update_ms + override_ms + 5_000
+        restore_ms
+            + verification_ms
+            + start_ms
+            + restart_ms
+            + update_ms
+            + override_ms
+            + REQUESTS_AND_FILES_MS
     }
 }
 
 /// The maximum number of tasks, excluding operation steps, between an agent's first start and an applied document.
 const TASKS_BEFORE_DOCUMENT_MAX: u64 = 24;
+
+/// The time for a self-update beyond its downloads and its rollback timer.
+const UPDATE_MARGIN_MS: u64 = 20_000;
+/// The time for the requests and file writes before a document is applied.
+const REQUESTS_AND_FILES_MS: u64 = 5_000;

@@ -59,7 +59,10 @@ impl SimHost {
         let applies = |fault| match fault {
             K3sFault::SeparateCluster => can_separate,
             K3sFault::OthersStopped => can_stop_others,
-            _ => fault == K3sFault::CorruptDatastore,
+            K3sFault::CorruptDatastore => true,
+            K3sFault::ExitsAfterReady
+            | K3sFault::FailsAtNextStart
+            | K3sFault::WorkloadsNeverReady => false,
         };
         let Some((fault, rule)) = self.choose_k3s_fault(record, &applies, now) else {
             return;
@@ -85,16 +88,17 @@ impl SimHost {
         let is_busy = self.is_replacing_datastore();
         let faults = &self.server.faults;
         let has_ended = |rule: &mut String| !is_busy && !faults.is_active(rule, now);
-        if self
+        let ended_rule = self
             .damage
             .as_mut()
-            .and_then(|it| it.rule.take_if(has_ended))
-            .is_none()
-        {
+            .and_then(|damage| damage.rule.take_if(has_ended));
+        if ended_rule.is_none() {
             return;
         }
-        (self.k3s_fault, self.is_separate) = (None, false);
-        (self.has_datastore, self.k3s_enabled) = (true, true);
+        self.k3s_fault = None;
+        self.is_separate = false;
+        self.has_datastore = true;
+        self.k3s_enabled = true;
         self.cluster().stopped.remove(&self.server.node);
         self.cluster().etcd.add(&self.server.node);
         if !matches!(self.k3s, K3s::Up { .. }) {

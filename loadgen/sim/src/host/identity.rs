@@ -162,8 +162,8 @@ impl SimHost {
                 .saturating_sub(secrets.len() + OLDER_SECRETS_MAX);
             let enrolled = self.bootstrap.as_ref().map(Bootstrap::sealed);
             self.decrypted
-                .extract_if(..older, |it| {
-                    !enrolled.is_some_and(|all| all.contains(&&it.sealed))
+                .extract_if(..older, |entry| {
+                    !enrolled.is_some_and(|all| all.contains(&&entry.sealed))
                 })
                 .for_each(drop);
         }

@@ -16,6 +16,9 @@ use scenario::internal::{Fault, K3sFault, TriggeredFault};
 use super::{Defect, SimHost, ms, step};
 use crate::faults::{Activity, TargetNode};
 
+/// A crash inside a task comes after one to this many of its effects.
+const EFFECTS_BEFORE_CRASH_MAX: f64 = 3.0;
+
 /// A fault injected into a task.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum InjectedTaskFault {
@@ -81,7 +84,8 @@ impl SimHost {
             Fault::Task(TaskFault::Repeats) => Some(InjectedTaskFault::Repeats),
             Fault::Crash(TaskPhase::Before) => Some(InjectedTaskFault::Crash(0)),
             Fault::Crash(TaskPhase::Inside) => {
-                Some(InjectedTaskFault::Crash(1 + (triggered.draw * 3.0) as u32))
+                let effects = 1 + (triggered.draw * EFFECTS_BEFORE_CRASH_MAX) as u32;
+                Some(InjectedTaskFault::Crash(effects))
             }
             Fault::Crash(TaskPhase::After) => Some(InjectedTaskFault::Crash(u32::MAX)),
             _ => None,
@@ -170,8 +174,8 @@ impl SimHost {
             .server
             .faults
             .trigger_all(FaultSite::Start, self.fault_target(), now);
-        let delays = triggered.iter().map(|it| match &it.rule.fault {
-            Fault::BootDelay(cost) => ms(cost.at(it.draw)),
+        let delays = triggered.iter().map(|fault| match &fault.rule.fault {
+            Fault::BootDelay(cost) => ms(cost.at(fault.draw)),
             _ => 0,
         });
         delays.fold(0, u64::saturating_add)
@@ -192,23 +196,62 @@ fn follows_step(task: &Task) -> bool {
     )
 }
 
-/// Whether a task writes to the node's disk.
+/// Whether an injected disk fault makes the task fail.
 fn writes_files(task: &Task) -> bool {
-    matches!(
-        task,
+    match task {
         Task::MakeKeys(_)
-            | Task::PromoteKeys { .. }
-            | Task::FetchProgram(_)
-            | Task::KeepProgram
-            | Task::ArmRollback { .. }
-            | Task::SwapPrograms(_)
-            | Task::CommitProgram
-            | Task::StoreBootstrap(_)
-            | Task::DropToken
-            | Task::WriteK3sConfig
-            | Task::WriteDropIns(_)
-            | Task::SaveSnapshot { .. }
-            | Task::FetchImage(_)
-            | Task::StageSlot { .. }
-    )
+        | Task::PromoteKeys { .. }
+        | Task::FetchProgram(_)
+        | Task::KeepProgram
+        | Task::ArmRollback { .. }
+        | Task::SwapPrograms(_)
+        | Task::CommitProgram
+        | Task::StoreBootstrap(_)
+        | Task::DropToken
+        | Task::WriteK3sConfig
+        | Task::WriteDropIns(_)
+        | Task::SaveSnapshot { .. }
+        | Task::FetchImage(_)
+        | Task::StageSlot { .. } => true,
+        Task::ReadServerId
+        | Task::StartK3s
+        | Task::StopK3s(_)
+        | Task::RestartK3s
+        | Task::WaitApi
+        | Task::WriteSecrets(_)
+        | Task::LookAtAddons(_)
+        | Task::LetGoOfManifests(_)
+        | Task::ApplyAddon { .. }
+        | Task::EmptyPlatform(_)
+        | Task::DeleteAddon { .. }
+        | Task::ConfirmSnapshot { .. }
+        | Task::ResetRestore { .. }
+        | Task::ForgetStaleNodes { .. }
+        | Task::CheckProgram(_)
+        | Task::EnsureAccount(_)
+        | Task::RequestToken { .. }
+        | Task::SealKubeconfig { .. }
+        | Task::ListAccounts
+        | Task::DeleteAccounts(_)
+        | Task::ListBucket(_)
+        | Task::CollectDiagnostics
+        | Task::ClearDatastore(_)
+        | Task::InspectNode
+        | Task::Reboot { .. }
+        | Task::CheckHealth
+        | Task::Commit { .. }
+        | Task::Cordon(_)
+        | Task::Evict(_)
+        | Task::Drain { .. }
+        | Task::Uncordon(_)
+        | Task::ConfirmGone { .. }
+        | Task::DeleteNode { .. }
+        | Task::PreviewDrain(..)
+        | Task::CheckK3s
+        | Task::StartK3sAgain
+        | Task::CommitDatastore
+        | Task::UndoDatastore { .. }
+        | Task::CheckCharts { .. }
+        | Task::LeaveCluster => false,
+    }
 }

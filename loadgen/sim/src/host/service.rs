@@ -155,11 +155,12 @@ impl SimHost {
     }
 
     pub(super) fn exit_k3s(&mut self, now: Monotonic) {
-        self.set_member(if self.is_corrupt() {
+        let member = if self.is_corrupt() {
             Member::Lost
         } else {
             Member::Exited
-        });
+        };
+        self.set_member(member);
         self.stop_k3s();
         let costs = &self.server.costs;
         self.k3s = K3s::Exited {

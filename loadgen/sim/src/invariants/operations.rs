@@ -40,16 +40,13 @@ impl OperationChecker {
                     };
                     let previous = self.running.insert(cluster, running);
                     let other = previous.filter(|previous| previous.operation != *operation);
-                    recorder.record(
-                        Invariant::OneOperation,
-                        other.map(
-                            |Running {
-                                 operation: other, ..
-                             }| {
-                                format!("{operation} runs in the same cluster as {other}")
-                            },
-                        ),
-                    );
+                    let violation = other.map(|other| {
+                        format!(
+                            "{operation} runs in the same cluster as {}",
+                            other.operation
+                        )
+                    });
+                    recorder.record(Invariant::OneOperation, violation);
                 }
                 if task.moves_k3s {
                     recorder.record(

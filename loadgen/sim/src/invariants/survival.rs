@@ -62,7 +62,8 @@ impl SurvivalChecker {
         };
         match event {
             DatastoreEvent::Corrupted | DatastoreEvent::StoppedByOperator => {
-                (self.is_damaged, self.is_healthy) = (true, false);
+                self.is_damaged = true;
+                self.is_healthy = false;
             }
             DatastoreEvent::StartedReplaced { has_quorum } => check(
                 Invariant::OneCluster,

@@ -358,7 +358,9 @@ fn invariant_5_treats_clock_skew_as_end_of_revocation() {
 #[test]
 fn invariant_5_ignores_401_from_proxy() {
     let mut proxy = error_response(401, ProblemCode::Revoked);
-    (proxy.code, proxy.raw_code, proxy.is_json) = (None, None, false);
+    proxy.code = None;
+    proxy.raw_code = None;
+    proxy.is_json = false;
     let mut run = Run::new();
     run.at(10)
         .reject(&manifest_request(), proxy.clone())

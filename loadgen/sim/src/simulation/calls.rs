@@ -24,6 +24,9 @@ use super::{
 };
 use crate::host::Interruption;
 
+const CONNECT_TIMEOUT_MS: u64 = CONNECT_SECONDS_MAX * 1_000;
+const REQUEST_TIMEOUT_MS: u64 = REQUEST_SECONDS_MAX * 1_000;
+
 /// A request in flight.
 #[derive(Debug)]
 pub(super) struct InFlightRequest {
@@ -140,8 +143,7 @@ impl<O: Observer> Simulation<O> {
             }
             self.link(agent).has_connection = false;
             self.mark_faulted(agent);
-            let timeout_ms = CONNECT_SECONDS_MAX * 1_000;
-            return self.fail_call(agent, ticket, timeout_ms, Outcome::TimedOutConnect);
+            return self.fail_call(agent, ticket, CONNECT_TIMEOUT_MS, Outcome::TimedOutConnect);
         }
         let Some(connected) = self.connect(agent, ticket, latency) else {
             return;
@@ -154,7 +156,7 @@ impl<O: Observer> Simulation<O> {
             Some(RandomFault::Unreachable) => {
                 let (after_ms, outcome) = node.fault_rng.pick([
                     (request_ms, Outcome::ConnectRefused),
-                    (CONNECT_SECONDS_MAX * 1_000, Outcome::TimedOutConnect),
+                    (CONNECT_TIMEOUT_MS, Outcome::TimedOutConnect),
                 ]);
                 return self.fail_call(agent, ticket, after_ms, outcome);
             }
@@ -169,7 +171,7 @@ impl<O: Observer> Simulation<O> {
             Some(RandomFault::AnswerLost) => ResponseFate::Lost {
                 after_ms: node
                     .fault_rng
-                    .pick([response_ms, REQUEST_SECONDS_MAX * 1_000 - request_ms]),
+                    .pick([response_ms, REQUEST_TIMEOUT_MS - request_ms]),
             },
             Some(RandomFault::AnswerBroken) => ResponseFate::Broken,
             Some(RandomFault::ClockJumps) => {
@@ -272,19 +274,18 @@ impl<O: Observer> Simulation<O> {
         if let Some(faults) = &request.faults {
             self.mark_faulted(agent);
             let delay_ms = millis(faults.delay()).saturating_sub(request.waited_ms);
-            wait_ms = match delay_ms {
-                0 => {
-                    let stall = faults.pause_wait(&self.portal, portal_now);
-                    stall.map_or(0, millis)
-                }
-                _ => delay_ms.min(millis(FAULT_POLL_INTERVAL)),
+            wait_ms = if delay_ms == 0 {
+                let stall = faults.pause_wait(&self.portal, portal_now);
+                stall.map_or(0, millis)
+            } else {
+                delay_ms.min(millis(FAULT_POLL_INTERVAL))
             };
         }
         if wait_ms == 0 {
             return self.respond(agent, boot, request);
         }
         // After its request timeout, the agent no longer receives the response.
-        let remaining_ms = (REQUEST_SECONDS_MAX * 1_000).saturating_sub(request.waited_ms);
+        let remaining_ms = REQUEST_TIMEOUT_MS.saturating_sub(request.waited_ms);
         request.waited_ms += wait_ms;
         let is_alive = self.boot_of(agent) == boot;
         if is_alive
@@ -356,14 +357,18 @@ impl<O: Observer> Simulation<O> {
                     }
                     Err(outcome)
                         if outcome == Outcome::TimedOutAnswer
-                            || response_ms > REQUEST_SECONDS_MAX * 1_000 =>
+                            || response_ms > REQUEST_TIMEOUT_MS =>
                     {
                         self.link(agent).held = Some(HeldRequest {
                             ticket,
                             hang_faults: Some(faults),
                         });
-                        let after_ms = REQUEST_SECONDS_MAX * 1_000;
-                        return self.fail_call(agent, ticket, after_ms, Outcome::TimedOutAnswer);
+                        return self.fail_call(
+                            agent,
+                            ticket,
+                            REQUEST_TIMEOUT_MS,
+                            Outcome::TimedOutAnswer,
+                        );
                     }
                     Err(outcome) => return self.fail_call(agent, ticket, response_ms, outcome),
                 }
@@ -372,9 +377,8 @@ impl<O: Observer> Simulation<O> {
         if !is_alive || response_fate == ResponseFate::Abandoned {
             return;
         }
-        if response_ms > REQUEST_SECONDS_MAX * 1_000 {
-            let after_ms = REQUEST_SECONDS_MAX * 1_000;
-            return self.fail_call(agent, ticket, after_ms, Outcome::TimedOutAnswer);
+        if response_ms > REQUEST_TIMEOUT_MS {
+            return self.fail_call(agent, ticket, REQUEST_TIMEOUT_MS, Outcome::TimedOutAnswer);
         }
         let dialect = &self.portal.settings().dialect;
         if self.is_host(agent) {

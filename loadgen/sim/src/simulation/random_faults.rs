@@ -157,24 +157,24 @@ impl RandomFaults {
     /// every fault also occurs without the others.
     pub fn from_seed(seed: u64, until: Monotonic) -> Self {
         let mut rng = SeededRng::new(seed, 0, Purpose::Profile);
-        // Rejections get lower rates, because there are many codes and most abort the agent's
-        // current work.
-        RandomFault::all()
-            .filter_map(|fault| {
-                let (percent, rates) = match fault {
-                    RandomFault::Refused(_) => (20, [2_000, 10_000, 50_000]),
-                    RandomFault::Crash(..) | RandomFault::Frozen(_) | RandomFault::ApiPaused => {
-                        (30, [5_000, 30_000, 150_000])
-                    }
-                    _ => (50, [10_000, 50_000, 200_000]),
-                };
-                let is_enabled = rng.percent(percent);
-                let rate = rng.pick(rates);
-                is_enabled.then_some((fault, rate))
-            })
-            .fold(Self::until(until), |faults, (fault, rate)| {
-                faults.with(fault, rate)
-            })
+        let mut faults = Self::until(until);
+        for fault in RandomFault::all() {
+            // Rejections get lower rates, because there are many codes and most abort the agent's
+            // current work.
+            let (percent, rates) = match fault {
+                RandomFault::Refused(_) => (20, [2_000, 10_000, 50_000]),
+                RandomFault::Crash(..) | RandomFault::Frozen(_) | RandomFault::ApiPaused => {
+                    (30, [5_000, 30_000, 150_000])
+                }
+                _ => (50, [10_000, 50_000, 200_000]),
+            };
+            let is_enabled = rng.percent(percent);
+            let rate = rng.pick(rates);
+            if is_enabled {
+                faults = faults.with(fault, rate);
+            }
+        }
+        faults
     }
 
     /// The time at which faults stop.

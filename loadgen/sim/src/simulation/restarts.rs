@@ -38,18 +38,12 @@ impl<O: Observer> Simulation<O> {
     }
 
     /// Crashes during a call or write. The running task, if any, has no effects.
-    pub(super) fn crash_outside_task(
-        &mut self,
-        agent: usize,
-        Interruption { fall: scope, .. }: Interruption,
-    ) {
-        self.crash_as(
-            agent,
-            Interruption {
-                effects: 0,
-                fall: scope,
-            },
-        );
+    pub(super) fn crash_outside_task(&mut self, agent: usize, interruption: Interruption) {
+        let without_effects = Interruption {
+            effects: 0,
+            ..interruption
+        };
+        self.crash_as(agent, without_effects);
     }
 
     pub(super) fn crash_as(&mut self, agent: usize, interruption: Interruption) {

@@ -48,8 +48,8 @@ fn points(opportunities: &[CrashOpportunity], from: usize) -> Vec<(PlannedCrash,
         let Some(step) = opportunity.step else {
             continue;
         };
-        let is_task_of_step = |it: &CrashOpportunity| {
-            it.site == Site::Task && it.step == Some(step) && it.effects > 0
+        let is_task_of_step = |earlier: &CrashOpportunity| {
+            earlier.site == Site::Task && earlier.step == Some(step) && earlier.effects > 0
         };
         let after_task = opportunities[..number].iter().any(is_task_of_step);
         for scope in [CrashScope::Program, CrashScope::Power] {

@@ -232,7 +232,8 @@ impl Lab {
             });
             self.operate_with(kind, consent, |lab, cluster| {
                 let last = lab.agents_of(cluster).last()?;
-                Some(other_operation(number + offset, lab.nodes[last].as_str()).1)
+                let (_, params) = other_operation(number + offset, lab.nodes[last].as_str());
+                Some(params)
             });
         }
     }

@@ -36,7 +36,8 @@ fn op_6_image_is_committed_only_if_it_syncs_before_the_deadline() {
 
         let view = lab.operation(&lab.operations[0].1);
         assert_eq!((view.state, view.reason), expected);
-        let has_returned = expected.1.is_some();
+        let (_, reason) = expected;
+        let has_returned = reason.is_some();
         assert_eq!(lab.simulation.host(0).entries() == before, has_returned);
         let message = view.events.last().unwrap().message.clone();
         assert_eq!(

@@ -44,6 +44,8 @@ const RELEASES: [Release<'static>; 3] = [
 /// The longest `Retry-After` in seconds. It does not scale with the tempo.
 const RETRY_AFTER_MAX: u64 = 120;
 const FAULT_SECONDS: u64 = FAULT_MINUTES * 60;
+/// The probability that a restore or a rejoin meets an enabled fault of k3s.
+const K3S_FAULT_PROBABILITY: f64 = 0.7;
 
 /// The schedule of one seed for a fleet.
 #[derive(Debug, Clone)]
@@ -403,8 +405,11 @@ impl Builder {
     fn add_k3s_fault(&mut self) {
         if self.has_node_faults && self.rng.percent(50) {
             let fault = self.rng.pick(["exits_after_ready", "fails_at_next_start"]);
-            let rule =
-                json!({"name": "k3s-fails", "fault": {"k3s": fault}, "when": {"probability": 0.7}});
+            let rule = json!({
+                "name": "k3s-fails",
+                "fault": {"k3s": fault},
+                "when": {"probability": K3S_FAULT_PROBABILITY},
+            });
             self.inject(0, FAULT_SECONDS, rule);
         }
     }
@@ -420,7 +425,11 @@ impl Builder {
             if !self.has_node_faults || self.rng.percent(50) {
                 continue;
             }
-            let rule = json!({"name": fault.replace('_', "-"), "fault": {"k3s": fault}, "when": {"probability": 0.7}});
+            let rule = json!({
+                "name": fault.replace('_', "-"),
+                "fault": {"k3s": fault},
+                "when": {"probability": K3S_FAULT_PROBABILITY},
+            });
             // The workload has its restore at minute 16, and needs the repaired servers from minute 24.
             self.inject(0, 23 * 60, rule);
             if fault == "separate_cluster" {
@@ -444,11 +453,13 @@ impl Builder {
             json!({"share": {"endpoint": "sync", "outcome": "ok", "at_least": 0.9, "from": settled}}),
             json!({"results": {"once": "all"}}),
         ];
-        all.extend(self.operations.iter().map(
-            |kind| json!({"operations": {"kind": kind, "state": "unfinished", "exactly": 0}}),
-        ));
+        for kind in &self.operations {
+            all.push(json!({"operations": {"kind": kind, "state": "unfinished", "exactly": 0}}));
+        }
         if !self.has_node_faults {
-            all.push(json!({"operations": {"kind": "agent.rotate_key", "state": "succeeded", "exactly": "all"}}));
+            let rotations =
+                json!({"kind": "agent.rotate_key", "state": "succeeded", "exactly": "all"});
+            all.push(json!({"operations": rotations}));
         }
         all
     }
