@@ -1,8 +1,11 @@
 //! Tests of the simulated host.
 
+use agent_core::internal::pbx::{Task, TaskOutput};
+use agent_core::machine::Evidence;
 use agent_core::pbx::boot::Image;
 use agent_core::pbx::task::DropIns;
 use agent_core::pbx::task::{Account, AccountName, SubjectHash};
+use agent_core::pbx::task::{KeySlot, Secrets};
 use agent_core::pbx::task::{RestoreSource, StopReason};
 use protocol::hash::Sha256Hex;
 use protocol::pbx::operation::ServerRejoinParams;
@@ -15,6 +18,7 @@ use rand_chacha::ChaCha8Rng;
 
 use super::outcome::TaskOutcome;
 use super::*;
+use crate::cluster::ApiDown;
 
 const SECOND: u64 = 1000;
 
