@@ -2,6 +2,8 @@
 //!
 //! Not offered to other programs: anything here may change in any release.
 
+pub use crate::control_api::calls::connection::ConnectionView;
+
 pub mod check_in {
     pub use crate::journal::check_in::*;
 }

@@ -1,6 +1,9 @@
 //! What a real agent needs besides the portal: the provider's metadata, the downloads of releases, k3s and S3.
 
+pub mod etcd_snapshot;
+pub mod layout;
 mod s3;
+mod stand_ins;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -12,6 +15,7 @@ use http::{StatusCode, Uri};
 use protocol::id::ServerId;
 
 pub use self::s3::{Folder, s3};
+pub use self::stand_ins::{ServedNode, StandIns};
 
 /// A shell script that stands in for the k3s binary.
 pub const K3S: &str = include_str!("node_services/k3s.sh");

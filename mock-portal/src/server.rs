@@ -8,12 +8,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use agent_drive::Transport;
+use axum::Extension;
 use http::{Request, Response};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use portal_core::control::ReleaseKeyView;
 use portal_core::manager::ManagerSettings;
 use portal_core::{Changes, Control, Manager, Portal, Settings};
+use protocol::dialect::Dialect;
 use protocol::endpoint::Endpoint;
 use record::{Outcome, PortalCounters};
 use rustls::ServerConfig;
@@ -26,6 +28,7 @@ use tower::ServiceExt as _;
 use crate::agent_api::{AgentApi, CheckIns, Peer, Profile, Wiring};
 use crate::clock::Clock;
 use crate::connection_gate::ConnectionGate;
+use crate::control_api::calls::connection::ConnectionView;
 use crate::control_api::{self, ControlApi, LabToken};
 use crate::journal::{Capacity, Journal};
 use crate::latency::Latencies;
@@ -214,8 +217,13 @@ impl Server {
             let journal = Arc::clone(&journal);
             Arc::new(Proxy::new(rules, upstream, journal, clock))
         });
+        let connection = ConnectionView {
+            agents_url: format!("{manager_url}{}", dialect.base_path()),
+            ca_pem: certificate.and_then(Certificate::ca_pem).map(str::to_owned),
+            dialect: (dialect != Dialect::default()).then(|| serde_json::json!(dialect)),
+        };
         let router = match &proxy {
-            None => control_api::router(control),
+            None => control_api::router(control).layer(Extension(Arc::new(connection.clone()))),
             Some(proxy) => control_api::proxy_router(control, Arc::clone(proxy)),
         };
         let agent_service = AgentService {
@@ -230,18 +238,14 @@ impl Server {
             connections,
         };
         Ok(RunningServer {
-            agents_url: format!("{manager_url}{}", dialect.base_path()),
+            agents_url: connection.agents_url,
             manager_url,
             lab_url: format!(
                 "http://{}{}",
                 reachable(lab_address),
                 control_api::BASE_PATH
             ),
-            ca_pem: config
-                .certificate
-                .as_ref()
-                .and_then(Certificate::ca_pem)
-                .map(str::to_owned),
+            ca_pem: connection.ca_pem,
             release_keys: portal.control(clock.now()).release_keys(),
             agents: agent_service.start(agents, None),
             taps: Vec::new(),
@@ -487,7 +491,7 @@ impl RunningServer {
 }
 
 /// The task that serves a listener, and the channel that stops it.
-struct ListenerTask {
+pub(crate) struct ListenerTask {
     phase: watch::Sender<Phase>,
     task: JoinHandle<()>,
 }
@@ -569,7 +573,7 @@ impl AgentService {
     }
 }
 
-fn start_router(
+pub(crate) fn start_router(
     listener: TcpListener,
     router: axum::Router,
     tls: Option<Arc<ServerConfig>>,

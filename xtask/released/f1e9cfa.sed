@@ -1,5 +1,6 @@
-# A private file that its tests include.
-s#loadgen/fleet/src/process/#loadgen/base/src/process/#
+# A private file that its tests include is now a hidden module.
+/^#\[path = ".*\/process\/host\/etcd_snapshot\.rs"\]$/d
+s/^mod etcd_snapshot;$/use mock_portal::internal::node_services::etcd_snapshot;/
 # The hidden `--tempo` of a prepared run.
 s/\(run_prepared_by(.*options\.run,\) frontend)/\1 Default::default(), frontend)/
 # The hidden data of the dashboard.

@@ -2,6 +2,7 @@
 
 mod agents;
 mod clusters;
+pub(crate) mod connection;
 mod counters;
 mod faults;
 mod journal;
@@ -454,6 +455,16 @@ pub const CALLS: &[Call] = &[
         does: "shows the portal's clock",
         answer: schema_of::<ClockView>,
         handler: faults::clock,
+    },
+    Call {
+        verb: Verb::Get,
+        path: "/connection",
+        id: None,
+        query: &[],
+        body: Body::None,
+        does: "shows the URL, the CA and the dialect that agents need",
+        answer: schema_of::<connection::ConnectionView>,
+        handler: connection::connection,
     },
     Call {
         verb: Verb::Get,

@@ -135,6 +135,8 @@ struct ControlRequest {
     id: String,
     query: Query,
     body: Bytes,
+    /// An extension that the server adds to each request. The released [`ControlApi`] has no field for it.
+    connection: Option<Arc<calls::connection::ConnectionView>>,
 }
 
 impl FromRequest<Arc<ControlApi>> for ControlRequest {
@@ -178,6 +180,7 @@ impl FromRequest<Arc<ControlApi>> for ControlRequest {
             id,
             query,
             body: body.to_bytes(),
+            connection: head.extensions.remove(),
         })
     }
 }

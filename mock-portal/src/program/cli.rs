@@ -14,6 +14,7 @@ use mock_portal::journal::Match;
 use protocol::hash::Sha256Hex;
 use protocol::id::{ClusterId, NodeName};
 
+use super::node::NodeOptions;
 use super::resources::{DocumentCommand, OperationCommand, ReleaseCommand};
 
 /// A strict mock portal and Manager for testing agents, with fault injection.
@@ -47,6 +48,7 @@ const EXAMPLES: &str = "\
 Examples:
   mock-portal serve                                   agents on 127.0.0.1:8470, control API on :8471
   mock-portal serve --listen 127.0.0.1:0 --tls self-signed
+  mock-portal node node1                              try the real pbx-agent against a running portal
   mock-portal token --cluster c1 --node n1 --count 3  create three enrollment tokens
   mock-portal document set c1 document.json           set a cluster's desired state
   mock-portal journal --follow                        watch requests and rejections
@@ -66,6 +68,8 @@ pub(super) enum Command {
     Serve(Serve),
     /// Forward agents to your own portal or Manager, and inject faults on the way.
     Proxy(Proxy),
+    /// Prepare a directory in which the real pbx-agent runs without root, and serve its stand-ins until Ctrl-C.
+    Node(NodeOptions),
     /// Create or inspect test keys.
     #[command(subcommand)]
     Keys(Keys),

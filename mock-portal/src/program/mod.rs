@@ -10,6 +10,7 @@ mod docs;
 mod fault;
 mod journal;
 mod keys;
+mod node;
 mod openapi;
 mod resources;
 mod serve;
@@ -60,6 +61,7 @@ fn run(cli: Cli) -> Result<(), Failure> {
     match cli.command {
         Command::Serve(options) => serve::run(options),
         Command::Proxy(options) => serve::proxy(options),
+        Command::Node(options) => node::run(options),
         Command::Keys(command) => keys::run(command),
         Command::Token(options) => token::run(options),
         Command::Document(command) => resources::document(command),

@@ -45,6 +45,8 @@ pub struct StatusWriter {
     /// The parts of that report, until the engine's duties are added to them.
     unwritten_latest: Option<Latest>,
     is_updating: bool,
+    /// Whether the latest sync of this process succeeded.
+    is_synced: bool,
     heartbeat: Option<Arc<Heartbeat>>,
 }
 
@@ -73,6 +75,7 @@ impl StatusWriter {
             sequence: 0,
             unwritten_latest: None,
             is_updating: false,
+            is_synced: false,
             heartbeat: None,
         };
         writer.clear_failure();
@@ -265,8 +268,13 @@ impl Watch<Agent> for StatusWriter {
             Phase::Working
         };
         let Ok(Reply::Done(ResponseBody::Sync(response))) = reply else {
+            self.is_synced = false;
             return;
         };
+        // Only the first success after a start or a failure is logged.
+        if !mem::replace(&mut self.is_synced, true) {
+            tracing::info!("synced with the portal");
+        }
         if report.k3s.api == ApiState::Up {
             self.phase = Phase::Ready;
         }

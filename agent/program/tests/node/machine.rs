@@ -1,14 +1,11 @@
 //! Fakes for the rest of a node: a k3s shell script, an S3 bucket backed by a directory, and a boot
 //! loader.
 
-#[path = "../../../../loadgen/base/src/process/host/etcd_snapshot.rs"]
-mod etcd_snapshot;
-
 use std::fs;
 use std::path::PathBuf;
 
 use axum::Router;
-use mock_portal::internal::node_services::{Folder, K3S, s3};
+use mock_portal::internal::node_services::{Folder, K3S, etcd_snapshot, s3};
 use protocol::hash::Sha256Hex;
 
 use crate::lab::{Lab, NODE};

@@ -10,6 +10,9 @@ use std::sync::{Arc, OnceLock, RwLock};
 
 use mock_portal::RunningServer;
 use mock_portal::internal::kubernetes::Kubernetes;
+use mock_portal::internal::node_services::layout::{
+    AGENT_CONFIG, KUBECONFIG, config_line, kubeconfig,
+};
 use mock_portal::internal::node_services::{METADATA_PATH, metadata};
 use mock_portal::internal::tap::{Capture, Rewrite, ServiceTap, Tap};
 use mock_portal::tls::Certificate;
@@ -19,7 +22,6 @@ use protocol::id::{ClusterId, NodeName, ServerId};
 use protocol::sign::VerifyingKey;
 use protocol::verified::ReleaseKeys;
 use record::result::Protocol;
-use serde_json::json;
 use tempfile::TempDir;
 use tokio::sync::mpsc::{Receiver, channel};
 
@@ -30,7 +32,6 @@ use super::placeholders::{expand, is_plain};
 
 /// The requests of one agent that may be in flight or wait for their evaluation. Further ones are held back.
 const CAPTURES_MAX: usize = 16;
-const CONFIG: &str = "etc/pbx-agent/config.yaml";
 const ALIAS: &str = "agents";
 const CA: &str = "ca.pem";
 const BINARY: &str = "var/lib/pbx-agent/bin/pbx-agent";
@@ -144,7 +145,7 @@ impl Node {
             ("tempo", spec.tempo.to_string()),
             ("dir", directory.path().display().to_string()),
             ("ca_file", path(CA)),
-            ("config", path(CONFIG)),
+            ("config", path(AGENT_CONFIG)),
             ("binary", path(BINARY)),
         ]);
         settings.retain(|name, _| setting_names(spec.protocol).contains(name));
@@ -226,18 +227,9 @@ impl Node {
             ("enrollment_token", "token"),
             ("metadata_url", "metadata_url"),
         ];
-        let lines =
-            keys.map(|(key, setting)| format!("{key}: {}\n", json!(self.settings[setting])));
-        self.write(CONFIG, 0o600, lines.concat())?;
-        let kubeconfig = json!({
-            "apiVersion": "v1",
-            "kind": "Config",
-            "current-context": "lab",
-            "clusters": [{"name": "lab", "cluster": {"server": kubernetes_url}}],
-            "contexts": [{"name": "lab", "context": {"cluster": "lab", "user": "lab"}}],
-            "users": [{"name": "lab", "user": {}}],
-        });
-        self.write("etc/rancher/k3s/k3s.yaml", 0o600, kubeconfig.to_string())
+        let lines = keys.map(|(key, setting)| config_line(key, &self.settings[setting]));
+        self.write(AGENT_CONFIG, 0o600, lines.concat())?;
+        self.write(KUBECONFIG, 0o600, kubeconfig(kubernetes_url))
     }
 
     pub(super) fn write(&self, name: &str, mode: u32, content: impl AsRef<[u8]>) -> io::Result<()> {

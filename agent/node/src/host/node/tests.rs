@@ -1,8 +1,6 @@
 //! Restores, rejoins and their undo, on a node in a directory. Each test plays the part of the local k3s.
 
 mod cleanup;
-#[path = "../../../../../loadgen/base/src/process/host/etcd_snapshot.rs"]
-pub(in crate::host) mod etcd_snapshot;
 mod fence;
 mod first_start;
 #[path = "../../../../../e2e/k3s_server.rs"]
@@ -20,6 +18,7 @@ use agent_core::internal::pbx::{Reversal, Undone};
 use agent_core::pbx::task::RestoreSource;
 use agent_drive::tls::Trust;
 use mock_portal::internal::kubernetes::Kubernetes;
+use mock_portal::internal::node_services::etcd_snapshot;
 use protocol::id::OperationId;
 use protocol::pbx::operation::ServerRejoinParams;
 use protocol::seal::seal;

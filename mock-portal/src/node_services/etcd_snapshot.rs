@@ -2,13 +2,12 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use ring::{aead, pbkdf2};
-use sha2::{Digest as _, Sha256};
+use ring::{aead, digest, pbkdf2};
 
-pub(crate) const PAGE_BYTES: usize = 4096;
+pub const PAGE_BYTES: usize = 4096;
 
 /// The key and the value under which k3s stores `files`.
-pub(crate) fn bootstrap(password: &str, files: &serde_json::Value) -> (String, Option<Vec<u8>>) {
+pub fn bootstrap(password: &str, files: &serde_json::Value) -> (String, Option<Vec<u8>>) {
     let mut key = [0; 32];
     let rounds = 4096.try_into().expect("it is not zero");
     let kind = pbkdf2::PBKDF2_HMAC_SHA1;
@@ -27,12 +26,12 @@ pub(crate) fn bootstrap(password: &str, files: &serde_json::Value) -> (String, O
 }
 
 /// A snapshot with these writes, where `None` deletes a key. Page 3 is a branch with one leaf for each write.
-pub(crate) fn snapshot(history: &[(String, Option<Vec<u8>>)]) -> Vec<u8> {
+pub fn snapshot(history: &[(String, Option<Vec<u8>>)]) -> Vec<u8> {
     with_members(history, &[])
 }
 
 /// A database that also lists these members.
-pub(crate) fn with_members(
+pub fn with_members(
     history: &[(String, Option<Vec<u8>>)],
     members: &[serde_json::Value],
 ) -> Vec<u8> {
@@ -67,8 +66,8 @@ pub(crate) fn with_members(
         let encoded = [field(1, key.as_bytes()), field(5, value)].concat();
         file.extend(leaf(&[(&revision, &encoded)]));
     }
-    let hash = Sha256::digest(&file);
-    file.extend_from_slice(&hash);
+    let hash = digest::digest(&digest::SHA256, &file);
+    file.extend_from_slice(hash.as_ref());
     file
 }
 
