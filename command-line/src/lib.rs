@@ -1,6 +1,8 @@
 //! Command-line support shared by the binaries: argument parsing, log options, shell completions and manual pages.
 
 mod deprecated;
+mod tips;
+
 use std::fs;
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
@@ -16,6 +18,8 @@ use roff::{Roff, roman};
 use tracing_subscriber::EnvFilter;
 
 pub use crate::deprecated::in_root::*;
+#[doc(hidden)]
+pub use crate::tips::Tip;
 
 /// The exit code that `clap` uses for usage errors.
 const USAGE: u8 = 2;
@@ -26,7 +30,14 @@ const USAGE: u8 = 2;
 /// # Errors
 /// Returns the code to exit with after printing the help or a usage error.
 pub fn parse<P: Parser>(write_failure_code: u8) -> Result<P, ExitCode> {
+    parse_with_tips(write_failure_code, &[])
+}
+
+/// Like [`parse`], and shows the matching tip for an unknown option or command.
+#[doc(hidden)]
+pub fn parse_with_tips<P: Parser>(write_failure_code: u8, tips: &[Tip]) -> Result<P, ExitCode> {
     P::try_parse().map_err(|mut error| {
+        tips::add_tip(tips, &mut error);
         let mut program = P::command();
         program.build();
         hide_secret(&program, &mut error);

@@ -25,6 +25,7 @@ mod screen;
 mod sim;
 mod target;
 mod text;
+mod tips;
 mod version;
 mod view;
 
@@ -46,10 +47,11 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 fn main() -> ExitCode {
     #[cfg(feature = "fast-signing")]
     fleet::internal::accelerate_cryptography();
-    let cli: Cli<AnyCommand> = match command_line::parse(Exit::Preflight.code()) {
-        Ok(cli) => cli,
-        Err(exit) => return exit,
-    };
+    let cli: Cli<AnyCommand> =
+        match command_line::parse_with_tips(Exit::Preflight.code(), tips::TIPS) {
+            Ok(cli) => cli,
+            Err(exit) => return exit,
+        };
     cli.summary.apply();
     let colors = cli.terminal.has_colors();
     let result = init_logging(&cli.log, cli.log_format, colors).and_then(|()| match cli.command {

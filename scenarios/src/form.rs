@@ -67,6 +67,8 @@ pub(crate) struct Reader {
     pub(crate) rejects_impossible: bool,
     /// Whether the text may come from the result of an earlier version, which accepted more.
     pub(crate) is_stored: bool,
+    /// The syntax for the examples in errors.
+    pub(crate) notation: crate::short_forms::notation::Notation,
     pub(crate) overruns: Vec<crate::skip::overruns::Overrun>,
 }
 

@@ -49,6 +49,7 @@ pub struct ScenarioOptions {
     /// Total number of agents. Populations keep their proportions.
     #[arg(
         long,
+        alias = "vus",
         value_name = "N",
         allow_negative_numbers = true,
         env = "LOADGEN_AGENTS"
@@ -291,7 +292,7 @@ const EXTERNAL: &str = "External target";
 /// Options for `--portal` and `--manager`.
 #[derive(Debug, Default, Args)]
 pub struct ExternalArgs {
-    /// Adapter that changes the portal's state: a URL such as a mock portal's lab_url, or cmd:COMMAND. It creates tokens, sets
+    /// Adapter that changes the portal's state: a URL such as a mock portal's http://127.0.0.1:8471, or cmd:COMMAND. It creates tokens, sets
     /// documents, queues operations, publishes releases and revokes agents. Without it, such steps are skipped.
     #[arg(long, value_name = "URL|cmd:…", requires = "target", env = "LOADGEN_CONTROL", help_heading = EXTERNAL, hide_env_values = true)]
     control: Option<ControlSource>,

@@ -84,9 +84,9 @@ const SMALL_AND_FAST: [(&str, &str); 7] = [
     ("from = \"46s\"", "from = \"50s\""),
     ("to = \"59s\"", "to = \"55s\""),
     // One host has a wrong key.
-    ("wrong_keys = 0.01", "wrong_keys = 0.34"),
-    ("at_least = 0.99 }", "at_least = 0.6 }"),
-    ("at_least = 0.98 }", "at_least = 0.6 }"),
+    ("wrong_keys = \"1%\"", "wrong_keys = 0.34"),
+    ("at_least = \"99%\" }", "at_least = 0.6 }"),
+    ("at_least = \"98%\" }", "at_least = 0.6 }"),
 ];
 
 /// The scenario at five times its speed, with limits that tolerate a busy machine.

@@ -1,5 +1,6 @@
 //! Tests against an external portal: token sources, release keys, identities and preflight errors.
 
+mod control_address;
 mod diagnosis;
 
 use std::collections::BTreeSet;

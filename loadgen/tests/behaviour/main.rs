@@ -61,6 +61,7 @@ mod explore;
 mod external;
 mod external_manager;
 mod faulty_portals;
+mod guesses;
 mod histories;
 mod interrupts;
 mod latency_evidence;

@@ -41,6 +41,7 @@ pub mod response;
 pub mod snapshot;
 pub mod state;
 
+mod base_path;
 mod checks;
 mod counters;
 mod documents;

@@ -1,6 +1,7 @@
 //! The route table of the control API, which also generates its OpenAPI document. Handlers are in one submodule per resource.
 
 mod agents;
+mod clock_input;
 mod clusters;
 pub(crate) mod connection;
 mod counters;
@@ -12,9 +13,9 @@ mod releases;
 use axum::routing::MethodFilter;
 use portal_core::ControlError;
 use portal_core::control::{
-    AgentSummary, AgentsPage, AgentsState, ClockInput, ClockView, DesiredInput, DesiredSet,
-    DesiredView, FaultView, HetznerServer, OperationInput, OperationPosted, OperationView,
-    ReleasePublished, SignedReleasePublished, TokensInput, TokensMade,
+    AgentSummary, AgentsPage, AgentsState, ClockView, DesiredInput, DesiredSet, DesiredView,
+    FaultView, HetznerServer, OperationInput, OperationPosted, OperationView, ReleasePublished,
+    SignedReleasePublished, TokensInput, TokensMade,
 };
 use portal_core::internal::{MailInput, MailView};
 use portal_core::manager::site::SiteInput;
@@ -440,7 +441,7 @@ pub const CALLS: &[Call] = &[
         query: &[],
         body: Body::Json {
             example: r#"{"offset_ms": -90000, "drift_ppm": 0}"#,
-            schema: schema_of::<ClockInput>,
+            schema: clock_input::schema,
         },
         does: "sets the offset of the portal's clock",
         answer: schema_of::<ClockView>,

@@ -48,7 +48,7 @@ use parse::Query;
 pub use crate::deprecated::in_control_api::*;
 
 /// The prefix of all control API paths.
-pub const BASE_PATH: &str = "/_lab/v1";
+pub const BASE_PATH: &str = portal_core::internal::CONTROL_BASE_PATH;
 /// The size limit of a request body. A desired-state document with all its plaintext secrets is far
 /// smaller.
 pub(crate) const BODY_BYTES_MAX: usize = 1024 * 1024;
@@ -207,7 +207,7 @@ impl Call {
 }
 
 fn unknown_call(request: ControlRequest) -> ControlApiError {
-    let detail = format!("there is no call {} {}", request.method, request.path);
+    let detail = portal_core::internal::unknown_call_detail(request.method.as_str(), &request.path);
     let paths = || {
         CALLS
             .iter()

@@ -429,7 +429,7 @@ Exit codes:
 /// Options for connecting to a running portal's control API.
 #[derive(Debug, Args)]
 pub(super) struct LabOptions {
-    /// The control API of a running portal: the ready line's lab_url.
+    /// The control API of a running portal: the ready line's lab_url, with or without /_lab/v1.
     #[arg(
         long,
         visible_alias = "control",
@@ -452,8 +452,9 @@ const FAULT_EXAMPLES: &str = "\
 Examples:
   mock-portal fault kinds                     print the fault reference
   mock-portal fault add down refuse --lasts 30s
-  mock-portal fault add storm 'problem = { code = \"too_many_requests\", retry_after = \"30\" }' \\
-      --when 'endpoint = \"sync\", share = 0.3'
+  mock-portal fault add too-old 426 --when endpoint=sync,share=30%
+  mock-portal fault add skew clock=5m
+  mock-portal fault add storm problem.code=429,problem.retry_after=30s
   mock-portal fault list                      show rules and injection counts
   mock-portal fault clear                     remove all rules";
 
@@ -461,6 +462,7 @@ Examples:
 #[derive(Debug, Subcommand)]
 pub(super) enum FaultCommand {
     /// List the fault rules and their injection counts.
+    #[command(alias = "ls")]
     List {
         #[command(flatten)]
         lab: LabOptions,
@@ -471,6 +473,7 @@ pub(super) enum FaultCommand {
     /// Add a fault rule, replacing any with the same name.
     Add(AddFault),
     /// Remove one fault rule, or all.
+    #[command(aliases = ["remove", "rm", "delete"])]
     Clear {
         /// The rule's name or number [default: all rules].
         // The name becomes part of a URL, so special characters are rejected.
@@ -489,22 +492,20 @@ pub(super) struct AddFault {
     /// The rule's name.
     #[arg(value_name = "NAME")]
     pub name: String,
-    /// The fault, such as `refuse`, `delay=2s` or `reset=before`; see `fault kinds`.
+    /// The fault, such as `503`, `refuse`, `delay=2s`, `clock=5m` or `reset=before`; see `fault kinds`.
     #[arg(value_name = "FAULT[=VALUE]")]
     pub fault: String,
-    /// Affected requests, such as `endpoint=sync,share=0.3` [default: all].
-    #[arg(
-        long,
-        value_name = "WHEN",
-        default_value = "",
-        hide_default_value = true
-    )]
-    pub when: String,
+    /// Further words, as in `delay 2s`. They only get an error that shows the working form.
+    #[arg(hide = true)]
+    pub surplus: Vec<String>,
+    /// Affected requests, such as `endpoint=sync,share=30%`. Repeatable [default: all].
+    #[arg(long, value_name = "WHEN")]
+    pub when: Vec<String>,
     /// Maximum number of injections per agent.
-    #[arg(long, value_name = "N")]
+    #[arg(long, alias = "count", value_name = "N")]
     pub times: Option<u64>,
     /// Duration, such as 30s or 2m, or until_cleared.
-    #[arg(long, value_name = "DURATION", default_value = "10m")]
+    #[arg(long, aliases = ["duration", "for", "ttl"], value_name = "DURATION", default_value = "10m")]
     pub lasts: String,
     #[command(flatten)]
     pub lab: LabOptions,

@@ -1,9 +1,11 @@
 //! The control API client, for commands that talk to a running portal.
 
+use std::cell::Cell;
 use std::time::Duration;
 
-use anyhow::Context as _;
-use reqwest::Method;
+use anyhow::{Context as _, bail};
+use portal_core::internal::{CONTROL_BASE_PATH, lacks_base_path};
+use reqwest::{Method, StatusCode};
 use serde::Serialize;
 use serde_json::Value;
 use tokio::runtime::Runtime;
@@ -12,12 +14,17 @@ use super::cli::LabOptions;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 
+const USE_LAB_URL: &str =
+    "use the ready line's lab_url, by default --control http://127.0.0.1:8471";
+
 /// A blocking client. Its errors include a hint, which comes from the portal if it rejected the
 /// call.
 pub(super) struct Client {
     runtime: Runtime,
     http: reqwest::Client,
     lab: LabOptions,
+    /// Empty until the portal shows that the URL lacks its base path.
+    base_path: Cell<&'static str>,
 }
 
 /// The body of an error response: the portal rejected the call, or a verification failed.
@@ -41,7 +48,12 @@ impl Client {
             .timeout(CALL_TIMEOUT)
             .build()
             .context("cannot create the HTTP client")?;
-        Ok(Self { runtime, http, lab })
+        Ok(Self {
+            runtime,
+            http,
+            lab,
+            base_path: Cell::new(""),
+        })
     }
 
     /// `path` is relative to the control API's URL, for example `/agents?state=active`. Like the
@@ -68,7 +80,35 @@ impl Client {
         path: &str,
         body: Option<&impl Serialize>,
     ) -> anyhow::Result<Value> {
-        let url = format!("{}{path}", self.lab.lab_url.trim_end_matches('/'));
+        let (mut status, mut response) = self.send(method.clone(), path, body)?;
+        if status == StatusCode::NOT_FOUND && lacks_base_path(method.as_str(), path, &response) {
+            self.base_path.set(CONTROL_BASE_PATH);
+            (status, response) = self.send(method, path, body)?;
+        }
+        if status.is_success() {
+            return Ok(response);
+        }
+        // Every error of the control API has a hint, and none of the agent API has.
+        if status == StatusCode::NOT_FOUND && response["hint"].is_null() {
+            let url = protocol::text::mask_url(&self.url(path));
+            bail!("{url} responded with status 404, and not as a control API does; {USE_LAB_URL}");
+        }
+        Err(ApiError(response).into())
+    }
+
+    fn url(&self, path: &str) -> String {
+        let base = self.lab.lab_url.trim_end_matches('/');
+        let scheme = if base.contains("://") { "" } else { "http://" };
+        format!("{scheme}{base}{}{path}", self.base_path.get())
+    }
+
+    fn send(
+        &self,
+        method: Method,
+        path: &str,
+        body: Option<&impl Serialize>,
+    ) -> anyhow::Result<(StatusCode, Value)> {
+        let url = self.url(path);
         let mut request = self.http.request(method, &url);
         if let Some(body) = body {
             request = request.json(body);
@@ -76,7 +116,7 @@ impl Client {
         if let Some(token) = &self.lab.lab_token {
             request = request.bearer_auth(token.expose());
         }
-        let (status, response_body) = self.runtime.block_on(async {
+        self.runtime.block_on(async {
             let url = protocol::text::mask_url(&url);
             let response = request.send().await.map_err(reqwest::Error::without_url).with_context(|| {
                 format!("no response from {url}; is `mock-portal serve` running, and is --lab-url its lab_url?")
@@ -87,12 +127,7 @@ impl Client {
                 .await
                 .with_context(|| format!("{url} is not a control API: the response is not JSON"))?;
             anyhow::Ok((status, response_body))
-        })?;
-        if status.is_success() {
-            Ok(response_body)
-        } else {
-            Err(ApiError(response_body).into())
-        }
+        })
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use anyhow::anyhow;
+use anyhow::{anyhow, bail};
 use scenario::internal::Injection;
 use scenario::reference;
 use serde_json::{Value, json};
@@ -40,11 +40,17 @@ pub(super) fn run(command: FaultCommand) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Follows every error in a rule.
-const FORMS: &str = "examples: refuse, delay=2s, problem.code=internal, --when endpoint=sync,share=0.3; see `mock-portal fault kinds`";
+/// Follows an error that has no suggestion of its own.
+const FORMS: &str = "examples: 503, refuse, delay=2s, problem.code=429,problem.retry_after=30s, --when endpoint=sync,share=30%; see `mock-portal fault kinds`";
 
 /// Assembles the options into a rule in the control API's JSON form.
 fn rule_json(options: &AddFault) -> anyhow::Result<Value> {
+    if !options.surplus.is_empty() {
+        bail!(
+            "the fault is one argument after the rule's name, with `=` before its value; {FORMS}"
+        );
+    }
+    let when = options.when.join(",");
     let parse = |fault: &str, when: &str| {
         let fault = if fault.contains('=') {
             inline_table(fault)
@@ -59,10 +65,10 @@ fn rule_json(options: &AddFault) -> anyhow::Result<Value> {
             json!(options.lasts),
             times.unwrap_or_default(),
         );
-        Injection::parse("rule", &text)
+        Injection::from_arguments(&text)
     };
-    parse(&options.fault, &options.when)
-        .or_else(|_| parse(&quote_values(&options.fault), &quote_values(&options.when)))
+    parse(&options.fault, &when)
+        .or_else(|_| parse(&quote_values(&options.fault), &quote_values(&when)))
         .map(|injection| injection.written)
         .map_err(|errors| {
             // A syntax error has no key, and describes the assembled text.
@@ -70,6 +76,9 @@ fn rule_json(options: &AddFault) -> anyhow::Result<Value> {
                 return anyhow!("expected KEY=VALUE in the fault and in --when, with commas between several; {FORMS}");
             }
             let messages: Vec<String> = errors.iter().map(ToString::to_string).collect();
+            if errors.iter().all(|error| error.suggestion.is_some()) {
+                return anyhow!("{}", messages.join("; "));
+            }
             anyhow!("{}; {FORMS}", messages.join("; "))
         })
 }

@@ -14,6 +14,7 @@ mod node;
 mod openapi;
 mod resources;
 mod serve;
+mod tips;
 mod token;
 
 use std::io::{IsTerminal as _, Read as _, Write as _};
@@ -45,7 +46,7 @@ impl From<anyhow::Error> for Failure {
 }
 
 pub(crate) fn main() -> ExitCode {
-    let cli = match command_line::parse(EXIT_FAILED) {
+    let cli = match command_line::parse_with_tips(EXIT_FAILED, tips::TIPS) {
         Ok(cli) => cli,
         Err(exit) => return exit,
     };

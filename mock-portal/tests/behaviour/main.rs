@@ -13,6 +13,7 @@ mod client;
 mod control_api;
 mod data;
 mod faults;
+mod guesses;
 mod in_flight;
 mod journal;
 mod metrics;

@@ -362,7 +362,11 @@ fn check(rule: &FaultRule, node: &Node<'_>, reader: &mut Reader) -> Option<()> {
     for (key, selector, _) in keys.into_iter().filter(|(_, _, is_set)| *is_set) {
         if let Some(reason) = rule.fault.unsupported_reason(selector) {
             let message = format!("`when.{key}` does not apply to `{name}`: {reason}");
-            reader.report(node, message, None);
+            let suggestion = (rule.fault == Fault::Refuse).then(|| {
+                let reset = reader.notation.show("fault = { reset = \"before\" }");
+                Suggestion::Write("@@".to_owned())
+            });
+            reader.report(node, message, suggestion);
             is_valid = false;
         }
     }
@@ -737,7 +741,10 @@ impl Injection {
 
     fn parse_in(notation: Notation, file: &str, text: &str) -> Result<Self, ValidationErrors> {
         let long = LongForm::of_rule(text, notation);
-        let mut reader = Reader::default();
+        let mut reader = Reader {
+            notation,
+            ..Reader::default()
+        };
         let parsed = syntax::with_tree(long.text(), syntax::BYTES_MAX, &mut reader, Self::read);
         match parsed {
             Some(injection) if reader.errors.is_empty() => Ok(injection),

@@ -3,9 +3,10 @@
 use serde_json::{Map, Value};
 
 /// The syntax in which a fault rule was written. Its errors show their examples in the same one.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum Notation {
     /// A scenario file.
+    #[default]
     Toml,
     /// A body of the control API.
     Json,
@@ -15,7 +16,7 @@ pub(crate) enum Notation {
 
 impl Notation {
     /// Converts keys of a rule from TOML, such as `fault = "refuse", lasts = "30s"`.
-    pub(super) fn show(self, keys: &str) -> String {
+    pub(crate) fn show(self, keys: &str) -> String {
         let converted = match self {
             Self::Toml => None,
             Self::Json => parse(keys).map(|rule| {

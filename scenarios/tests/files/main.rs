@@ -9,5 +9,6 @@ mod populations;
 mod released;
 mod response_checks;
 mod schedule;
+mod short_forms;
 mod trends;
 mod validation;

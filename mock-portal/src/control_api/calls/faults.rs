@@ -1,11 +1,11 @@
 //! Fault rules and the portal's clock.
 
-use portal_core::control::{ClockInput, FaultView};
+use portal_core::control::FaultView;
 use scenario::internal::Injection;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::Serialize;
 
-use crate::control_api::parse::{self, Fields, Shape};
+use crate::control_api::parse;
 use crate::control_api::{
     CallOutput, ControlApi, ControlApiError, ControlRequest, json_response, json_with_changes,
 };
@@ -88,13 +88,11 @@ pub(super) fn clear_faults(
     json_response(&FaultsView::new(faults))
 }
 
-const CLOCK: Fields = Fields(&[("offset_ms", Shape::Any), ("drift_ppm", Shape::Any)]);
-
 pub(super) fn set_clock(
     api: &ControlApi,
     request: &ControlRequest,
 ) -> Result<CallOutput, ControlApiError> {
-    let input: ClockInput = parse::body(&request.body, &CLOCK)?;
+    let input = super::clock_input::read(&request.body)?;
     let (clock, changes) = api.control().set_clock(input);
     tracing::info!(
         offset_ms = clock.offset_ms,

@@ -2,6 +2,7 @@
 
 use std::process::Stdio;
 use std::str::FromStr;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use agent_drive::client::{Client, ControlHeaders};
@@ -9,6 +10,7 @@ use agent_drive::unmeasured::IDLE_MAX;
 use agent_drive::{BaseUrl, Connection, Exchange, Failure, Settings, TimeoutMode, Transport};
 use http::header::{ACCEPT, CONTENT_TYPE};
 use http::{HeaderMap, HeaderValue, Method};
+use portal_core::internal::{CONTROL_BASE_PATH, lacks_base_path};
 use rustix::process::Pid;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -100,6 +102,8 @@ pub(crate) enum Adapter {
 pub(crate) struct HttpAdapter {
     transport: Transport,
     idle: Mutex<Vec<Connection>>,
+    /// Set once a mock portal shows that the URL lacks its base path.
+    needs_base_path: AtomicBool,
 }
 
 /// A running adapter command. Dropping it kills its process group.
@@ -227,14 +231,27 @@ impl HttpAdapter {
         Ok(Self {
             transport: headers.reread_by(transport.map_err(|error| error.to_string())?),
             idle: Mutex::default(),
+            needs_base_path: AtomicBool::new(false),
         })
     }
 
     async fn send(&self, call: &Call) -> Result<Response, AttemptError> {
+        if !self.needs_base_path.load(Ordering::Relaxed) {
+            let response = self.send_to(&call.path, call).await?;
+            if response.status != 404 || !lacks_base_path(call.method, &call.path, &response.body) {
+                return Ok(response);
+            }
+            self.needs_base_path.store(true, Ordering::Relaxed);
+        }
+        self.send_to(&format!("{CONTROL_BASE_PATH}{}", call.path), call)
+            .await
+    }
+
+    async fn send_to(&self, path: &str, call: &Call) -> Result<Response, AttemptError> {
         let json = HeaderValue::from_static("application/json");
         let mut exchange = Exchange {
             method: Method::from_str(call.method).map_err(|error| error.to_string())?,
-            path: &call.path,
+            path,
             headers: HeaderMap::from_iter([(ACCEPT, HeaderValue::from_static("*/*"))]),
             body: Default::default(),
             patience: TimeoutMode::Whole,

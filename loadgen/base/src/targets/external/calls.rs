@@ -357,7 +357,9 @@ impl Response {
         let hint = match self.status {
             200..=299 => return Ok(self.body),
             401 | 403 => "; pass credentials with --control-header",
-            404 => "; check the adapter's base URL and routes",
+            404 => {
+                "; check the adapter's base URL and routes; that of a mock portal is its lab_url"
+            }
             _ => "",
         };
         let detail = self.body["detail"]

@@ -1,0 +1,74 @@
+//! Our form of the options that people know from k6 and similar tools.
+
+use command_line::Tip;
+
+pub(crate) const TIPS: &[Tip] = &[
+    Tip {
+        guesses: &[
+            "-u",
+            "-c",
+            "--vus",
+            "--users",
+            "--clients",
+            "--concurrency",
+            "--connections",
+        ],
+        text: "to set the number of agents: loadgen run steady --agents 100",
+    },
+    Tip {
+        guesses: &[
+            "-d",
+            "-z",
+            "-i",
+            "-n",
+            "--iterations",
+            "--requests",
+            "--time",
+        ],
+        text: "agents sync until the run ends: loadgen run steady --duration 5m",
+    },
+    Tip {
+        guesses: &["-s", "--stage", "--stages", "--ramp-up"],
+        text: "to start the agents gradually: loadgen run steady --agents 100 --ramp 30s",
+    },
+    Tip {
+        guesses: &["--rps", "--rate", "--qps"],
+        text: "an agent syncs every 30 s times its tempo, so this sends 100 syncs per second: loadgen run steady --agents 300 --tempo 0.1",
+    },
+    Tip {
+        guesses: &["--url", "--base-url", "--target", "--host"],
+        text: "to test your own portal: loadgen run steady --portal URL --tokens tokens.jsonl",
+    },
+    Tip {
+        guesses: &["--threshold", "--thresholds"],
+        text: "a run's limits are in its scenario: expect = [{ latency = { endpoint = \"sync\", p95 = \"200ms\" } }]",
+    },
+    Tip {
+        guesses: &["--fault", "--toxic", "--inject"],
+        text: "a run's faults are in its scenario: timeline = [{ at = \"30s\", do.inject = { name = \"errors\", fault = 503 } }]",
+    },
+    Tip {
+        guesses: &["-o", "--output", "--summary-export"],
+        text: "to write result.json and the reports into a directory: loadgen run steady --out DIR",
+    },
+    Tip {
+        guesses: &["-k", "--insecure", "--insecure-skip-tls-verify"],
+        text: "certificates are always verified; trust a self-signed one with --ca-file cert.pem",
+    },
+    Tip {
+        guesses: &["-H"],
+        text: "to add a header to every request: --header 'NAME: VALUE'",
+    },
+    Tip {
+        guesses: &["-q", "--quiet"],
+        text: "for plain lines in place of the dashboard: loadgen run steady --screen off",
+    },
+    Tip {
+        guesses: &["new", "init"],
+        text: "to start a scenario of your own: loadgen show steady > my.toml",
+    },
+    Tip {
+        guesses: &["inspect", "validate"],
+        text: "to validate and preview a scenario: loadgen check my.toml, and loadgen explain my.toml",
+    },
+];
