@@ -38,7 +38,7 @@ jobs:
           echo "$K3S_SHA256  k3s" | sha256sum --check --strict
           chmod +x k3s
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
         with:
           init-shell: none
       - uses: Swatinem/rust-cache@v2

@@ -68,7 +68,7 @@ jobs:
           apt-get install --yes --no-install-recommends \
             chromium chromium-driver jq libfaketime nginx-light openssl prometheus prometheus-alertmanager prometheus-node-exporter python3-venv
           rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
         with:
           init-shell: none
       - uses: Swatinem/rust-cache@v2
