@@ -109,6 +109,5 @@ jobs:
           rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component llvm-tools
       - name: Run the tiers
         run: |
-          dockerd --host "$DOCKER_HOST" >/tmp/dockerd.log 2>&1 &
-          timeout 60 sh -c 'until docker info >/dev/null 2>&1; do sleep 1; done' || cat /tmp/dockerd.log
+          .github/start-docker
           cargo xtask test --ci ${{ matrix.tiers }}
