@@ -48,7 +48,7 @@ jobs:
       fail-fast: false
       matrix:
         tiers:
-          - format tidy lint python-lint deny doc api released
+          - format tidy lint python-lint workflows deny doc api released
           - manual vectors python-client hostile-requests dashboards fuzz mutants mutation-tool main-job
           - own-portal findings own-agent shipped-scenarios
           - tutorials git-dependency binstall macos

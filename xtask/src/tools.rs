@@ -132,6 +132,16 @@ pub(crate) fn manual(project: &Project) -> Result<PathBuf> {
     Ok(directory)
 }
 
+/// Installs actionlint and ShellCheck if necessary, and returns their directory.
+pub(crate) fn workflow_linters(project: &Project) -> Result<PathBuf> {
+    let home = project.tools.join("actionlint-1.7.12-shellcheck-0.11.0");
+    let directory = home.join("bin");
+    let binaries = format!("'{0}/actionlint' '{0}/shellcheck'", directory.display());
+    let packages = ["actionlint=1.7.12", "shellcheck=0.11.0"];
+    conda(project, &home, &packages, &binaries, "")?;
+    Ok(directory)
+}
+
 /// Installs PostgreSQL if necessary and returns the directory of its programs.
 ///
 /// Root has to run them as another user, who may not reach the tools directory, and an installation cannot be moved. Root therefore

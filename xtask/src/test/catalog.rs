@@ -124,6 +124,17 @@ pub(super) const TIERS: &[Tier] = &[
         run: pytest::lint,
     },
     Tier {
+        name: "workflows",
+        description: "actionlint and ShellCheck accept the hosted workflows and their scripts",
+        inputs: &[COMMANDS, Files(".github")],
+        subject: Subject::Inputs,
+        group: Background,
+        minutes: 1,
+        selection: Always,
+        min_count: 6,
+        run: tiers::workflows,
+    },
+    Tier {
         name: "deny",
         description: "licences, bans, sources; one TLS provider; one set of features for `cargo run` and `cargo test`",
         inputs: &[

@@ -155,6 +155,35 @@ pub(super) fn manual(project: &Project) -> Result<Outcome> {
     }))
 }
 
+pub(super) fn workflows(project: &Project) -> Result<Outcome> {
+    const SCRIPTS: [&str; 2] = [".github/release", ".github/start-docker"];
+    let linters = match tools::workflow_linters(project) {
+        Ok(directory) => directory,
+        Err(error) => return Ok(Outcome::NotRun(format!("{error:#}"))),
+    };
+    let shellcheck = linters.join("shellcheck");
+    let mut workflows = Vec::new();
+    for entry in project.root.join(".github/workflows").read_dir()? {
+        workflows.push(entry?.path());
+    }
+    let mut actionlint = Command::new(linters.join("actionlint"));
+    actionlint
+        .arg("-shellcheck")
+        .arg(&shellcheck)
+        .args(&workflows);
+    project
+        .run("actionlint", &mut actionlint)?
+        .ensure_success("actionlint rejects a workflow")?;
+    project
+        .run("shellcheck", Command::new(shellcheck).args(SCRIPTS))?
+        .ensure_success("ShellCheck rejects a script of the workflows")?;
+    Ok(Outcome::Ran(Count {
+        passed: workflows.len() + SCRIPTS.len(),
+        failed: 0,
+        description: "files".to_owned(),
+    }))
+}
+
 /// Counts the workspace's artifacts with a file ending in `suffix`, whether rebuilt or already
 /// fresh.
 fn artifacts(
