@@ -25,7 +25,7 @@ const OPTION_GROUPS: [(&str, &str); 6] = [
     ),
     (
         "Connection",
-        "header user_agent ca_file client_cert client_key proxy source_address",
+        "client header user_agent ca_file client_cert client_key proxy source_address",
     ),
     (
         "Several processes or machines",

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::agents::AgentName;
 use crate::breakdown::Breakdown;
+use crate::clients::Clients;
 use crate::composition::Composition;
 use crate::conclusion::Conclusion;
 use crate::content_violations::ContentViolations;
@@ -109,6 +110,9 @@ pub struct Details {
     pub composition: Composition,
     #[serde(skip_serializing_if = "crate::is_default")]
     pub observed: ObservedMetrics,
+    /// The HTTP clients of the simulated agents in a live run, and the protocols that they negotiated.
+    #[serde(skip_serializing_if = "crate::is_default")]
+    pub clients: Clients,
 }
 
 /// A map with numbers as its keys, which serde cannot read back from an object inside a flattened struct.
@@ -147,7 +151,7 @@ mod as_pairs {
 pub struct Traffic {
     /// Request bodies.
     pub sent: ByLabel<Endpoint, u64>,
-    /// Response bodies.
+    /// Response bodies, before any decompression.
     pub received: ByLabel<Endpoint, u64>,
 }
 
@@ -170,6 +174,7 @@ impl Details {
 
     pub fn add(&mut self, other: Self) {
         self.traffic.add(&other.traffic);
+        self.clients.add(&other.clients);
         self.requests.add(other.requests);
         self.composition.add(&other.composition);
         self.observed.add(other.observed);

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::Micros;
+use crate::clients::HttpVersion;
 
 /// The number of exchanges in a file.
 pub const HAR_ENTRIES_MAX: usize = 100;
@@ -39,6 +40,12 @@ pub struct RecordedExchange {
     pub portal_request_id: Option<String>,
     /// What is wrong with this exchange. Null if it is only context.
     pub problem: Option<String>,
+    /// The protocol of the connection. Omitted if it was HTTP/1.1, or if there was no connection.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub http_version: Option<HttpVersion>,
+    /// The size in which the response's body was received, if the client decompressed it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub compressed_bytes: Option<u64>,
 }
 
 /// The headers and body of a request or response.
@@ -179,6 +186,13 @@ impl RecordedExchange {
         entry["pageref"] = json!(page);
         entry["_sender"] = json!(self.sender);
         entry["_offending"] = json!(self.problem.is_some());
+        if let Some(version) = self.http_version {
+            entry["request"]["httpVersion"] = json!(version);
+            entry["response"]["httpVersion"] = json!(version);
+        }
+        if let Some(bytes) = self.compressed_bytes {
+            entry["response"]["bodySize"] = json!(bytes);
+        }
         if let Some(error) = &self.error {
             entry["response"]["_error"] = json!(error);
         }
@@ -237,6 +251,8 @@ mod tests {
             request_id: Some(number.to_string()),
             portal_request_id: None,
             problem: None,
+            http_version: Some(HttpVersion::Http2),
+            compressed_bytes: None,
         };
         let text = har("case", &(0..150).map(exchange).collect::<Vec<_>>());
         assert!(text.len() < HAR_ENTRIES_MAX * 24_000, "{}", text.len());
@@ -245,6 +261,7 @@ mod tests {
         assert_eq!(entries.len(), HAR_ENTRIES_MAX);
         assert_eq!(entries[0]["_requestId"], "50");
         assert_eq!(entries[0]["time"], 1.5);
+        assert_eq!(entries[0]["request"]["httpVersion"], "HTTP/2");
         assert_eq!(entries[0]["request"]["bodySize"], 200_000);
         assert_eq!(entries[0]["response"]["status"], 0);
     }

@@ -3,6 +3,7 @@
 //! Not offered to other programs: anything here may change in any release.
 
 pub use crate::breakdown::{AgentPace, Breakdown, ResponseSource};
+pub use crate::clients::{ClientCounts, Clients, HttpClient, HttpVersion};
 pub use crate::composition::{ClockOffset, Composition, GroupSizes};
 pub use crate::conclusion::Conclusion;
 pub use crate::content_violations::{ContentKind, ContentViolations, KindCount};

@@ -21,6 +21,7 @@ mod breakdown;
 mod bucket;
 pub mod capacity;
 pub mod catalogue;
+mod clients;
 mod composition;
 mod conclusion;
 pub mod consistency;

@@ -46,7 +46,7 @@ pub enum Outcome {
     ClientFiles,
     /// The TLS handshake failed.
     Tls,
-    /// The connection was reset after the request had begun.
+    /// The connection, or the request's HTTP/2 stream, was reset after the request had begun.
     Reset,
     /// The connection closed during the response, or before it on a new connection.
     ClosedEarly,

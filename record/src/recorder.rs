@@ -133,6 +133,19 @@ impl Recorder {
         self.record_sample(sample, Samples::record_injected);
     }
 
+    /// Records a connection that a request opened and then had to replace. `sample` is that request with this connection's times.
+    #[doc(hidden)]
+    pub fn replaced_connection(&mut self, sample: &Sample) {
+        if self.window.contains(sample.intended) {
+            self.metrics.samples.record_connection(sample);
+        }
+        for window_metrics in &mut self.metrics.excerpts {
+            if window_metrics.window.contains(sample.ended) {
+                window_metrics.samples.record_connection(sample);
+            }
+        }
+    }
+
     #[inline]
     fn record_sample(&mut self, sample: &Sample, record: impl Fn(&mut Samples, &Sample)) {
         if self.window.contains(sample.intended) {

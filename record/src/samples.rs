@@ -123,6 +123,13 @@ pub struct Connections {
 }
 
 impl Samples {
+    /// Records only the request's new connection, if it has one.
+    pub(crate) fn record_connection(&mut self, sample: &Sample) {
+        if let Some(times) = &sample.connect {
+            self.connections.record(times);
+        }
+    }
+
     /// Records a finished request.
     #[inline]
     pub fn record(&mut self, sample: &Sample) {

@@ -8,6 +8,7 @@ use protocol::id::{AddonName, AgentVersion, ReleaseVersion};
 use protocol::pbx::operation::{OperationKind, Step};
 use protocol::pbx::sync::{IngressMode, TimeOfDay, Weekday};
 use record::fleet::OperationEnd;
+use record::internal::HttpClient;
 use record::result::Protocol;
 use record::series::Gauge;
 use record::timeline::Capability;
@@ -96,6 +97,8 @@ form! {
         wrong_images: Share, optional;
         /// The model of the simulated nodes.
         node: NodeModel, optional;
+        /// How the agents use HTTP and TLS in a live run: `default`, or `go` to behave like Go's default client.
+        client: HttpClient, optional;
     }
 }
 

@@ -1,6 +1,7 @@
 //! The validated scenario.
 
 mod adaptation;
+pub(crate) mod client;
 pub(crate) mod ramp;
 mod real_pace;
 pub(crate) mod short_duration;

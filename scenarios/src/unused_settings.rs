@@ -6,7 +6,7 @@
 use std::fmt;
 
 use protocol::pbx::operation::{OperationKind, Step};
-use record::internal::{NodeEffects, StepTasks, pluralize};
+use record::internal::{HttpClient, NodeEffects, StepTasks, pluralize};
 use record::result::{Protocol, RunResult};
 use record::timeline::StepStatus;
 
@@ -150,6 +150,16 @@ impl Scenario {
             for key in cost_keys(population) {
                 let reason = "agent processes take their own time".to_owned();
                 unused.push(UnusedSetting::in_population(key, population, reason));
+            }
+            if self.client_of(population) == HttpClient::Go {
+                unused.push(UnusedSetting {
+                    name: format!(
+                        "{} for population `{}`",
+                        self.go_client_setting(),
+                        population.name
+                    ),
+                    reason: "agent processes use their own HTTP client".to_owned(),
+                });
             }
         }
         unused.iter().map(ToString::to_string).collect()

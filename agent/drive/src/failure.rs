@@ -7,6 +7,8 @@ use std::io;
 
 use record::Outcome;
 
+use crate::transport::ResponseError;
+
 /// The reason that a request got no response. Messages describe only the cause; the agent decides
 /// when to retry.
 #[derive(Debug, thiserror::Error)]
@@ -31,7 +33,7 @@ pub enum Failure {
     #[error("timed out while connecting")]
     TimedOutConnect,
     /// The connection broke after the request had begun.
-    #[error("the connection broke: {0}")]
+    #[error("{prefix}{0}", prefix = reset_prefix(.0))]
     Reset(io::Error),
     /// The connection closed during the response, or a new connection closed before it.
     #[error("the connection closed before the response was complete")]
@@ -61,7 +63,9 @@ impl Failure {
             Failure::ClientFiles => Outcome::ClientFiles,
             Failure::Tls(_) => Outcome::Tls,
             Failure::TimedOutConnect => Outcome::TimedOutConnect,
-            Failure::Reset(_) => Outcome::Reset,
+            Failure::Reset(error) => {
+                ResponseError::within(error).map_or(Outcome::Reset, ResponseError::outcome)
+            }
             Failure::ClosedEarly => Outcome::ClosedEarly,
             Failure::StaleConnection => Outcome::StaleConnection,
             Failure::AnswerTooLarge => Outcome::AnswerTooLarge,
@@ -79,7 +83,12 @@ impl Failure {
         if error.is_parse() {
             return Failure::NotHttp(error);
         }
-        let cause = io_cause(&error);
+        Self::from_io(io_cause(&error), reused && no_bytes_received)
+    }
+
+    /// Classifies the error that ended a connection during a request. `is_stale` means that the connection had served an earlier
+    /// request, and that nothing arrived since.
+    pub(crate) fn from_io(cause: io::Error, is_stale: bool) -> Self {
         if cause
             .get_ref()
             .is_some_and(|inner| inner.is::<rustls::Error>())
@@ -87,10 +96,18 @@ impl Failure {
             return Failure::Tls(cause);
         }
         match cause.kind() {
-            _ if reused && no_bytes_received => Failure::StaleConnection,
+            _ if is_stale => Failure::StaleConnection,
             io::ErrorKind::UnexpectedEof => Failure::ClosedEarly,
             _ => Failure::Reset(cause),
         }
+    }
+}
+
+/// A [`ResponseError`] is a complete message, and most of them leave the connection open.
+fn reset_prefix(error: &io::Error) -> &'static str {
+    match ResponseError::within(error) {
+        Some(_) => "",
+        None => "the connection broke: ",
     }
 }
 

@@ -151,7 +151,9 @@ where
             stamp: None,
             observer: &mut in_flight,
         };
-        match call.send(&mut self.interceptor).await {
+        let response = call.send(&mut self.interceptor).await;
+        in_flight.used_connection(self.connection.usage());
+        match response {
             Ok(raw) => {
                 let headers = raw.headers.iter();
                 let headers: Vec<(&str, &[u8])> = headers

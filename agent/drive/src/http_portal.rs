@@ -219,7 +219,9 @@ where
             stamp: stamp.as_ref(),
             observer: &mut in_flight,
         };
-        match call.send(&mut self.interceptor).await {
+        let response = call.send(&mut self.interceptor).await;
+        in_flight.used_connection(self.connection.usage());
+        match response {
             Ok(raw) => {
                 // Only the headers of an error response are read.
                 let headers: Vec<(&str, &[u8])> = raw

@@ -62,6 +62,7 @@ impl Intercepted<'_> {
         } = self;
         match interceptor {
             Some(interceptor) => {
+                connection.reset_usage();
                 interceptor
                     .exchange(Intercepted {
                         connection,

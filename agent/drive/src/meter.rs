@@ -11,6 +11,7 @@ use record::Outcome;
 use tokio::time::Instant;
 
 use crate::observe::Observer;
+use crate::transport::ConnectionUsage;
 
 /// Receives the call events of one agent.
 pub trait Meter: Send {
@@ -37,6 +38,14 @@ pub trait Meter: Send {
     /// The sizes of both bodies, just before the end of a request that got a response.
     #[doc(hidden)]
     fn transferred(&mut self, _sent: usize, _received: usize) {}
+
+    /// How the request used its connection, just before its end.
+    #[doc(hidden)]
+    fn used_connection(&mut self, _usage: ConnectionUsage) {}
+
+    /// The request in flight opened the connection of `_call`, and then needed another one.
+    #[doc(hidden)]
+    fn replaced_connection(&mut self, _call: &CallRecord) {}
 
     /// A simulated fault of the node keeps the request in flight from being sent.
     #[doc(hidden)]
@@ -121,6 +130,10 @@ impl<'a, M: Meter> InFlightCall<'a, M> {
         self.meter.blocked();
     }
 
+    pub(crate) fn used_connection(&mut self, usage: ConnectionUsage) {
+        self.meter.used_connection(usage);
+    }
+
     pub(crate) fn transferred(&mut self, sent: usize, received: usize) {
         self.meter.transferred(sent, received);
     }
@@ -156,9 +169,14 @@ impl<M: Meter> Observer for InFlightCall<'_, M> {
     }
 
     fn connected(&mut self, reused: bool) {
-        if !reused {
-            self.call.connect = Some(self.connecting);
+        if reused {
+            return;
         }
+        if self.call.connect.is_some() {
+            self.call.ended = Instant::now();
+            self.meter.replaced_connection(&self.call);
+        }
+        self.call.connect = Some(self.connecting);
     }
 
     fn first_byte_out(&mut self, at: Instant) {

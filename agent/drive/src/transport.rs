@@ -9,9 +9,13 @@
 //! and dropping it closes the socket. Between calls only the stream is kept. The next call checks
 //! that it is still usable before it sends anything. A connection that is close to the server's
 //! announced idle timeout is not reused.
+//!
+//! A load test can choose a client like Go's instead, which has its own rules in `go`.
 
 mod active;
+mod go;
 mod stream;
+mod usage;
 
 use std::fmt;
 use std::io;
@@ -22,12 +26,12 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::header::HOST;
+use http::header::{ACCEPT_ENCODING, HOST};
 use http::uri::Scheme;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Uri};
-use http_body_util::Full;
 use protocol::limits;
 use protocol::text::{describe_compression, describe_redirect};
+use record::internal::{HttpClient, HttpVersion};
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, HandshakeKind};
 use tokio::net::TcpStream;
@@ -35,7 +39,10 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 use tokio_rustls::TlsConnector;
 
 use self::active::{ActiveConnection, ExchangeError, RequestTimeout};
+pub(crate) use self::go::ResponseError;
 use self::stream::Stream;
+#[doc(hidden)]
+pub use self::usage::{CompressedBody, ConnectionUsage};
 use crate::base_url::{BaseUrl, Host};
 use crate::failure::Failure;
 use crate::header_files::{HeaderFiles, HeaderSource};
@@ -48,6 +55,9 @@ pub use crate::deprecated::in_transport::*;
 
 /// Ends the message of a [`Failure::StaleConnection`] whose likely cause is an idle timeout that the server did not announce.
 pub const NO_KEEP_ALIVE: &str = "the server announces no Keep-Alive timeout";
+
+/// A request without `Accept-Encoding` accepts any coding, and the default client decodes none.
+const IDENTITY: HeaderValue = HeaderValue::from_static("identity");
 
 /// The connect and request timeouts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -168,6 +178,8 @@ pub struct Transport {
     /// Whether `source` overrides the shared list, and excludes the other IP version.
     is_source_fixed: bool,
     may_go_stale: bool,
+    /// Set if connections behave like those of Go's client.
+    go: Option<Arc<go::Profile>>,
 }
 
 struct Shared {
@@ -246,6 +258,7 @@ impl Transport {
             source: None,
             is_source_fixed: false,
             may_go_stale: true,
+            go: None,
         })
     }
 
@@ -278,6 +291,18 @@ impl Transport {
             may_go_stale: false,
             ..self
         }
+    }
+
+    /// Makes the connections behave like those of this client.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_client(self, client: HttpClient) -> Self {
+        let tls = self.shared.secure.as_ref().map(|it| &it.config);
+        let go = match client {
+            HttpClient::Default => None,
+            HttpClient::Go => Some(Arc::new(go::Profile::new(tls))),
+        };
+        Self { go, ..self }
     }
 
     /// Rereads the files among `sources` when they change. The transport must not have been cloned yet.
@@ -315,7 +340,13 @@ impl Transport {
     /// Creates a connection for one agent. Its first exchange opens it.
     pub fn connection(&self) -> Connection {
         let secure = self.shared.secure.as_ref();
-        let session = secure.map(|it| tls::with_session_store(&it.config));
+        let (client, config) = match &self.go {
+            Some(profile) => (HttpClient::Go, profile.tls.clone()),
+            None => (
+                HttpClient::Default,
+                secure.map(|it| tls::with_session_store(&it.config)),
+            ),
+        };
         let (sources, next_index) = &self.shared.sources;
         Connection {
             shared: Arc::clone(&self.shared),
@@ -325,11 +356,14 @@ impl Transport {
                 Some(sources[next_index.fetch_add(1, Relaxed) % sources.len()])
             },
             is_source_fixed: self.is_source_fixed || !sources.is_empty(),
-            tls: session.map(TlsConnector::from),
+            tls: config.map(TlsConnector::from),
             idle_stream: None,
             peer: None,
             idle_timeout: None,
             may_go_stale: self.may_go_stale,
+            go: self.go.as_ref().map(|it| it.extensions),
+            session: None,
+            usage: ConnectionUsage::new(client),
         }
     }
 }
@@ -357,26 +391,69 @@ pub struct Connection {
     /// The timeout that the server announced on the latest connection.
     idle_timeout: Option<IdleTimeout>,
     may_go_stale: bool,
+    /// Set for a client like Go's.
+    go: Option<&'static dyn go::Extensions>,
+    /// Takes the place of `idle_stream` if the server chose HTTP/2.
+    session: Option<Box<dyn go::Session>>,
+    /// Of the latest exchange.
+    usage: ConnectionUsage,
+}
+
+/// How one attempt over HTTP/1.1 ended.
+enum Http1Attempt {
+    Ended(Result<RawResponse, Failure>),
+    /// The connection closed while idle. No byte of the request was sent, so another attempt is not a resend.
+    Unsent(Box<Request<Bytes>>),
 }
 
 impl Connection {
     /// Whether a reusable connection is held; the portal may have closed it since.
     pub fn is_open(&self) -> bool {
-        match self.idle_timeout {
-            Some(timeout) => self.idle_time().is_some_and(|idle| timeout.allows(idle)),
-            None => self.idle_stream.is_some(),
+        match (self.go, self.idle_timeout) {
+            // Go ignores `Keep-Alive`.
+            (Some(_), _) => self.idle_time().is_some_and(|idle| idle < go::IDLE_TIMEOUT),
+            (None, Some(timeout)) => self.idle_time().is_some_and(|idle| timeout.allows(idle)),
+            (None, None) => self.idle_stream.is_some(),
         }
     }
 
     /// The time since the last response, if its connection is still held.
     pub fn idle_time(&self) -> Option<Duration> {
-        Some(self.idle_stream.as_ref()?.1.elapsed())
+        match &self.session {
+            Some(session) => Some(session.idle_time()),
+            None => Some(self.idle_stream.as_ref()?.1.elapsed()),
+        }
     }
 
-    /// Whether the latest exchange probably failed because of an idle timeout that the server did not announce.
+    /// Whether the latest exchange probably failed because of an idle timeout that the server should have announced.
     #[doc(hidden)]
     pub fn suspects_idle_timeout(&self, failure: &Failure) -> bool {
-        matches!(failure, Failure::StaleConnection) && self.idle_timeout.is_none()
+        matches!(failure, Failure::StaleConnection)
+            && self.idle_timeout.is_none()
+            && self.go.is_none()
+    }
+
+    /// How the latest exchange used the connection.
+    #[doc(hidden)]
+    pub fn usage(&self) -> ConnectionUsage {
+        ConnectionUsage {
+            keeps_http2: self.session.is_some(),
+            ..self.usage
+        }
+    }
+
+    /// Forgets the latest exchange, before a request that an interceptor may never send.
+    pub(crate) fn reset_usage(&mut self) {
+        self.usage = ConnectionUsage::new(self.usage.client);
+    }
+
+    /// The `Accept-Encoding` of a request for which the user has set none.
+    #[doc(hidden)]
+    pub fn accept_encoding(&self) -> HeaderValue {
+        match self.usage.client {
+            HttpClient::Default => IDENTITY,
+            HttpClient::Go => go::GZIP,
+        }
     }
 
     /// Describes the failure of this connection's latest exchange.
@@ -398,81 +475,114 @@ impl Connection {
     /// Closes the connection. The next exchange opens a new one.
     pub fn close(&mut self) {
         self.idle_stream = None;
+        self.session = None;
     }
 
-    /// Sends one request and reads its response. An error or dropping the future closes the
-    /// connection.
+    /// Sends one request and reads its response. Over HTTP/1.1, an error or dropping the future closes the connection.
     pub async fn exchange(
         &mut self,
         exchange: Exchange<'_>,
         observer: &mut (impl Observer + ?Sized),
     ) -> Result<RawResponse, Failure> {
-        let started = Instant::now();
-        let mode = exchange.patience;
-        let deadline = started + self.shared.timeouts.request;
+        let limit = self.shared.timeouts.request;
+        let timeout = RequestTimeout {
+            mode: exchange.patience,
+            deadline: Instant::now() + limit,
+            limit,
+        };
+        self.reset_usage();
         let mut request = self.shared.request(exchange)?;
-        loop {
-            let (stream, reused) = match self.take_idle_stream() {
-                Some(stream) => (stream, true),
-                // Boxed, because the handshake's state would otherwise be allocated and moved for every request.
-                None => (Box::pin(self.connect(started, observer)).await?, false),
-            };
-            if !reused {
-                self.idle_timeout = None;
-                self.peer = stream.peer();
-            }
-            observer.connected(reused);
-            let mut active = ActiveConnection::new(stream).await?;
-            let timeout = RequestTimeout {
-                mode,
-                deadline,
-                limit: self.shared.timeouts.request,
-            };
-            let slot = active.slot.clone();
-            let result = timeout
-                .run(
-                    &slot,
-                    pin!(active.send(request, self.shared.response_bytes_max)),
-                )
-                .await
-                .unwrap_or(Err(ExchangeError::TimedOut));
-            let io_times = slot.times();
-            if let Some(at) = io_times.first_out {
-                observer.first_byte_out(at);
-            }
-            let failure = match result {
-                Ok(raw) => {
-                    if let Some(at) = io_times.last_in {
-                        observer.last_byte_in(at);
-                    }
-                    self.idle_timeout = IdleTimeout::announced(&raw.headers).or(self.idle_timeout);
-                    self.idle_stream = active.into_reusable_stream().zip(io_times.last_in);
-                    return Ok(raw);
-                }
-                // The connection closed while idle. No byte of the request was sent, so this is not
-                // a resend.
-                Err(ExchangeError::Unsent(unsent)) if reused && io_times.first_out.is_none() => {
-                    request = *unsent;
-                    continue;
-                }
-                Err(ExchangeError::Unsent(_)) if reused => Failure::StaleConnection,
-                Err(ExchangeError::Unsent(_)) => Failure::ClosedEarly,
-                Err(ExchangeError::Hyper(error)) => Failure::from_hyper(
-                    error,
-                    reused && self.may_go_stale,
-                    io_times.last_in.is_none(),
-                ),
-                Err(ExchangeError::TooLarge) => Failure::AnswerTooLarge,
-                Err(ExchangeError::TimedOut) => Failure::TimedOutAnswer,
-            };
-            return Err(failure);
+        if let Some(extensions) = self.go {
+            // Boxed, so that the default client's requests do not carry its state.
+            return Box::pin(self.exchange_like_go(extensions, request, timeout, observer)).await;
         }
+        let headers = request.headers_mut();
+        headers.entry(ACCEPT_ENCODING).or_insert(IDENTITY);
+        loop {
+            let (stream, reused) = self.open(timeout.deadline, observer).await?;
+            match self
+                .send_http1(stream, reused, request, timeout, observer)
+                .await
+            {
+                Http1Attempt::Ended(result) => return result,
+                Http1Attempt::Unsent(unsent) => request = *unsent,
+            }
+        }
+    }
+
+    /// Takes the idle stream or connects, and returns whether the stream is reused.
+    async fn open(
+        &mut self,
+        deadline: Instant,
+        observer: &mut (impl Observer + ?Sized),
+    ) -> Result<(Stream, bool), Failure> {
+        if let Some(stream) = self.take_idle_stream() {
+            observer.connected(true);
+            return Ok((stream, true));
+        }
+        // Boxed, because the handshake's state would otherwise be allocated and moved for every request.
+        let stream = Box::pin(self.connect(deadline, observer)).await?;
+        self.idle_timeout = None;
+        self.peer = stream.peer();
+        observer.connected(false);
+        Ok((stream, false))
+    }
+
+    async fn send_http1(
+        &mut self,
+        stream: Stream,
+        reused: bool,
+        request: Request<Bytes>,
+        timeout: RequestTimeout,
+        observer: &mut (impl Observer + ?Sized),
+    ) -> Http1Attempt {
+        self.usage.version = Some(HttpVersion::Http1);
+        let mut active = match ActiveConnection::new(stream).await {
+            Ok(active) => active,
+            Err(failure) => return Http1Attempt::Ended(Err(failure)),
+        };
+        let slot = active.slot.clone();
+        let result = timeout
+            .run(
+                &slot,
+                pin!(active.send(request, self.shared.response_bytes_max)),
+            )
+            .await
+            .unwrap_or(Err(ExchangeError::TimedOut));
+        let io_times = slot.times();
+        if let Some(at) = io_times.first_out {
+            observer.first_byte_out(at);
+        }
+        let failure = match result {
+            Ok(raw) => {
+                if let Some(at) = io_times.last_in {
+                    observer.last_byte_in(at);
+                }
+                self.idle_timeout = IdleTimeout::announced(&raw.headers).or(self.idle_timeout);
+                self.idle_stream = active.into_reusable_stream().zip(io_times.last_in);
+                return Http1Attempt::Ended(Ok(raw));
+            }
+            Err(ExchangeError::Unsent(unsent)) if reused && io_times.first_out.is_none() => {
+                return Http1Attempt::Unsent(unsent);
+            }
+            Err(ExchangeError::Unsent(_)) if reused => Failure::StaleConnection,
+            Err(ExchangeError::Unsent(_)) => Failure::ClosedEarly,
+            Err(ExchangeError::Hyper(error)) => Failure::from_hyper(
+                error,
+                reused && self.may_go_stale,
+                io_times.last_in.is_none(),
+            ),
+            Err(ExchangeError::TooLarge) => Failure::AnswerTooLarge,
+            Err(ExchangeError::TimedOut) => Failure::TimedOutAnswer,
+        };
+        Http1Attempt::Ended(Err(failure))
     }
 
     /// Simulates an exchange during a network partition: closes the connection and waits for the
     /// connect timeout.
     pub async fn simulate_connect_timeout(&mut self) -> Failure {
-        self.idle_stream = None;
+        self.close();
+        self.reset_usage();
         let timeouts = self.shared.timeouts;
         let deadline = Instant::now() + timeouts.connect.min(timeouts.request);
         sleep_until(deadline).await;
@@ -488,11 +598,10 @@ impl Connection {
 
     async fn connect(
         &self,
-        started: Instant,
+        request_deadline: Instant,
         observer: &mut (impl Observer + ?Sized),
     ) -> Result<Stream, Failure> {
-        let timeouts = self.shared.timeouts;
-        let deadline = started + timeouts.connect.min(timeouts.request);
+        let deadline = request_deadline.min(Instant::now() + self.shared.timeouts.connect);
         let connected = timeout_at(deadline, self.dial(observer)).await;
         connected.unwrap_or(Err(Failure::TimedOutConnect))
     }
@@ -531,6 +640,10 @@ impl Connection {
         tcp: TcpStream,
         observer: &mut (impl Observer + ?Sized),
     ) -> Result<Stream, Failure> {
+        if let Some(extensions) = self.go {
+            // Like Go, connect even if the system has no such option.
+            let _ = extensions.enable_tcp_keepalive(&tcp);
+        }
         let (Some(tls), Some(secure)) = (&self.tls, &self.shared.secure) else {
             return Ok(Stream::Plain(tcp));
         };
@@ -538,7 +651,10 @@ impl Connection {
         let stream = tls
             .connect(secure.name.clone(), tcp)
             .await
-            .map_err(|error| Failure::Tls(http2::explain_handshake_error(error)))?;
+            .map_err(|error| match self.go {
+                Some(_) => Failure::Tls(error),
+                None => Failure::Tls(http2::explain_handshake_error(error)),
+            })?;
         let resumed = stream.get_ref().1.handshake_kind() == Some(HandshakeKind::Resumed);
         observer.tls(started.elapsed(), resumed);
         Ok(Stream::Tls(Box::new(stream)))
@@ -546,13 +662,13 @@ impl Connection {
 }
 
 impl Shared {
-    fn request(&self, exchange: Exchange<'_>) -> Result<Request<Full<Bytes>>, Failure> {
+    fn request(&self, exchange: Exchange<'_>) -> Result<Request<Bytes>, Failure> {
         // Paths are built from validated segments, so this should never fail.
         let target = self
             .base
             .target(exchange.path)
             .map_err(|error| Failure::ConnectOther(io::Error::other(error)))?;
-        let mut request = Request::new(Full::new(exchange.body));
+        let mut request = Request::new(exchange.body);
         *request.method_mut() = exchange.method;
         *request.uri_mut() = Uri::from(target);
         *request.headers_mut() = exchange.headers;

@@ -175,6 +175,10 @@ fn setup_differences(baseline: ComparedRun<'_>, candidate: ComparedRun<'_>) -> C
                 .clone()
                 .unwrap_or_else(|| "the mock portal".to_owned())
         }),
+        differs("--client", |it| {
+            let client = it.run.overrides.get("--client");
+            client.map_or("not given", String::as_str).to_owned()
+        }),
         differs("generator CPUs", |it| {
             it.run
                 .hosts

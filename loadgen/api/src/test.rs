@@ -8,6 +8,7 @@ use std::{fmt, thread};
 use console::options::in_process_options;
 use fleet::run::{Options, PreparedRun, prepare_run};
 use fleet::virtual_time::{self, Processors, Progress, Wire, simulate_scenario};
+use record::internal::HttpClient;
 use record::timeline::Unavailable;
 use scenario::internal::shipped;
 use scenario::internal::{Adjustments, DurationAdvice, Ramp, Scenario, Tempo};
@@ -31,6 +32,7 @@ pub struct LoadTest {
     ramp: Option<Duration>,
     tempo: Option<f64>,
     real_pace: bool,
+    client: Option<HttpClient>,
     declarations: Option<PathBuf>,
     aborts_on_failure: bool,
 }
@@ -94,6 +96,7 @@ impl LoadTest {
             ramp: None,
             tempo: None,
             real_pace: false,
+            client: None,
             declarations: None,
             aborts_on_failure: false,
         }
@@ -164,6 +167,17 @@ impl LoadTest {
     /// ```
     pub fn real_pace(mut self) -> Self {
         self.real_pace = true;
+        self
+    }
+
+    /// Makes all agents behave like Go's default HTTP client, as `loadgen run --client go` does. It has no effect on a simulation.
+    ///
+    /// ```
+    /// let test = load_test::LoadTest::shipped("steady")?.go_client();
+    /// # Ok::<(), load_test::Error>(())
+    /// ```
+    pub fn go_client(mut self) -> Self {
+        self.client = Some(HttpClient::Go);
         self
     }
 
@@ -269,8 +283,9 @@ impl LoadTest {
                 .check_real_pace(&self.source, "`tempo`")
                 .map_err(Error::input)?;
         }
-        let adjustments =
-            Adjustments::new(self.overrides.clone(), ramp).with_real_pace(self.real_pace);
+        let adjustments = Adjustments::new(self.overrides.clone(), ramp)
+            .with_real_pace(self.real_pace)
+            .with_client(self.client);
         let advice = DurationAdvice {
             text: &self.text,
             adjustments: &adjustments,

@@ -462,6 +462,7 @@ impl<'a> RunTotals<'a> {
         result.add_routine_note(format!(
             "virtual time: {wire}; unlike in a live run, {DIFFERENCES_FROM_LIVE}"
         ));
+        result.notes.extend(self.scenario.unused_client_note());
         result.notes.insert(format!("digest: {digest}"));
         if let Some(name) = protocol::mutant::chosen() {
             result.details.mutant = Some(name.to_owned());

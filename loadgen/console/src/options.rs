@@ -6,13 +6,13 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use agent_drive::client::ClientOptions;
-use clap::builder::FalseyValueParser;
+use clap::builder::{FalseyValueParser, PossibleValuesParser, TypedValueParser};
 use clap::parser::ValueSource;
 use clap::{Args, ValueEnum};
 use fleet::credentials::{TokenCommand, TokenSource};
 use fleet::run::{ControlSource, ExternalOptions, ExternalPortal, Options, Sharding};
 use fleet::worker::Program;
-use record::internal::Declarations;
+use record::internal::{Declarations, HttpClient};
 use scenario::internal::{Ramp, Tempo};
 
 use crate::Usage;
@@ -102,9 +102,22 @@ pub struct PaceOptions {
         env = "LOADGEN_RAMP"
     )]
     ramp: Option<Ramp>,
+    /// HTTP client of the simulated agents. `go` behaves like Go's default client: HTTP/2 if the server offers it, gzip, and no TLS
+    /// resumption. It replaces each population's `client`, and has no effect in virtual time or on agent processes.
+    #[arg(long, value_name = "NAME", env = "LOADGEN_CLIENT", value_parser = client_parser())]
+    client: Option<HttpClient>,
+}
+
+fn client_parser() -> impl TypedValueParser<Value = HttpClient> {
+    PossibleValuesParser::new(HttpClient::ALL.iter().map(HttpClient::as_str))
+        .try_map(|name| name.parse::<HttpClient>())
 }
 
 impl PaceOptions {
+    pub fn client(self) -> Option<HttpClient> {
+        self.client
+    }
+
     pub fn ramp(self) -> Option<Ramp> {
         self.ramp
     }
@@ -128,7 +141,7 @@ impl PaceOptions {
 #[derive(Clone)]
 struct TempoParser;
 
-impl clap::builder::TypedValueParser for TempoParser {
+impl TypedValueParser for TempoParser {
     type Value = (Tempo, ValueSource);
 
     fn parse_ref(

@@ -150,7 +150,9 @@ pub(crate) fn load_from(
         seed: options.seed,
     };
     let text = read_source(&options.scenario, find).map_err(LoadError::Unreadable)?;
-    let adjustments = Adjustments::new(overrides, pace.ramp()).with_real_pace(pace.real_pace());
+    let adjustments = Adjustments::new(overrides, pace.ramp())
+        .with_real_pace(pace.real_pace())
+        .with_client(pace.client());
     let advice = DurationAdvice {
         text: &text,
         adjustments: &adjustments,

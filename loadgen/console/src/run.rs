@@ -582,6 +582,7 @@ pub fn summary_lines(result: &record::internal::RunResult) -> Vec<String> {
         Some(_) => summary::errors(result),
     };
     [
+        result.details.clients.lines(),
         requests,
         summary::brief_histories(result),
         evaluation_lines_with(result, &result.details),

@@ -291,7 +291,8 @@ impl Shard {
                         }
                         (Protocol::Pbx, None) => self.transport.clone().without_stale_connections(),
                         _ => self.transport.clone(),
-                    },
+                    }
+                    .with_client(self.scenario.client_of(population)),
                     spoken: self
                         .external
                         .as_ref()

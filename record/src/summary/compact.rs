@@ -15,6 +15,7 @@ const ERRORS_SHOWN: usize = 3;
 /// Everything above the incidents.
 pub fn lines(result: &RunResult, titles: &Titles) -> Vec<String> {
     let mut lines = history(result, titles).unwrap_or_default();
+    lines.extend(result.details.clients.lines());
     match &result.capacity {
         Some(capacity) => lines.extend(capacity.table()),
         None => {

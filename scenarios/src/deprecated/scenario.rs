@@ -77,6 +77,11 @@ impl TryFrom<internal::Scenario> for Scenario {
             let message = "this type cannot represent `check`; run the scenario with `loadgen run`";
             return Err(ValidationErrors::of_file(&successor.name, message));
         }
+        if successor.go_populations().next().is_some() {
+            let message =
+                "this type cannot represent `client`; run the scenario with `loadgen run`";
+            return Err(ValidationErrors::of_file(&successor.name, message));
+        }
         let failed = |error: Unrepresentable| ValidationErrors::of_file(&successor.name, error);
         let timeline = successor
             .timeline
@@ -133,6 +138,7 @@ impl Scenario {
             skips_memory_check: false,
             ramp: None,
             overruns: Vec::new(),
+            clients: Default::default(),
             optional: released.optional,
             generator: released.generator,
             text: released.text,

@@ -14,6 +14,7 @@ use protocol::pbx::operation::{OperationKind, Step};
 use protocol::pbx::sync::{IngressMode, TimeOfDay, Weekday};
 use protocol::problem::ProblemCode;
 use record::fleet::OperationEnd;
+use record::internal::HttpClient;
 use record::label::Label;
 use record::outcome::Outcome;
 use record::result::Protocol;
@@ -534,6 +535,7 @@ impl_keyword!(
     ProblemCode::ALL.iter().map(|c| (c.as_str(), *c)).collect()
 );
 impl_keyword!(OperationEnd, <OperationEnd as Label>::WHAT, labels());
+impl_keyword!(HttpClient, <HttpClient as Label>::WHAT, labels());
 impl_keyword!(Gauge, "state", labels());
 impl_keyword!(Protocol, <Protocol as Label>::WHAT, labels());
 impl_keyword!(ServerSelector, "server", ServerSelector::ALL.to_vec());

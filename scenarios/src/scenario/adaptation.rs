@@ -6,6 +6,7 @@ use std::time::Duration;
 use protocol::id::AgentVersion;
 use serde_json::{Value, json};
 
+use super::client::CLIENT;
 use super::ramp::RAMP;
 use super::real_pace::REAL_PACE;
 use super::validated::Scenario;
@@ -218,6 +219,9 @@ impl Scenario {
             self.tempo_override
                 .map(|it| (TEMPO.to_owned(), it.to_string())),
         );
+        if let Some(client) = self.clients.option {
+            map.insert(CLIENT.to_owned(), client.to_string());
+        }
         if self.real_pace {
             map.insert(REAL_PACE.to_owned(), true.to_string());
         }

@@ -7,12 +7,13 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use record::internal::Declarations;
+use record::internal::{Declarations, HttpClient};
 use record::micros::{Micros, Window};
 use record::offenders::ViolationRule;
 use record::result::{Protocol, RunInfo};
 use record::timeline::Capability;
 
+use super::client::{CLIENT, ClientSettings};
 use super::ramp::{InvalidRamp, RAMP, Ramp, RampChange};
 use super::real_pace::{REAL_PACE, RealPace};
 use super::tempo::Tempo;
@@ -91,6 +92,8 @@ pub struct Scenario {
     pub(crate) ramp: Option<Ramp>,
     /// The parts that do not fit into `--duration`; see [`Self::parse_for_target`].
     pub(crate) overruns: Vec<Overrun>,
+    /// See [`Self::client_of`].
+    pub(crate) clients: ClientSettings,
 }
 
 /// Limits on the generator's own performance. Exceeding one makes the verdict OVERLOADED.
@@ -131,6 +134,8 @@ pub struct Adjustments {
     pub ramp: Option<Ramp>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub real_pace: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub client: Option<HttpClient>,
 }
 
 impl Adjustments {
@@ -139,7 +144,14 @@ impl Adjustments {
             overrides,
             ramp,
             real_pace: false,
+            client: None,
         }
+    }
+
+    /// Sets `--client`.
+    #[must_use]
+    pub fn with_client(self, client: Option<HttpClient>) -> Self {
+        Self { client, ..self }
     }
 
     /// Sets `--real-pace`.
@@ -181,7 +193,9 @@ impl Overrides {
 impl Scenario {
     /// The options with which the scenario's text was read.
     pub fn adjustments(&self) -> Adjustments {
-        Adjustments::new(self.overrides.clone(), self.ramp).with_real_pace(self.real_pace)
+        Adjustments::new(self.overrides.clone(), self.ramp)
+            .with_real_pace(self.real_pace)
+            .with_client(self.clients.option)
     }
 
     /// The scenario that produced a result, with its secrets redacted.
@@ -199,10 +213,19 @@ impl Scenario {
         let ramp = ramp.map_err(|error: InvalidRamp| {
             ValidationErrors::of_file(&run.scenario, format!("{RAMP}: {error}"))
         })?;
+        let client = run
+            .overrides
+            .get(CLIENT)
+            .map(|text| text.parse::<HttpClient>());
+        let client = client.transpose().map_err(|error| {
+            ValidationErrors::of_file(&run.scenario, format!("{CLIENT}: {error}"))
+        })?;
         let mut scenario = Self::parse_redacted(
             &run.scenario,
             &run.scenario_toml,
-            Adjustments::new(overrides, ramp).with_real_pace(run.overrides.contains_key(REAL_PACE)),
+            Adjustments::new(overrides, ramp)
+                .with_real_pace(run.overrides.contains_key(REAL_PACE))
+                .with_client(client),
         )?;
         let adapted = scenario.adapt_as_stored(&run.overrides);
         adapted.map_err(|error| ValidationErrors::of_file(&run.scenario, error))?;
@@ -291,6 +314,7 @@ impl Scenario {
             overrides,
             ramp,
             real_pace,
+            client,
         } = adjustments.into();
         let long = LongForm::of_scenario(text, bytes_max);
         let scenario = syntax::with_tree(long.text(), bytes_max, &mut reader, |node, reader| {
@@ -326,6 +350,7 @@ impl Scenario {
                 scenario.text = redact_secrets(long.text(), reader.secrets);
                 scenario.overrides = overrides;
                 scenario.ramp = ramp;
+                scenario.clients.option = client;
                 Ok(scenario)
             }
             _ => {
@@ -460,6 +485,7 @@ impl Scenario {
             origin: at.origin.clone(),
         });
         check_keys(&raw, reader);
+        let clients = ClientSettings::of(&raw);
         let schedule = Schedule::new(&raw.timeline, duration.as_ref(), reader);
         let warm_up = schedule.start_time(raw.warm_up, reader);
         if let (Some(warm_up), Some(duration)) = (warm_up.valid(), raw.duration.valid())
@@ -555,6 +581,7 @@ impl Scenario {
             skips_memory_check: false,
             ramp: None,
             overruns: std::mem::take(&mut reader.overruns),
+            clients,
         })
     }
 }

@@ -150,7 +150,7 @@ const SINGLE_ERROR_CASES: &[(&str, &str, &str)] = &[
     (
         "tempo = 0.2",
         "colour = \"red\"",
-        "11:1: population[0].colour: unknown key; expected one of name, protocol, count, servers_per_cluster, labels, arrival, tempo, wrong_keys, wrong_images, node",
+        "11:1: population[0].colour: unknown key; expected one of name, protocol, count, servers_per_cluster, labels, arrival, tempo, wrong_keys, wrong_images, node, client",
     ),
     (
         "count = 10",

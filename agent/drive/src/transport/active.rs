@@ -46,7 +46,7 @@ pub(super) struct ActiveConnection {
 /// The reason that an open connection produced no response.
 pub(super) enum ExchangeError {
     /// hyper returned the request without having started to write it.
-    Unsent(Box<Request<Full<Bytes>>>),
+    Unsent(Box<Request<Bytes>>),
     Hyper(hyper::Error),
     TooLarge,
     TimedOut,
@@ -102,15 +102,18 @@ impl ActiveConnection {
 
     pub(super) async fn send(
         &mut self,
-        request: Request<Full<Bytes>>,
+        request: Request<Bytes>,
         bytes_max: usize,
     ) -> Result<RawResponse, ExchangeError> {
-        let sent = self.sender.try_send_request(request);
+        let sent = self.sender.try_send_request(request.map(Full::new));
         let response = match self.http.drive(pin!(sent)).await {
             Ok(response) => response,
             Err(mut error) => {
                 return Err(match error.take_message() {
-                    Some(request) => ExchangeError::Unsent(Box::new(request)),
+                    Some(request) => {
+                        let request = request.map(|body| body.into_inner().unwrap_or_default());
+                        ExchangeError::Unsent(Box::new(request))
+                    }
                     None => ExchangeError::Hyper(error.into_error()),
                 });
             }
@@ -166,8 +169,8 @@ impl ActiveConnection {
     }
 }
 
-/// `Content-Length`, or 0 if it is absent. hyper has already rejected a non-numeric value.
-fn declared_length(headers: &HeaderMap) -> u64 {
+/// `Content-Length`, or 0 if it is absent. The HTTP library has already rejected a non-numeric value.
+pub(super) fn declared_length(headers: &HeaderMap) -> u64 {
     headers
         .get(CONTENT_LENGTH)
         .and_then(|value| value.to_str().ok()?.parse().ok())
@@ -197,6 +200,7 @@ impl HttpDriver {
 }
 
 /// A timeout that received bytes can extend.
+#[derive(Clone, Copy)]
 pub(super) struct RequestTimeout {
     pub(super) mode: TimeoutMode,
     pub(super) deadline: Instant,

@@ -11,6 +11,7 @@ use tokio::net::TcpStream;
 use tokio::time::Instant;
 use tokio_rustls::client::TlsStream;
 
+use super::go::HTTP2_ALPN;
 use crate::http2;
 
 pub(super) enum Stream {
@@ -35,14 +36,22 @@ impl Stream {
         tcp.peer_addr().ok().map(|address| address.ip())
     }
 
-    fn reader(&mut self) -> Pin<&mut dyn AsyncRead> {
+    /// Whether the TLS handshake selected HTTP/2. Like Go, the client never uses HTTP/2 without TLS.
+    pub(super) fn is_http2(&self) -> bool {
+        match self {
+            Self::Plain(_) => false,
+            Self::Tls(stream) => stream.get_ref().1.alpn_protocol() == Some(HTTP2_ALPN),
+        }
+    }
+
+    pub(super) fn reader(&mut self) -> Pin<&mut dyn AsyncRead> {
         match self {
             Self::Plain(stream) => Pin::new(stream) as _,
             Self::Tls(stream) => Pin::new(&mut **stream) as _,
         }
     }
 
-    fn writer(&mut self) -> Pin<&mut dyn AsyncWrite> {
+    pub(super) fn writer(&mut self) -> Pin<&mut dyn AsyncWrite> {
         match self {
             Self::Plain(stream) => Pin::new(stream) as _,
             Self::Tls(stream) => Pin::new(&mut **stream) as _,

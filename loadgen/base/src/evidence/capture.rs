@@ -3,12 +3,13 @@
 use std::fmt;
 
 use agent_drive::secrets::redact_known;
-use agent_drive::{Exchange, RawResponse};
-use http::header::CONTENT_TYPE;
+use agent_drive::{Connection, Exchange, RawResponse};
+use http::header::{ACCEPT_ENCODING, CONTENT_TYPE};
 use http::{HeaderMap, HeaderValue, Method};
 use protocol::text::printable;
 use protocol::time::Timestamp;
 use record::Micros;
+use record::internal::HttpVersion;
 use serde_json::Value;
 
 /// The response headers in which frameworks and gateways return their own ID.
@@ -37,6 +38,9 @@ pub struct Capture {
     /// The ID that a placeholder in `--header` gave the request.
     pub request_id: Option<String>,
     pub(super) is_control: bool,
+    pub(super) is_http2: bool,
+    /// The size in which the response's body was received, if the client decompressed it.
+    pub(super) compressed_bytes: Option<usize>,
 }
 
 impl Capture {
@@ -52,6 +56,8 @@ impl Capture {
             response: Err(String::new()),
             request_id: None,
             is_control: false,
+            is_http2: false,
+            compressed_bytes: None,
         }
     }
 
@@ -62,6 +68,21 @@ impl Capture {
             response,
             ..self
         }
+    }
+
+    /// Completes a finished capture with what `connection` added to the request and removed from the response.
+    #[must_use]
+    pub fn as_sent_by(mut self, connection: &Connection) -> Self {
+        let usage = connection.usage();
+        self.headers
+            .entry(ACCEPT_ENCODING)
+            .or_insert(connection.accept_encoding());
+        if let Ok(response) = &mut self.response {
+            usage.restore_headers(response);
+        }
+        self.is_http2 = usage.version == Some(HttpVersion::Http2);
+        self.compressed_bytes = usage.compressed.map(|it| it.bytes);
+        self
     }
 
     /// Captures a call to the control adapter, with the status and body of its response.
@@ -91,6 +112,8 @@ impl Capture {
             }),
             request_id: None,
             is_control: true,
+            is_http2: false,
+            compressed_bytes: None,
         }
     }
 

@@ -9,7 +9,7 @@ use protocol::dialect::{Dialect, Message};
 use protocol::endpoint::{Endpoint, route};
 use protocol::internal::HeaderField;
 use protocol::text::mask_url;
-use record::internal::{RecordedExchange, RecordedMessage};
+use record::internal::{HttpVersion, RecordedExchange, RecordedMessage};
 
 use super::capture::{Capture, ID_HEADERS};
 use super::error_text;
@@ -17,11 +17,11 @@ use super::mask::{Mask, TEXT_BYTES_MAX};
 use super::public_values::{Body, Values, normalize};
 
 /// The headers whose values are shown, besides request IDs.
-const PUBLIC_HEADERS: &str = "accept age allow cache-control connection content-encoding content-length content-type date etag \
-                              expires host if-none-match keep-alive last-modified retry-after server server-timing \
-                              strict-transport-security transfer-encoding user-agent vary via x-content-type-options \
-                              x-frame-options www-authenticate x-amzn-errortype x-cache x-ratelimit-limit x-ratelimit-remaining \
-                              x-ratelimit-reset";
+const PUBLIC_HEADERS: &str = "accept accept-encoding age allow cache-control connection content-encoding content-length \
+                              content-type date etag expires host if-none-match keep-alive last-modified retry-after server \
+                              server-timing strict-transport-security transfer-encoding user-agent vary via \
+                              x-content-type-options x-frame-options www-authenticate x-amzn-errortype x-cache \
+                              x-ratelimit-limit x-ratelimit-remaining x-ratelimit-reset";
 
 /// The base URL under which calls to the control adapter are shown. Its real URL may be a credential, and a command has none.
 const CONTROL_URL: &str = "http://control-adapter.invalid";
@@ -126,6 +126,8 @@ impl Redactor {
             request_id: capture.request_id.clone(),
             portal_request_id: capture.portal_request_id().map(|it| mask.identifier(it)),
             problem: None,
+            http_version: capture.is_http2.then_some(HttpVersion::Http2),
+            compressed_bytes: capture.compressed_bytes.map(|it| it as u64),
         }
     }
 

@@ -8,6 +8,7 @@ mod agent;
 mod agent_recorder;
 mod breakdown;
 mod check_in;
+mod clients;
 mod close;
 mod cohorts;
 mod composition;
@@ -42,7 +43,7 @@ use protocol::pbx::operation::OperationKind;
 use record::agents::{AgentLog, AgentName};
 use record::fleet::{Fleet, OperationEnd, Recovery};
 use record::internal::{
-    Composition, Histories, InFlight, RequestLog, RequestTrace, SentRecorder, Traffic,
+    Clients, Composition, Histories, InFlight, RequestLog, RequestTrace, SentRecorder, Traffic,
 };
 use record::label::ByLabel;
 use record::micros::Window;
@@ -93,6 +94,8 @@ pub struct MetricsCollector {
     convergence_from: Micros,
     #[doc(hidden)]
     pub traffic: Traffic,
+    #[doc(hidden)]
+    pub clients: Clients,
     breakdown: BreakdownRecorder,
     sent: SentRecorder,
     in_flight: InFlight,
@@ -172,6 +175,7 @@ impl MetricsCollector {
             window,
             convergence_from: Micros::ZERO,
             traffic: Traffic::default(),
+            clients: Clients::default(),
             breakdown: BreakdownRecorder::default(),
             sent: SentRecorder::default(),
             in_flight: InFlight::default(),
@@ -264,6 +268,7 @@ impl MetricsCollector {
             window: self.window,
             convergence_from: self.convergence_from,
             traffic: self.traffic.clone(),
+            clients: Clients::default(),
             breakdown: BreakdownRecorder::default(),
             sent: SentRecorder::default(),
             in_flight: InFlight::default(),

@@ -13,6 +13,7 @@ use agent_drive::client::{Client, ControlHeaders};
 use agent_drive::{BaseUrl, Exchange, Failure, SystemClock, TimeoutMode, Transport};
 use portal_core::control::TokenLine;
 use protocol::hash::Sha256Hex;
+use record::internal::HttpClient;
 use record::label::Label as _;
 use record::result::{IndexRange, Protocol};
 use record::timeline::{Capability, Unavailable};
@@ -269,14 +270,15 @@ impl ValidatedTarget {
         within: Duration,
     ) -> Result<(Option<ControlClient>, Unavailable), NotStarted> {
         register(&canaries(scenario));
-        wait_until_reachable(
-            &self
-                .address
-                .transport_with(&self.client)
-                .map_err(preflight_failed)?,
-            within,
-        )
-        .await?;
+        let transport = self.address.transport_with(&self.client);
+        let transport = transport.map_err(preflight_failed)?;
+        // A front end may accept only one of the clients.
+        for client in HttpClient::ALL {
+            let mut populations = scenario.populations.iter();
+            if populations.any(|it| scenario.client_of(it) == *client) {
+                wait_until_reachable(&transport.clone().with_client(*client), within).await?;
+            }
+        }
         let control = self.open_control().await?;
         let unavailable = unavailable(&self.address, control.as_ref(), scenario);
         check_duration(scenario, &unavailable)?;

@@ -74,8 +74,10 @@ impl Tap {
             return response;
         };
         let copy = response.clone().map_err(|it| it.reason);
-        let capture = capture.finish(started.elapsed().into(), copy);
-        let outcomes = match &response {
+        let capture = capture
+            .finish(started.elapsed().into(), copy)
+            .as_sent_by(connection);
+        let outcomes = match &capture.response {
             Ok(raw) if !self.recording.checks.is_empty() => {
                 self.recording.checks.run(&CheckedResponse {
                     endpoint,

@@ -447,9 +447,10 @@ impl Session {
         capture.request_id = request_id;
         let result = channel.connection.exchange(exchange, &mut ()).await;
         let response = result.as_ref().cloned().map_err(ToString::to_string);
+        let capture = capture.finish(started.elapsed().into(), response);
         channel
             .log
-            .push(sender, capture.finish(started.elapsed().into(), response));
+            .push(sender, capture.as_sent_by(&channel.connection));
         result
     }
 

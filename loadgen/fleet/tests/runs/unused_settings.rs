@@ -37,7 +37,9 @@ const PORTAL: &[(&str, &[&str])] = &[
 ];
 
 /// These describe the fleet or what the portal accepts, so that a correct agent need not notice them.
-const DESCRIPTIVE: [&str; 7] = [
+const DESCRIPTIVE: [&str; 8] = [
+    // Only a live run has a client. `loadgen/tests/behaviour/go_client.rs` tests the note in virtual time.
+    "client",
     "name",
     "count",
     "protocol",

@@ -145,6 +145,7 @@ impl Command<Shard> for CollectDetails {
             let collector = lock(collector);
             details.add(collector.version_details());
             details.traffic.add(&collector.traffic);
+            details.clients.add(&collector.clients);
             details.breakdown.add(&collector.breakdown());
             let mut log = collector.request_log.clone();
             for request in log.failed.iter_mut().chain(&mut log.slowest) {

@@ -10,6 +10,7 @@ use agent_core::machine::{Action, Input, Wake};
 use agent_core::pbx::durable::Durable;
 use agent_core::port::Watch;
 use agent_core::time::{Monotonic, Now};
+use agent_drive::transport::ConnectionUsage;
 use agent_drive::{CallRecord, Meter, SystemClock};
 use protocol::endpoint::Endpoint;
 use record::outcome::Class;
@@ -29,6 +30,8 @@ pub struct AgentRecorder {
     start_delay: Micros,
     /// Held until the request ends, to lock the collector only once.
     body_bytes: (usize, usize),
+    /// Held for the same reason.
+    usage: Option<ConnectionUsage>,
 }
 
 impl AgentRecorder {
@@ -40,6 +43,7 @@ impl AgentRecorder {
             clock,
             start_delay: Micros::ZERO,
             body_bytes: (0, 0),
+            usage: None,
         }
     }
 
@@ -90,6 +94,31 @@ impl AgentRecorder {
         self.collector().set_state(self.index, to, at);
     }
 
+    fn sample(&self, call: &CallRecord) -> Sample {
+        let started = self.micros(call.started);
+        // The wait for a timer tick is planned, so it is neither lateness nor part of the response time.
+        let tick_wait =
+            run_time(self.clock.next_tick(call.intended)).since(run_time(call.intended));
+        let due = self.due(call.intended);
+        Sample {
+            endpoint: call.endpoint,
+            outcome: call.outcome,
+            intended: due + tick_wait.min(started.since(due)),
+            started,
+            first_byte_out: call.first_byte_out.map(|at| self.micros(at)),
+            ended: self.micros(call.ended),
+            connect: call.connect.map(|connect| ConnectTimes {
+                total: connect.total().into(),
+                dns: connect.dns.map(Micros::from),
+                tcp: Some(connect.tcp.into()),
+                tls: connect.tls.map(|(duration, resumed)| TlsTimes {
+                    took: duration.into(),
+                    resumed,
+                }),
+            }),
+        }
+    }
+
     fn collector(&self) -> MutexGuard<'_, MetricsCollector> {
         lock(&self.collector)
     }
@@ -124,35 +153,31 @@ impl Meter for AgentRecorder {
         self.body_bytes = (sent, received);
     }
 
+    fn used_connection(&mut self, usage: ConnectionUsage) {
+        self.usage = Some(usage);
+    }
+
+    fn replaced_connection(&mut self, call: &CallRecord) {
+        let sample = self.sample(call);
+        self.collector().recorder.replaced_connection(&sample);
+    }
+
     fn ended(&mut self, call: &CallRecord) {
-        let started = self.micros(call.started);
-        // The wait for a timer tick is planned, so it is neither lateness nor part of the response time.
-        let tick_wait =
-            run_time(self.clock.next_tick(call.intended)).since(run_time(call.intended));
-        let due = self.due(call.intended);
-        let sample = Sample {
-            endpoint: call.endpoint,
-            outcome: call.outcome,
-            intended: due + tick_wait.min(started.since(due)),
-            started,
-            first_byte_out: call.first_byte_out.map(|at| self.micros(at)),
-            ended: self.micros(call.ended),
-            connect: call.connect.map(|connect| ConnectTimes {
-                total: connect.total().into(),
-                dns: connect.dns.map(Micros::from),
-                tcp: Some(connect.tcp.into()),
-                tls: connect.tls.map(|(duration, resumed)| TlsTimes {
-                    took: duration.into(),
-                    resumed,
-                }),
-            }),
-        };
+        let sample = self.sample(call);
         self.start_delay = Micros::ZERO;
         let (sent, received) = std::mem::take(&mut self.body_bytes);
+        let usage = self.usage.take();
+        let compressed = usage.and_then(|it| it.compressed);
+        let received = compressed.map_or(received, |it| it.bytes);
+        let is_connected =
+            sample.outcome.class() == Class::Answered || usage.is_some_and(|it| it.keeps_http2);
         let mut collector = self.collector();
+        if let Some(usage) = usage {
+            collector.record_usage(self.index, usage);
+        }
         collector.traffic.record(call.endpoint, sent, received);
         collector.ended(self.index, &sample);
-        collector.set_connected(self.index, sample.outcome.class() == Class::Answered);
+        collector.set_connected(self.index, is_connected);
     }
 }
 

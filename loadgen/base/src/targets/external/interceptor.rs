@@ -61,6 +61,8 @@ pub struct AgentInterceptor<S> {
     tap: Tap,
     inspector: Inspector,
     previous_request_ms: u64,
+    /// Whether the request in flight failed at the target, and not because of a fault.
+    has_real_failure: bool,
 }
 
 /// The time by which fault rules start and end.
@@ -141,8 +143,14 @@ impl<S: Signer + Sync + std::fmt::Debug> Interceptor for AgentInterceptor<S> {
                     },
                 )
                 .await;
-            if response.is_err() {
-                connection.close();
+            if let Err(failure) = &response {
+                // The transport has already handled a real failure. Over HTTP/2, a timeout ends only the request's stream.
+                let is_real = std::mem::take(&mut self.has_real_failure);
+                let is_stream_timeout =
+                    failure.outcome == Outcome::TimedOutAnswer && connection.usage().keeps_http2;
+                if !is_real && !is_stream_timeout {
+                    connection.close();
+                }
                 // The request ends now, even if the target's response arrived earlier.
                 observer.last_byte_in(Instant::now());
             }
@@ -172,6 +180,7 @@ impl<S: Signer> AgentInterceptor<S> {
             tap,
             inspector: Inspector::default(),
             previous_request_ms: 0,
+            has_real_failure: false,
         }
     }
 
@@ -224,7 +233,9 @@ impl<S: Signer> AgentInterceptor<S> {
                     self.attribute(delay, Origin::Target);
                     passage.prepare(&mut exchange.headers);
                     self.shift_signature(&mut exchange, stamp, passage.clock_offset_ms(now()));
-                    let mut raw = self.forward(connection, exchange, observer).await?;
+                    let forwarded = self.forward(connection, exchange, observer).await;
+                    self.has_real_failure = forwarded.is_err();
+                    let mut raw = forwarded?;
                     (
                         passage.rewrite(raw.status, &mut raw.headers, &raw.body, now()),
                         raw.headers,
