@@ -12,6 +12,8 @@ use super::settings::ValidationErrors;
 
 const SHARED: &str = "/etc/environment";
 const PRIVATE: &str = "/etc/opensource-agent/environment";
+/// In a container, the image's `ENV` and the options of `docker run`, which `docker exec` also gives to its command.
+const OF_INIT: &str = "/proc/1/environ";
 const SECRETS: [&str; 3] = [
     "API_KEY",
     "MAIL_POSTFIX_DB_PASSWORD",
@@ -24,6 +26,8 @@ type Variables = BTreeMap<String, String>;
 pub struct EnvironmentFiles {
     shared: Variables,
     private: io::Result<Variables>,
+    /// The container's environment, which both files override in the unit.
+    of_init: Variables,
 }
 
 impl EnvironmentFiles {
@@ -39,6 +43,7 @@ impl EnvironmentFiles {
         Self {
             shared: shared_variables(root),
             private,
+            of_init: init_variables(root),
         }
     }
 
@@ -57,13 +62,15 @@ impl EnvironmentFiles {
         )]))
     }
 
-    /// The process's own value comes first, unless it is only the login's copy of the shared file.
+    /// The process's own value comes first, unless it is only a copy of the shared file or of the container's environment.
     pub fn resolve(&self, name: &str, of_process: Option<String>) -> Option<String> {
         let shared = self.shared.get(name);
         let private = self.private.as_ref().ok().and_then(|it| it.get(name));
-        of_process
-            .filter(|value| Some(value) != shared)
-            .or_else(|| private.or(shared).cloned())
+        let is_inherited = [shared, self.of_init.get(name)].contains(&of_process.as_ref());
+        match private.or(shared) {
+            Some(of_file) if is_inherited || of_process.is_none() => Some(of_file.clone()),
+            _ => of_process,
+        }
     }
 }
 
@@ -96,6 +103,19 @@ fn secret_names(variables: &Variables) -> Option<String> {
 
 pub(super) fn shared_variables(root: &Root) -> Variables {
     parse(&fs::read(root.path(SHARED)).unwrap_or_default())
+}
+
+/// Empty if the agent is itself the container's first process, whose variables were set for this run.
+fn init_variables(root: &Root) -> Variables {
+    if std::process::id() == 1 {
+        return Variables::new();
+    }
+    let environment = fs::read(root.path(OF_INIT)).unwrap_or_default();
+    String::from_utf8_lossy(&environment)
+        .split('\0')
+        .filter_map(|entry| entry.split_once('='))
+        .map(|(name, value)| (name.to_owned(), value.to_owned()))
+        .collect()
 }
 
 fn parse(bytes: &[u8]) -> Variables {

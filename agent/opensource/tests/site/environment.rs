@@ -27,6 +27,26 @@ fn private_file_overrides_the_shared_one_and_its_copy_in_a_login() {
 
 // rule ENV-2
 #[test]
+fn files_override_the_environment_of_a_container_but_not_a_value_set_by_hand() {
+    let lab = Lab::new();
+    let assert_level = |of_process: &str, expected: &str| {
+        let output = lab.run_with(&[("LOG_LEVEL", of_process)]);
+        assert!(
+            output.stderr.contains(&format!("{expected:?}")),
+            "{output:?}"
+        );
+    };
+    lab.write("proc/1/environ", "HOME=/\0LOG_LEVEL=image\0");
+    assert_level("image", "image");
+    lab.write(SHARED, "LOG_LEVEL=shared\n");
+    assert_level("image", "shared");
+    lab.write(PRIVATE, "LOG_LEVEL=private\n");
+    assert_level("image", "private");
+    assert_level("own", "own");
+}
+
+// rule ENV-2
+#[test]
 fn unreadable_private_file_prevents_the_run() {
     let lab = Lab::new();
     let assert_rejected = || {
