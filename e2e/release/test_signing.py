@@ -27,6 +27,23 @@ def test_reads_keys_of_openssl(form: str) -> None:
     assert sh(f"openssl pkey -in other.pem {form} | pbx-release public-key -") == expected
 
 
+@pytest.mark.parametrize("encode", ["cat", "base64"])
+def test_reads_keys_in_der(key: str, encode: str) -> None:
+    sh(f"openssl pkey -in key.pem -outform DER | {encode} > key.der")
+    sh(f"openssl pkey -in key.pem -pubout -outform DER | {encode} > public.der")
+    assert sh("pbx-release sign manifest.json --key key.der") == Path("signed.json").read_text()
+    assert key in sh("mock-portal keys show key.der")
+    for argument in ("public.der", '"$(openssl pkey -in key.pem -pubout -outform DER | base64)"'):
+        assert "signed by" in sh(f"pbx-release verify signed.json --key {argument}")
+
+
+@pytest.mark.parametrize("respell", ['gsub("=";"")', 'gsub("[+]";"-") | gsub("/";"_")', 'gsub("/";"_") | gsub("[+]";"-") | gsub("=";"")'])
+def test_verifies_an_envelope_in_any_base64(key: str, respell: str) -> None:
+    sh(f"jq '(.payload, .signatures[].sig) |= ({respell})' signed.json > other.json")
+    assert "signed by" in sh(f"pbx-release verify other.json --key {key}")
+    assert sh("pbx-release sign other.json --key key.pem") == Path("signed.json").read_text()
+
+
 @pytest.mark.parametrize(
     ("source", "message"),
     [
@@ -34,6 +51,8 @@ def test_reads_keys_of_openssl(form: str) -> None:
         ("openssl pkey -in key.pem -aes256 -passout pass:test", "encrypted"),
         ("openssl pkey -in key.pem -pubout", "not a PKCS#8 private key"),
         ("head -n 2 key.pem", "not a complete PEM"),
+        ("openssl pkcs8 -topk8 -in key.pem -passout pass:test -outform DER", "openssl pkey -inform DER"),
+        ("iconv -t UTF-16 key.pem", "iconv -f UTF-16"),
         ("cat /dev/zero", "more than"),
     ],
 )
@@ -81,7 +100,7 @@ def test_we_verify_an_envelope_of_securesystemslib(key: str) -> None:
     assert "no signature matches" in sh(f"pbx-release verify theirs.json --key {key}", 1)
 
 
-@pytest.mark.parametrize("encode", ["cat", "base64"])
+@pytest.mark.parametrize("encode", ["cat", "base64", "base64 | tr +/ -_ | tr -d ="])
 def test_attaches_only_a_valid_external_signature(key: str, encode: str) -> None:
     sh("pbx-release sign manifest.json --print-bytes > message")
     attach = f"{encode} | pbx-release sign manifest.json --signature - --public-key {key}"

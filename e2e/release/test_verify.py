@@ -1,7 +1,10 @@
 """The content of a manifest, and the defects that `manifest` and `verify` must name."""
 
 import hashlib
+import shlex
+import string
 from pathlib import Path
+from urllib.parse import quote
 
 import pytest
 
@@ -22,6 +25,21 @@ def test_manifest_describes_the_files() -> None:
     assert sh(MANIFEST) == Path("manifest.json").read_text()
 
 
+@pytest.mark.parametrize("name", ["node-v1.34.1+k3s1.efi", f"{string.punctuation.replace('/', '')} %2Bü\t.efi"])
+def test_url_escapes_every_reserved_character(name: str) -> None:
+    Path("files/node #1.efi").rename(f"files/{name}")
+    manifest = MANIFEST.replace("'files/node #1.efi'", shlex.quote(f"files/{name}"))
+    sh(f"{manifest} | tee manifest.json | {VERIFY}")
+    assert load("manifest.json")["image"]["artifacts"][0]["url"] == f"https://files.invalid/r/{quote(name, safe='')}"
+
+
+def test_warns_of_each_ignored_file_of_an_addon() -> None:
+    sh("cd web; touch README NOTES.md LICENSE .gitignore shared.toml; ln -s shared.toml addon.toml")
+    assert sh(f"{MANIFEST} 2>&1 > /dev/null") == ""
+    for name in ("addon.yaml", "Addon.toml", "addon.toml.txt", "values.yaml"):
+        assert f"warning: web/{name} is ignored" in sh(f"touch web/{name}; {MANIFEST} 2>&1 > /dev/null")
+
+
 @pytest.mark.parametrize(
     ("damage", "message"),
     [
@@ -29,6 +47,7 @@ def test_manifest_describes_the_files() -> None:
         ("rm files/*64", "cargo xtask dist"),
         ("truncate -s -1 files/*.efi", "truncated"),
         ("echo 'require = []' > web/addon.toml", "line 1: unknown field `require`"),
+        ("""echo 'deployments = [{namespace = "a", name = "b", kind = "Job"}]' > web/addon.toml""", "unknown field `kind`"),
         ("seq 50000 >> web/template.yaml", "agents accept 262144"),
         ("cp files/*-amd64 files/*-arm64", "agent for arm64: it is not an executable"),
     ],

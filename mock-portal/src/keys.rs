@@ -6,7 +6,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use portal_core::Settings;
-use protocol::internal::{KeyFormatError, MOCK_KEY_HEADING, PemKey};
+use protocol::internal::{KeyFormatError, MOCK_KEY_HEADING, PemKey, key_file_text};
 use protocol::sign::SigningKey;
 use rand::TryRng as _;
 use rand::rngs::SysRng;
@@ -66,9 +66,10 @@ pub enum AnyKeyError {
     Pem(#[from] KeyFormatError),
 }
 
-/// Like [`read`], and also accepts the PEM files of `pbx-release` and OpenSSL.
+/// Like [`read`], and also accepts the PEM and DER files of `pbx-release` and OpenSSL.
 #[doc(hidden)]
-pub fn read_any(text: &str) -> Result<SigningKey, AnyKeyError> {
+pub fn read_any(content: impl AsRef<[u8]>) -> Result<SigningKey, AnyKeyError> {
+    let text = &key_file_text(content.as_ref())?;
     if PemKey::recognizes(text) {
         return Ok(PemKey::parse(text)?.into_private()?);
     }

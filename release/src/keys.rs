@@ -9,7 +9,7 @@ use pem::{EncodeConfig, LineEnding, Pem};
 use pkcs8::PrivateKeyInfoRef;
 use pkcs8::der::Encode as _;
 use pkcs8::der::asn1::OctetStringRef;
-use protocol::internal::{KeyFormatError, PemKey};
+use protocol::internal::{KeyFormatError, PemKey, key_file_text};
 use protocol::sign::{SigningKey, SigningPublicKey, VerifyingKey};
 use zeroize::Zeroizing;
 
@@ -54,7 +54,9 @@ fn create_private(path: &Path, content: &[u8]) -> std::io::Result<()> {
 }
 
 pub(crate) fn read_private(path: &Path) -> Result<SigningKey> {
-    let key = input::text(path, |text| Ok(parse_pem(text)?.into_private()?))?;
+    let key = input::bytes(path, |content| {
+        Ok(parse_pem(&key_file_text(content)?)?.into_private()?)
+    })?;
     if path
         .metadata()
         .is_ok_and(|it| it.is_file() && it.permissions().mode() & 0o077 != 0)
@@ -67,20 +69,22 @@ pub(crate) fn read_private(path: &Path) -> Result<SigningKey> {
     Ok(key)
 }
 
-/// Reads a public key in base64, or a file with that or with either half in PEM.
+/// Reads a public key in base64, or a file with that or with either half in PEM or DER.
 pub(crate) fn read_public(key_or_path: &Path) -> Result<VerifyingKey> {
-    let parse_file = |text: &str| {
-        if let Ok(key) = text.trim().parse() {
-            return Ok(key);
-        }
-        Ok(parse_pem(text)?.public())
-    };
-    let key = match key_or_path.to_string_lossy().trim().parse() {
+    let key = match parse_public(key_or_path.as_os_str().as_encoded_bytes()) {
         Ok(key) => key,
-        Err(_) => input::text(key_or_path, parse_file)
+        Err(_) => input::bytes(key_or_path, parse_public)
             .context("expected a public key in base64, or a key file")?,
     };
     VerifyingKey::parse(&key).with_context(|| format!("unusable key {}", key_or_path.display()))
+}
+
+fn parse_public(content: &[u8]) -> Result<SigningPublicKey> {
+    let text = key_file_text(content)?;
+    match text.trim().parse() {
+        Ok(key) => Ok(key),
+        Err(_) => Ok(parse_pem(&text)?.public()),
+    }
 }
 
 fn parse_pem(text: &str) -> Result<PemKey> {

@@ -2,10 +2,12 @@
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use agent_core::internal::release::{UkiDefect, boot_entry, check_uki};
 use anyhow::{Context as _, Result, bail, ensure};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use protocol::dialect::Message;
 use protocol::id::{AddonName, AgentVersion, Arch, ReleaseVersion};
 use protocol::pbx::release::{
@@ -19,6 +21,15 @@ use url::Url;
 use crate::artifact::{Artifact, parse_url};
 use crate::input;
 use crate::wire::DialectOption;
+
+const TEMPLATE_FILE: &str = "template.yaml";
+const SETTINGS_FILE: &str = "addon.toml";
+/// Everything but the unreserved characters of RFC 3986. Servers differ about the others: S3 reads `+` as a space.
+const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
+    .remove(b'-')
+    .remove(b'.')
+    .remove(b'_')
+    .remove(b'~');
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Options {
@@ -58,7 +69,21 @@ pub(crate) struct Options {
 struct AddonSettings {
     requires: Vec<AddonName>,
     conflicts: Vec<AddonName>,
-    deployments: Option<Vec<DeploymentRef>>,
+    deployments: Option<Vec<Deployment>>,
+}
+
+/// A [`DeploymentRef`] without unknown keys, which agents must tolerate in a manifest.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Deployment {
+    namespace: String,
+    name: String,
+}
+
+impl From<Deployment> for DeploymentRef {
+    fn from(Deployment { namespace, name }: Deployment) -> Self {
+        Self { namespace, name }
+    }
 }
 
 pub(crate) fn run(options: &Options) -> Result<()> {
@@ -188,10 +213,11 @@ fn image(options: &Options, path: &Path) -> Result<ImageArtifact> {
 }
 
 fn addon(directory: &Path) -> Result<AddonTemplate> {
-    let template = input::text(&directory.join("template.yaml"), |text| {
+    warn_of_ignored_files(directory);
+    let template = input::text(&directory.join(TEMPLATE_FILE), |text| {
         Ok(text.replace("\r\n", "\n"))
     })?;
-    let settings = directory.join("addon.toml");
+    let settings = directory.join(SETTINGS_FILE);
     let settings = if settings.is_symlink() || settings.try_exists()? {
         input::toml(&settings)?
     } else {
@@ -204,10 +230,41 @@ fn addon(directory: &Path) -> Result<AddonTemplate> {
         requires: settings.requires,
         conflicts: settings.conflicts,
         template,
-        health: settings
-            .deployments
-            .map(|deployments| HealthCheck { deployments }),
+        health: settings.deployments.map(|deployments| HealthCheck {
+            deployments: deployments.into_iter().map(Into::into).collect(),
+        }),
     })
+}
+
+/// Settings in a misnamed file would be missing from the signed release.
+fn warn_of_ignored_files(directory: &Path) {
+    // A file can have several names, through a link or on a file system that ignores case.
+    let identity = |path: &Path| path.metadata().ok().map(|it| (it.dev(), it.ino()));
+    let used: Vec<_> = [TEMPLATE_FILE, SETTINGS_FILE]
+        .iter()
+        .filter_map(|name| identity(&directory.join(name)))
+        .collect();
+    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
+    let ignored: BTreeSet<_> = entries
+        .filter(|entry| !is_documentation_or_hidden(&entry.file_name().to_string_lossy()))
+        .map(|entry| entry.path())
+        .filter(|path| identity(path).is_none_or(|it| !used.contains(&it)))
+        .collect();
+    for path in ignored {
+        crate::report(&format!(
+            "warning: {} is ignored; an add-on's template belongs in {TEMPLATE_FILE}, and its settings in {SETTINGS_FILE}",
+            path.display()
+        ));
+    }
+}
+
+fn is_documentation_or_hidden(name: &str) -> bool {
+    let name = name.to_ascii_lowercase();
+    let is_markdown = Path::new(&name).extension().is_some_and(|it| it == "md");
+    is_markdown
+        || [".", "readme", "license"]
+            .iter()
+            .any(|it| name.starts_with(it))
 }
 
 fn file_name(path: &Path) -> Result<&str> {
@@ -217,10 +274,8 @@ fn file_name(path: &Path) -> Result<&str> {
 
 fn url_of(options: &Options, path: &Path) -> Result<String> {
     let mut url = options.base_url.clone();
-    url.path_segments_mut()
-        .ok()
-        .context("--base-url has no path")?
-        .pop_if_empty()
-        .push(file_name(path)?);
+    let directory = url.path().strip_suffix('/').unwrap_or(url.path());
+    let name = utf8_percent_encode(file_name(path)?, ESCAPED);
+    url.set_path(&format!("{directory}/{name}"));
     Ok(url.into())
 }

@@ -17,7 +17,7 @@ use crate::{input, keys};
 pub(crate) struct Options {
     /// The manifest, signed or not.
     file: PathBuf,
-    /// Private key in PKCS#8 PEM, or - for stdin. Repeatable.
+    /// Private key in PKCS#8, as PEM or DER, or - for stdin. Repeatable.
     #[arg(
         long,
         visible_alias = "signing-key",
@@ -31,7 +31,7 @@ pub(crate) struct Options {
     /// Attach this signature of those bytes: 64 raw bytes, or base64.
     #[arg(long, value_name = "FILE", group = "signer", requires = "public_key")]
     signature: Option<PathBuf>,
-    /// The key that must verify --signature, in base64 or as a PEM file.
+    /// The key that must verify --signature, in base64 or as a PEM or DER file.
     #[arg(long, value_name = "KEY", conflicts_with_all = ["key", "print_bytes"])]
     public_key: Option<PathBuf>,
     #[command(flatten)]
@@ -104,7 +104,13 @@ fn read_signature(path: &Path) -> Result<Signature> {
             .trim_start_matches('\u{feff}')
             .split_whitespace()
             .collect();
-        text.parse()
+        // Some key services return URL-safe base64 without padding.
+        let standard = text
+            .trim_end_matches('=')
+            .replace('-', "+")
+            .replace('_', "/");
+        format!("{standard}==")
+            .parse()
             .ok()
             .context("expected an Ed25519 signature: 64 raw bytes, or base64")
     })

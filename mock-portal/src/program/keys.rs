@@ -27,9 +27,7 @@ pub(super) fn read(option: &str, path: &Path) -> Result<SigningKey, Failure> {
     let bytes = zeroize::Zeroizing::new(read_file(option, path)?);
     let usage_error =
         |reason: String| Failure::Usage(anyhow!("{option} {}: {reason}", path.display()));
-    let text =
-        std::str::from_utf8(&bytes).map_err(|_| usage_error("not a text file".to_owned()))?;
-    keys::read_any(text).map_err(|error| usage_error(error.to_string()))
+    keys::read_any(&bytes).map_err(|error| usage_error(error.to_string()))
 }
 
 fn show(path: &Path) -> Result<(), Failure> {

@@ -516,7 +516,7 @@ fn errors_are_one_line_with_matching_exit_code() {
         (
             serve(&["--release-key", &not_text]),
             2,
-            vec![&not_text, "not a text file"],
+            vec![&not_text, "UTF-16; convert it"],
         ),
         (
             serve(&["--tls", "/nonexistent/c.pem,/nonexistent/k.pem"]),

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use agent_drive::client::Client;
 use agent_drive::secrets::{self, mask_command};
-use protocol::internal::{MOCK_KEY_HEADING, PemKey};
+use protocol::internal::{MOCK_KEY_HEADING, PemKey, key_file_text};
 use protocol::sign::{SigningPublicKey, VerifyingKey};
 use protocol::text::{describe_compression, describe_redirect, mask_url, mask_urls};
 use protocol::verified::ReleaseKeys;
@@ -314,7 +314,7 @@ fn fetch_text(url: &str, bytes_max: usize, client: &Client) -> Result<String, Cr
 /// Reads one or two release keys from a file.
 ///
 /// The file has one base64 public key per line, and `#` starts a comment line. The mock portal's
-/// ready line and the `release.json` of `keys make` are also accepted, and so is either half of a key in PEM.
+/// ready line and the `release.json` of `keys make` are also accepted, and so is either half of a key in PEM or DER.
 pub fn read_release_keys(path: &Path) -> Result<Vec<SigningPublicKey>, CredentialError> {
     let to_error = |reason: String| CredentialError {
         origin: path.display().to_string(),
@@ -328,7 +328,14 @@ pub fn read_release_keys(path: &Path) -> Result<Vec<SigningPublicKey>, Credentia
     struct Key {
         public: String,
     }
-    let mut text = read_file(path, KEYS_BYTES_MAX)?;
+    let content = File::open(path)
+        .and_then(|file| read_at_most(file, KEYS_BYTES_MAX))
+        .map_err(|error| to_error(error.to_string()))?;
+    // Unlike `key_file_text`, `decode` reads UTF-16.
+    let content = decode(&content).map_or(content, String::into_bytes);
+    let mut text = key_file_text(&content)
+        .map_err(|error| to_error(error.to_string()))?
+        .to_string();
     if let Ok(key_list) = serde_json::from_str::<KeyList>(&text) {
         let keys = key_list.release_keys.into_iter().map(|key| key.public);
         text = keys.collect::<Vec<_>>().join("\n");

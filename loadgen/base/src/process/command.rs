@@ -107,7 +107,7 @@ impl BuildOptions {
         }
         let read_key = |path: PathBuf| {
             let text = read("--signing-key", &path, 4096)?;
-            mock_portal::keys::read_any(&String::from_utf8_lossy(&text))
+            mock_portal::keys::read_any(&text)
                 .map_err(|error| format!("--signing-key {}: {error}", path.display()))
         };
         let mut updates = BTreeMap::new();
