@@ -1,6 +1,7 @@
 //! Command-line support shared by the binaries: argument parsing, log options, shell completions and manual pages.
 
 mod deprecated;
+mod split_secret;
 mod tips;
 
 use std::fs;
@@ -18,6 +19,8 @@ use roff::{Roff, roman};
 use tracing_subscriber::EnvFilter;
 
 pub use crate::deprecated::in_root::*;
+#[doc(hidden)]
+pub use crate::split_secret::follows_header_name;
 #[doc(hidden)]
 pub use crate::tips::Tip;
 
@@ -40,6 +43,11 @@ pub fn parse_with_tips<P: Parser>(write_failure_code: u8, tips: &[Tip]) -> Resul
         tips::add_tip(tips, &mut error);
         let mut program = P::command();
         program.build();
+        let arguments = split_secret::process_arguments();
+        if let Some(option) = split_secret::find_option(&program, &arguments, &error) {
+            let message = split_secret::message(&option);
+            error = clap::Error::raw(ErrorKind::UnknownArgument, format!("{message}\n"));
+        }
         hide_secret(&program, &mut error);
         mask_invalid_value(&mut error);
         if error.get(ContextKind::Usage).is_some()

@@ -52,6 +52,12 @@ fn main() -> ExitCode {
             Ok(cli) => cli,
             Err(exit) => return exit,
         };
+    // Errors, and the commands that repeat a run, name the user's files.
+    for argument in std::env::args_os().map(std::path::PathBuf::from) {
+        if argument.exists() {
+            agent_drive::secrets::add_own_path(&argument);
+        }
+    }
     cli.summary.apply();
     let colors = cli.terminal.has_colors();
     let result = init_logging(&cli.log, cli.log_format, colors).and_then(|()| match cli.command {

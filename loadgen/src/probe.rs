@@ -87,6 +87,7 @@ pub(crate) fn probe(options: Options) -> Result<Exit, Usage> {
     };
     let mut decision = report.decide();
     let path = &options.proposal;
+    agent_drive::secrets::add_own_path(path);
     let written = report.proposal.as_ref().map(|text| write_new(path, text));
     match &written {
         Some(Ok(())) => {

@@ -293,6 +293,7 @@ impl LiveSource {
         let seconds = snapshot.at.as_seconds().floor();
         let name = format!("snapshot-{seconds}s.json");
         let file = self.out.join(&name);
+        agent_drive::secrets::add_own_path(&file);
         let text = snapshot.to_text() + "\n";
         match replace(&file, 0o666, text.as_bytes(), Durability::ProgramEnd) {
             Ok(()) => {

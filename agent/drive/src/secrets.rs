@@ -7,6 +7,9 @@ mod identifiers;
 mod recognize;
 mod shapes;
 
+use std::collections::BTreeSet;
+use std::ops::Range;
+use std::path::Path;
 use std::sync::{LazyLock, PoisonError, RwLock, RwLockReadGuard};
 
 use protocol::text::printable;
@@ -26,6 +29,8 @@ struct Registry {
     all: SecretSet,
     /// The user's credentials that cannot be a word, a field name or a number of our own output.
     distinctive: SecretSet,
+    /// See [`add_own_path`].
+    own_paths: BTreeSet<String>,
 }
 
 static REGISTRY: LazyLock<RwLock<Registry>> = LazyLock::new(RwLock::default);
@@ -92,6 +97,13 @@ pub fn add_command(command: &str) {
         }
         recognize::in_url(&value).iter().for_each(|it| add(it));
     }
+}
+
+/// Registers a path that the user has named, or that this program has written. [`scrub`] leaves it whole, because a weak credential
+/// such as `load-test` can also be part of a file's name.
+pub fn add_own_path(path: &Path) {
+    let mut registry = REGISTRY.write().unwrap_or_else(PoisonError::into_inner);
+    registry.own_paths.insert(path.display().to_string());
 }
 
 /// The registered secrets, for a worker process. Only the same binary computes the same hashes.
@@ -163,5 +175,21 @@ pub fn redact_known(text: &str) -> String {
 
 /// Removes the user's credentials from finished output, which may be JSON, XML or HTML.
 pub fn scrub(output: &str) -> String {
-    registry().distinctive.redact(output)
+    let registry = registry();
+    let mut credentials = registry.distinctive.find(output);
+    if !credentials.is_empty() {
+        let paths: Vec<_> = registry
+            .own_paths
+            .iter()
+            .flat_map(|path| output.match_indices(path.as_str()))
+            .map(|(start, path)| start..start + path.len())
+            .collect();
+        credentials.retain(|credential| !paths.iter().any(|path| is_part_of(credential, path)));
+    }
+    replace_ranges(output, credentials, REDACTED)
+}
+
+/// A path that equals a credential does not count, or it would keep that credential readable everywhere.
+fn is_part_of(part: &Range<usize>, whole: &Range<usize>) -> bool {
+    whole.start <= part.start && part.end <= whole.end && part != whole
 }

@@ -216,6 +216,13 @@ pub fn load_declarations(path: &Path) -> Result<Declarations, Usage> {
 fn read_source(name: &str, find: Finder) -> Result<String, String> {
     let path = Path::new(name);
     let exists = path.exists() && !path.is_dir();
+    if !exists && find(name).is_err() && command_line::follows_header_name(name) {
+        return Err(
+            "the word after the header's name is no scenario, and is not shown because it may be a secret; put quotes around the \
+             header, as in --header 'NAME: VALUE', and name a scenario"
+                .to_owned(),
+        );
+    }
     let is_path = name.contains(['/', '\\']) || name.ends_with(".toml") || exists;
     if is_path {
         read_file(path, "a scenario file").map_err(|reason| format!("{name}: {reason}"))

@@ -5,7 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use agent_drive::files::{Durability, replace};
-use agent_drive::secrets::scrub;
+use agent_drive::secrets::{add_own_path, scrub};
 use clap::ValueEnum;
 use record::RunResult;
 use record::internal::{Details, har};
@@ -69,11 +69,16 @@ pub(crate) fn write(
 ) -> io::Result<()> {
     let write = |name: &str, text: String| {
         let file = directory.join(name);
+        add_own_path(&file);
         match replace(&file, 0o666, text.as_bytes(), Durability::ProgramEnd) {
             Ok(()) => Ok(file),
             Err(error) => Err(io::Error::new(error.kind(), format!("{name}: {error}"))),
         }
     };
+    // The HTML report links to these names.
+    for (index, check) in result.details.failures.iter().enumerate() {
+        add_own_path(Path::new(&check.file_name(index)));
+    }
     write(JUNIT, Format::Junit.render(result))?;
     write(HTML, Format::Html.render(result))?;
     for (index, check) in result.details.failures.iter().enumerate() {

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::thread::JoinHandle;
 
 use agent_drive::files::{Durability, replace, set_aside};
-use agent_drive::secrets::scrub;
+use agent_drive::secrets::{add_own_path, scrub};
 use fleet::credentials::TokenCommand;
 use fleet::run::{ExternalOptions, NotStarted, Options, Run};
 use fleet::usage::check_thread_capacity;
@@ -302,6 +302,7 @@ pub fn create_result_directory(out: Option<PathBuf>, name: &str) -> Result<PathB
             format!("{RESULTS}: cannot create the result directory: {error} (--out)")
         })?,
     };
+    add_own_path(&directory);
     check_writable(&directory)?;
     Ok(directory)
 }
@@ -518,6 +519,7 @@ impl SavedResult {
     #[doc(hidden)]
     pub fn save(result: &record::internal::RunResult, out: &Path) -> Self {
         let file = out.join(RESULT);
+        add_own_path(&file);
         // A result that appeared since this run started belongs to a concurrent run.
         set_result_aside(out);
         let text = result_json(result);
@@ -635,6 +637,7 @@ pub fn report_write_failure(
     error: &io::Error,
     decision: Decision,
 ) -> Decision {
+    add_own_path(file);
     let message = format!("{}: the {kind} was not written: {error}", file.display());
     print_diagnostic(&message);
     match decision.exit {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use agent_drive::secrets::{mask_command, scrub};
+use agent_drive::secrets::{add_own_path, mask_command, scrub};
 use clap::Args;
 use console::options::yes_or_no;
 use console::output::{print_diagnostic, print_line};
@@ -334,6 +334,7 @@ fn write_har(
 /// A file that cannot be written is reported, and does not change the verdict.
 fn write_evidence(directory: &Path, name: &str, text: &str) -> Option<PathBuf> {
     let path = directory.join(name);
+    add_own_path(&path);
     match std::fs::create_dir_all(directory).and_then(|()| std::fs::write(&path, scrub(text))) {
         Ok(()) => Some(path),
         Err(error) => {

@@ -601,3 +601,42 @@ fn options_can_be_set_by_environment_variables() {
         .wait()
         .assert_usage_error(&["add --i-own-this-target"]);
 }
+
+#[test]
+fn unquoted_header_is_not_repeated_in_the_error() {
+    let dir = TestDir::with_scenario(&scenario_expecting(ENROLLED));
+    let target = ["run", "--portal", &super::portal::unreachable_url()];
+    for option in ["--header", "--control-header", "--observe-header"] {
+        let arguments = [&target[..], &["s.toml", option, "X-Api-Key:", "canary"]].concat();
+        let output = dir.call(&arguments);
+        assert_eq!(output.status.code(), Some(2), "{output:#?}");
+        assert!(
+            output.stderr.contains(option) && !output.stderr.contains("canary"),
+            "{output:#?}"
+        );
+    }
+    dir.call(&[&target[..], &["--header", "X-Api-Key:", "canary"]].concat())
+        .assert_usage_error(&["is not shown because it may be a secret"]);
+}
+
+#[test]
+fn printed_paths_exist_although_a_credential_is_part_of_them() {
+    let portal = Portal::plain();
+    let dir = TestDir::with_scenario(&scenario_expecting(ENROLLED));
+    let output = dir.call(&[
+        "run",
+        "s.toml",
+        "--portal",
+        &portal.running.agents_url,
+        "--control",
+        &portal.running.lab_url,
+        "--control-header",
+        "Authorization: Bearer load-test",
+        "--out",
+        "load-test",
+    ]);
+    for label in ["report: ", "result: "] {
+        let path = output.stderr.lines().find_map(|it| it.strip_prefix(label));
+        assert!(path.is_some_and(|it| dir.path(it).is_file()), "{output:#?}");
+    }
+}

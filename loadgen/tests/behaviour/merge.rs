@@ -126,11 +126,10 @@ fn merges_complete_shard_set_exactly() {
         .assert_usage_error(&["not parts of one run: the portal is"]);
     assert_eq!(
         edited("stopped", "evicted").assert_verdict(5, "NO_DATA"),
-        "NO_DATA stopped early: evicted"
+        "NO_DATA stopped early: evicted; remedy: remove the cause of the early stop and repeat the run, because a partial run \
+         cannot pass"
     );
     assert_eq!(dir.result().exit_code, 5);
-    let remedy = "; remedy: remove the cause of the early stop";
-    assert!(dir.result().reason.contains(remedy));
 }
 
 #[test]

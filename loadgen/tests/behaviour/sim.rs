@@ -472,3 +472,20 @@ fn interrupted_simulation_writes_partial_result() {
     assert!(total.ended[Outcome::Ok] > 0);
     assert!(result.interrupted);
 }
+
+/// The run stores its requests in intervals of about two minutes, so the last 100 s cannot show a recovery on their own.
+#[test]
+fn incident_that_ends_just_before_a_long_run_does_is_not_called_lasting() {
+    let dir = TestDir::with_scenario(
+        r#"name = "late-recovery"
+duration = "24h"
+population = [{ name = "nodes", count = 10 }]
+timeline = [{ at = "23h", do.inject = { name = "slow", fault.delay = "3s", lasts = "3500s" } }]
+expect = [{ latency = { of = "response", endpoint = "sync", percentile = 100, at_most = "200ms", from = "86310s" } }]"#,
+    );
+    dir.call(&["sim", "s.toml", "--out", "out"])
+        .assert_verdict(0, "PASS");
+    let result = std::fs::read_to_string(dir.path("out/result.json")).unwrap();
+    assert!(result.contains("23 h 0 min 1 s to 23 h 58 min 20 s"));
+    assert!(!result.contains("not_recovered"));
+}

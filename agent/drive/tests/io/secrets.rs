@@ -174,6 +174,18 @@ fn weak_password_does_not_damage_our_own_output() {
 }
 
 #[test]
+fn credential_stays_readable_only_as_a_part_of_our_own_path() {
+    add_credential("night-run");
+    for path in ["my results/night-run-1/result.json", "night-run"] {
+        agent_drive::secrets::add_own_path(path.as_ref());
+    }
+    assert_eq!(
+        scrub("my results/night-run-1/result.json: bad key night-run in other/night-run-1"),
+        "my results/night-run-1/result.json: bad key [redacted] in other/[redacted]-1"
+    );
+}
+
+#[test]
 fn command_is_shown_without_its_credentials() {
     for masked in [
         "PGPASSWORD=… ./adapter",

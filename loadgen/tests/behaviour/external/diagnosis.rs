@@ -167,3 +167,34 @@ fn no_option_prints_url_password() {
         );
     }
 }
+
+#[test]
+fn failed_control_call_has_its_cause_and_a_remedy() {
+    let portal = Portal::plain();
+    let adapter = Proxy::start(address(&portal.running.lab_url), |_, request| {
+        if request
+            .start_line
+            .contains("/clusters/clu_nodes-1/operations")
+        {
+            problem(500, "internal", "database is locked")
+        } else {
+            ProxyAction::Forward
+        }
+    });
+    let step =
+        "[[timeline]]\nat = '1s'\ndo.operation = { kind = 'snapshot.save', params.name = 's' }\n";
+    let dir = TestDir::with_scenario(&format!("{}\n{step}", scenario_expecting(ENROLLED)));
+    let control = format!("{}/_lab/v1", adapter.url);
+    let output = dir.run(&[
+        "--portal",
+        &portal.running.agents_url,
+        "--control",
+        &control,
+    ]);
+    let verdict = output.assert_verdict(5, "NO_DATA");
+    assert!(verdict.contains("database is locked"), "{verdict}");
+    assert!(
+        verdict.contains("; remedy: for an error from --control"),
+        "{verdict}"
+    );
+}
