@@ -15,6 +15,7 @@ use crate::invariants::PortalKind;
 use crate::node::why_not_simulated;
 use crate::population::Population;
 use crate::portal::SiteSpec;
+use crate::scenario::short_duration::SMOKE;
 use crate::scenario::validated::Scenario;
 use crate::share::Share;
 use crate::skip::selection::Skips;
@@ -167,7 +168,8 @@ impl Scenario {
 
     /// A shipped scenario serves every fleet size, so its shares apply only as far as `--agents` allows.
     fn is_scaled_shipped(&self) -> bool {
-        self.overrides.agents.is_some() && shipped::find(&self.name).is_ok()
+        // Many users have a `smoke` of their own, and the shipped one has no shares.
+        self.overrides.agents.is_some() && self.name != SMOKE && shipped::find(&self.name).is_ok()
     }
 
     /// The settings for which the fleet has no agents.

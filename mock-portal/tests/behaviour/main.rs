@@ -17,6 +17,7 @@ mod guesses;
 mod in_flight;
 mod journal;
 mod metrics;
+mod node;
 mod openapi;
 mod program;
 mod sockets;

@@ -340,6 +340,7 @@ pub(super) const TIERS: &[Tier] = &[
         inputs: &[
             PYTEST,
             LOADGEN,
+            PORTAL,
             PBX_AGENT,
             SITE_AGENT,
             Files("e2e/reference_portal"),

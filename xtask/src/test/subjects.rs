@@ -162,6 +162,8 @@ pub(super) const TUTORIALS: Subject = Paths(&[
     "agent/node/src/conditions",
     "*/status.rs",
     "agent/node/src/status",
+    "mock-portal/src/node_services",
+    "mock-portal/src/program/node",
     "e2e/reference_portal",
 ]);
 pub(super) const FINDINGS: Subject = Paths(&[
