@@ -41,6 +41,13 @@ def b64(data):
     return base64.b64encode(data).decode("ascii")
 
 
+def unb64_dsse(text):
+    """An envelope may use either alphabet, with or without padding."""
+    if not set("+/") & set(text):
+        text = text.replace("-", "+").replace("_", "/")
+    return unb64(text + "=" * (-len(text) % 4))
+
+
 def unb64(text):
     data = base64.b64decode(text, validate=True)
     if b64(data) != text:
@@ -81,7 +88,7 @@ def rotation_proof(old, new):
 
 def verified_manifest(envelope, release_keys, release):
     """The payload of a DSSE envelope, once a release key has signed it and it names the release."""
-    payload, kind = unb64(envelope["payload"]), envelope["payloadType"].encode()
+    payload, kind = unb64_dsse(envelope["payload"]), envelope["payloadType"].encode()
     signed = b"DSSEv1 %d %s %d %s" % (len(kind), kind, len(payload), payload)
 
     def good(key, signature):
@@ -92,7 +99,7 @@ def verified_manifest(envelope, release_keys, release):
 
     if envelope["payloadType"] != PAYLOAD_TYPE:
         raise ValueError("manifest_rejected: payload type")
-    if not any(good(key, unb64(s["sig"])) for key in release_keys for s in envelope["signatures"]):
+    if not any(good(key, unb64_dsse(s["sig"])) for key in release_keys for s in envelope["signatures"]):
         raise ValueError("manifest_rejected: signature")
     manifest = json.loads(payload)
     if manifest["version"] != release:

@@ -37,7 +37,9 @@ def test_reads_keys_in_der(key: str, encode: str) -> None:
         assert "signed by" in sh(f"pbx-release verify signed.json --key {argument}")
 
 
-@pytest.mark.parametrize("respell", ['gsub("=";"")', 'gsub("[+]";"-") | gsub("/";"_")', 'gsub("/";"_") | gsub("[+]";"-") | gsub("=";"")'])
+@pytest.mark.parametrize(
+    "respell", ['gsub("=";"")', 'gsub("[+]";"-") | gsub("/";"_")', 'gsub("/";"_") | gsub("[+]";"-") | gsub("=";"")']
+)
 def test_verifies_an_envelope_in_any_base64(key: str, respell: str) -> None:
     sh(f"jq '(.payload, .signatures[].sig) |= ({respell})' signed.json > other.json")
     assert "signed by" in sh(f"pbx-release verify other.json --key {key}")
