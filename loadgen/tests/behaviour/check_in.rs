@@ -79,7 +79,7 @@ fn shipped_scenarios_pass_and_faulty_variants_fail() {
 /// Changes that fit the shipped scenarios to three hosts at five times the speed.
 const SMALL_AND_FAST: [(&str, &str); 7] = [
     ("tempo = 0.2", "tempo = 0.04"),
-    ("at_most = \"250ms\"", "at_most = \"25s\""),
+    ("p99 = \"250ms\"", "p99 = \"25s\""),
     // Windows start and end at whole seconds.
     ("from = \"46s\"", "from = \"50s\""),
     ("to = \"59s\"", "to = \"55s\""),

@@ -50,7 +50,10 @@ pub(super) fn body<T: DeserializeOwned>(
                 plural("field", unknown.len()),
                 unknown.join("; ")
             ),
-            "nothing was changed; correct the names or leave them out",
+            format!(
+                "nothing was changed; correct the names or leave them out; the fields are {}",
+                names(fields)
+            ),
         ));
     }
     json.read().map_err(|error| {

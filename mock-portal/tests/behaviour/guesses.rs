@@ -102,7 +102,15 @@ fn command_line_errors_show_a_form_that_works() {
             "problem.code=429,problem.retry_after=30s",
         ),
         ("refuse --when share=30%", "reset=before"),
-        // MORE
+        ("slow=1s", "slow.bytes=100,slow.every=1s"),
+        ("hang", "hang=before"),
+        ("error=504", "504"),
+        ("delay=100ms..300ms", "delay.uniform=[100ms,300ms]"),
+        ("clock=5min", "clock=-5m"),
+        (
+            "429,retry_after=10s",
+            "problem.code=429,problem.retry_after=30s",
+        ),
     ] {
         let output = lab.run(&format!("fault add x {guess}"));
         let error = String::from_utf8(output.stderr).unwrap();
@@ -189,6 +197,26 @@ async fn control_api_guesses_work_or_show_the_working_form() {
             "{error}"
         );
     }
+}
+
+#[tokio::test]
+async fn toxiproxy_path_shows_our_call() {
+    let running = server(|_| {}).await;
+    let response = lab(
+        &running.lab_url,
+        "POST",
+        "/proxies/portal/toxics",
+        json!({}),
+    )
+    .await;
+    let error = response.json();
+    assert!(
+        error["hint"]
+            .as_str()
+            .unwrap()
+            .starts_with("POST /_lab/v1/faults"),
+        "{error}"
+    );
 }
 
 #[tokio::test]

@@ -364,7 +364,7 @@ fn check(rule: &FaultRule, node: &Node<'_>, reader: &mut Reader) -> Option<()> {
             let message = format!("`when.{key}` does not apply to `{name}`: {reason}");
             let suggestion = (rule.fault == Fault::Refuse).then(|| {
                 let reset = reader.notation.show("fault = { reset = \"before\" }");
-                Suggestion::Write("@@".to_owned())
+                Suggestion::Write(format!("{reset} to cut only some requests"))
             });
             reader.report(node, message, suggestion);
             is_valid = false;

@@ -4,7 +4,7 @@ use toml::Spanned;
 use toml::de::{DeTable, DeValue, Error};
 
 use super::{Node, Reader};
-use crate::validation::{Origin, PendingError};
+use crate::validation::{Origin, PendingError, Suggestion};
 
 /// The maximum size of a scenario file. It is ample, because the size does not grow with the number
 /// of agents.
@@ -41,7 +41,9 @@ pub(crate) fn with_tree<T>(
             origin: Origin::Syntax(error.span().unwrap_or(0..0)),
             key: String::new(),
             message: format!("not TOML: {}", error.message().trim()),
-            suggestion: None,
+            suggestion: error
+                .span()
+                .and_then(|span| quoted_percentage(text, span.start)),
         });
     }
     if !only_duplicates {
@@ -55,6 +57,24 @@ pub(crate) fn with_tree<T>(
     };
     let parsed = read(&node, reader);
     if errors.is_empty() { parsed } else { None }
+}
+
+/// Suggests quotes if the value around `offset` is a percentage without them.
+fn quoted_percentage(text: &str, offset: usize) -> Option<Suggestion> {
+    /// Longer than any percentage, and bounds the work for each error.
+    const REACH: usize = 20;
+    let is_numeric = |it: &char| it.is_ascii_digit() || *it == '.';
+    let (before, after) = text.split_at_checked(offset)?;
+    let start = offset
+        - before
+            .chars()
+            .rev()
+            .take(REACH)
+            .take_while(is_numeric)
+            .count();
+    let end = offset + after.chars().take(REACH).take_while(is_numeric).count();
+    let is_percentage = start < end && text[end..].starts_with('%');
+    is_percentage.then(|| Suggestion::Write(format!("\"{}%\", with the quotes", &text[start..end])))
 }
 
 pub(crate) fn is_duplicate_key(error: &Error) -> bool {

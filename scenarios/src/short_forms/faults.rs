@@ -74,6 +74,24 @@ fn code_named(name: &str) -> Option<ProblemCode> {
     codes.find(|code| is_same_name(code.as_str(), name))
 }
 
+/// Whether a delay is meant to vary, but is not written as a distribution: `"1s..3s"`, `["1s", "3s"]` or `{ min = "1s", max = "3s" }`.
+fn is_malformed_range(value: &DeValue<'_>, schema: &Value) -> bool {
+    match value {
+        DeValue::String(text) => ["..", "s-", "±", "+", "~"]
+            .iter()
+            .any(|it| text.contains(it)),
+        DeValue::Array(_) => true,
+        DeValue::Table(table) => {
+            let distributions = Forms::of(schema).keys();
+            let is_known = |key: &str| distributions.iter().any(|(it, _)| is_same_name(it, key));
+            table.keys().any(|key| !is_known(key.get_ref()))
+        }
+        DeValue::Integer(_) | DeValue::Float(_) | DeValue::Boolean(_) | DeValue::Datetime(_) => {
+            false
+        }
+    }
+}
+
 fn long_problem(code: ProblemCode) -> String {
     format!("{{ problem = {{ code = \"{code}\" }} }}")
 }
@@ -120,6 +138,12 @@ impl Walk<'_> {
                     let (message, suggestion) = self.explain_fault(text, None, &faults);
                     self.advise(node, &message, suggestion);
                 }
+            }
+            // As in Toxiproxy, where `type` names the fault and the other keys are its parameters.
+            DeValue::Table(table) if table.contains_key("type") => {
+                let name = table.get("type").and_then(|it| it.get_ref().as_str());
+                let (_, suggestion) = self.explain_fault(name.unwrap_or_default(), None, &faults);
+                self.advise(node, "has no key `type`", suggestion);
             }
             DeValue::Table(table) if !table.is_empty() => {
                 for field in Field::all(table, node) {
@@ -212,6 +236,13 @@ impl Walk<'_> {
                 let example = self.like(&format!("fault = {{ {} = \"{amount}ms\" }}", field.key));
                 self.advise(node, "has a number without a unit", example);
             }
+            ("delay" | "boot_delay", value, _) if is_malformed_range(value, schema) => {
+                let range = r#"{ uniform = ["100ms", "300ms"] }"#;
+                let example = self.like(&format!("fault = {{ {} = {range} }}", field.key));
+                let message =
+                    "expected one duration, or a range as `uniform`, `normal` or `log_normal`";
+                self.advise(node, message, example);
+            }
             _ => self.value(node, schema),
         }
     }
@@ -290,6 +321,10 @@ impl Walk<'_> {
             return (message, self.like(&example));
         }
         if let Some(term) = find_term(FAULTS, &name) {
+            // The 504 of `error=504` is a status, but that of `timeout=504` is not.
+            if let Some(status) = status.filter(|_| term.is_status()) {
+                return (unknown, self.like(&format!("fault = {status}")));
+            }
             return (unknown, term.suggestion(self.notation));
         }
         if let Some(code) = code_named(&name) {

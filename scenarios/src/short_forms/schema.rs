@@ -91,6 +91,10 @@ fn extend_fault(schema: &mut Value) {
                 allow(&mut value["properties"]["code"], &[&code_status]);
                 allow(value, &[&code_name, &code_status]);
             }
+            "page" => {
+                value["type"] = json!(["integer", "string"]);
+                value["pattern"] = "^[2-5][0-9][0-9]$".into();
+            }
             "redirect" => allow(value, &[&status_schema(|it| it / 100 == 3)]),
             "clock" | "node_clock" => allow(value, &[&offset]),
             _ => {}

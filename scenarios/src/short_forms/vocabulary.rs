@@ -29,6 +29,14 @@ const fn term(words: &'static str, example: &'static str, purpose: &'static str)
 }
 
 impl Term {
+    /// Whether our form is an HTTP status.
+    pub(super) fn is_status(&self) -> bool {
+        self.example
+            .trim_start_matches("fault = ")
+            .parse::<u16>()
+            .is_ok()
+    }
+
     pub(super) fn suggestion(&self, notation: Notation) -> Suggestion {
         Suggestion::Write(format!("{} {}", notation.show(self.example), self.purpose))
     }
@@ -59,7 +67,7 @@ pub(super) const FAULTS: &[Term] = &[
     term("corrupt garbage malformed", r#"fault = { flip_bit = "anywhere" }"#, "to corrupt responses"),
     term("badjson invalidjson malformedjson", r#"fault = { json = "half" }"#, "for invalid JSON"),
     term("ratelimit ratelimited retryafter", r#"fault = { problem = { code = 429, retry_after = "30s" } }"#, "for a rate limit"),
-    term("5xx unavailable serviceunavailable servererror", "fault = 503", "for a server error"),
+    term("5xx error errors fail failure code status statuscode httperror httpstatus unavailable serviceunavailable servererror", "fault = 503", "for a server error"),
     term("4xx badrequest", "fault = 400", "for a client error"),
     term("badgateway", "fault = 502", "for a proxy's error page"),
     term("gatewaytimeout", "fault = 504", "for a proxy's error page"),
@@ -71,12 +79,13 @@ pub(super) const FAULTS: &[Term] = &[
     term("ssl cert certificate badcert expiredcert certexpired", r#"fault = { tls = "expired" }"#, "for a TLS error"),
 ];
 
-/// Keys of a rule, of its `when` and of a fault's parameters.
+/// Keys of a rule and of its `when`.
 #[rustfmt::skip]
 const RULE_KEYS: &[Term] = &[
     term("toxicity probability chance percent percentage rate ratio", r#"when = { probability = "30%" }"#, "to affect a share of the requests"),
     term("share agents vus", r#"when = { share = "30%" }"#, "to affect a share of the agents"),
     term("duration for ttl expires until", r#"lasts = "30s""#, "for the time that the rule is active"),
+    term("enabled active", r#"lasts = "until_cleared""#, "for a rule that stays active until you clear it"),
     term("count limit max repeat", "times = 3", "to limit the injections per agent"),
     term("endpoint path url route method proxy match", r#"when = { endpoint = "sync" }"#, "to select requests"),
     term("node nodes host", r#"when = { node = "edge-*" }"#, "to select nodes"),
@@ -88,7 +97,7 @@ const RULE_KEYS: &[Term] = &[
 /// Keys at the top of a scenario, and of a population.
 #[rustfmt::skip]
 const SCENARIO_KEYS: &[Term] = &[
-    term("vus vusmax maxvus preallocatedvus users agents clients concurrency replicas scenarios executor", r#"population = [{ name = "nodes", count = 10 }]"#, "to set the number of agents"),
+    term("vus vusmax maxvus preallocatedvus users agents clients concurrency replicas scenarios executor options", r#"population = [{ name = "nodes", count = 10 }]"#, "to set the number of agents"),
     term("stages ramp rampup startvus", r#"arrival = { ramp = { over = "30s" } }"#, "in a [[population]] to start its agents gradually"),
     term("thresholds threshold slo assert assertions", r#"expect = [{ latency = { endpoint = "sync", p95 = "200ms" } }]"#, "for a limit that decides the verdict"),
     term("iterations maxduration", r#"duration = "2m""#, "at the top; agents sync until the run ends"),
@@ -137,7 +146,7 @@ const PERCENTILE_KEYS: &[Term] = &[
     term("threshold limit below under lt", r#"p99 = "200ms""#, "for a percentile and its limit"),
 ];
 
-/// Keys of any expectation, by the key that they stand for.
+/// Keys of any table, by the key that they stand for.
 const SYNONYMS: &[(&str, &[&str])] = &[
     (
         "at_least",
@@ -149,6 +158,7 @@ const SYNONYMS: &[(&str, &[&str])] = &[
     ),
     ("exactly", &["equals", "eq", "is"]),
     ("outcome", &["status", "code"]),
+    ("code", &["status"]),
     ("endpoint", &["path", "url", "route"]),
 ];
 
@@ -173,7 +183,7 @@ impl Walk<'_> {
             "population.arrival.stages" | "population.arrival.ramp" => STAGE_KEYS,
             "timeline" | "timeline.do" => STEP_KEYS,
             "expect" => EXPECTATIONS,
-            "when" | "fault.delay" => RULE_KEYS,
+            "when" => RULE_KEYS,
             _ if is_percentile_limit(schema) => PERCENTILE_KEYS,
             _ => &[],
         };
@@ -188,10 +198,7 @@ impl Walk<'_> {
         if let Some(suggestion) = suggestion {
             // The term stands in for the required keys of its example.
             let is_in_example = |key: &&str| suggestion.to_string().contains(&format!("{key} = "));
-            let required = schema["required"].as_array().into_iter().flatten();
-            let missing = required
-                .filter_map(Value::as_str)
-                .filter(|key| table.value.get(*key).is_none());
+            let missing = missing_keys(table, schema);
             let missing = missing.filter(|key| is_percentile_limit(schema) || is_in_example(key));
             let paths: Vec<_> = missing.map(|key| path_of(table, key)).collect();
             self.advise_instead_of(&paths, &field.at_key(), "unknown key", suggestion);
@@ -227,11 +234,8 @@ impl Walk<'_> {
         }
     }
 
-    /// Provides an example for a known key whose value has the wrong shape, such as `latency = "p(95)<200"`.
-    pub(super) fn add_example(&mut self, table: &Node<'_>, field: &Field<'_>) {
-        if field.node.value.is_table() {
-            return;
-        }
+    /// Provides an example for a known key whose value has the wrong shape, such as `latency = "p(95)<200"`, or lacks a key.
+    pub(super) fn add_example(&mut self, table: &Node<'_>, field: &Field<'_>, schema: &Value) {
         let example = match (kind_of(table).as_str(), field.key) {
             ("expect", key) => find_term(EXPECTATIONS, key).map(|term| term.example),
             ("population.arrival", "ramp") => Some(r#"ramp = { over = "30s" }"#),
@@ -240,12 +244,28 @@ impl Walk<'_> {
             ("timeline.do", "revoke") => Some(r#"revoke = { share = "10%" }"#),
             _ => None,
         };
-        if let Some(example) = example {
-            self.findings
-                .examples
-                .insert(field.node.path.clone(), example.to_owned());
-        }
+        let Some(example) = example else {
+            return;
+        };
+        let node = &field.node;
+        let paths = if node.value.is_table() {
+            missing_keys(node, schema)
+                .map(|key| path_of(node, key))
+                .collect()
+        } else {
+            vec![node.path.clone()]
+        };
+        let examples = paths.into_iter().map(|path| (path, example.to_owned()));
+        self.findings.examples.extend(examples);
     }
+}
+
+/// The required keys that `table` lacks.
+fn missing_keys<'s>(table: &Node<'_>, schema: &'s Value) -> impl Iterator<Item = &'s str> {
+    let required = schema["required"].as_array().into_iter().flatten();
+    required
+        .filter_map(Value::as_str)
+        .filter(|key| table.value.get(*key).is_none())
 }
 
 /// Suggests `parent.key` if one of the `parents` has this key.
@@ -256,11 +276,10 @@ fn nested_key(key: &str, parents: &[(&str, &Value)]) -> Option<Suggestion> {
 }
 
 fn synonym(written: &str, keys: &[(&str, &Value)]) -> Option<Suggestion> {
-    let (meant, _) = SYNONYMS
-        .iter()
-        .find(|(_, words)| words.contains(&written))?;
-    let is_known = keys.iter().any(|(key, _)| key == meant);
-    is_known.then(|| Suggestion::DidYouMean((*meant).to_owned()))
+    let is_known = |meant: &str| keys.iter().any(|(key, _)| *key == meant);
+    let mut synonyms = SYNONYMS.iter();
+    let (meant, _) = synonyms.find(|(meant, words)| words.contains(&written) && is_known(meant))?;
+    Some(Suggestion::DidYouMean((*meant).to_owned()))
 }
 
 #[cfg(test)]

@@ -272,7 +272,28 @@ fn guesses_get_one_error_that_shows_the_working_form() {
             inject("fault = 503, toxicity = 0.5"),
             "probability = \"30%\"",
         ),
-        // MORE
+        (top("options = { vus = 10 }"), "population = [{"),
+        (expect("latency = { p95 = '<200ms' }"), "p95 = \"200ms\""),
+        (
+            expect("share = { endpoint = 'sync', at_least = '99%' }"),
+            "outcome = \"success\"",
+        ),
+        (
+            expect("sync_deficit.at_most = 2.5%"),
+            "write \"2.5%\", with the quotes",
+        ),
+        (
+            inject("fault = { type = 'timeout', timeout = 5000 }"),
+            "hang = \"before\"",
+        ),
+        (
+            inject("fault.delay = { min = '1s', max = '3s' }"),
+            "uniform = [\"100ms\", \"300ms\"]",
+        ),
+        (
+            inject("fault = 503, enabled = true"),
+            "lasts = \"until_cleared\"",
+        ),
     ];
     for (text, working_form) in guesses {
         let errors = errors(&text);
