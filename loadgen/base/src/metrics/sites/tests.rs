@@ -49,7 +49,7 @@ fn stops(scenario: &Scenario, orphan: SiteStatus) -> bool {
 fn run_stops_unless_the_scenario_provides_for_the_missing_site() {
     for expectations in [
         "{ enrolled = { exactly = 'all' } }",
-        "{ enrolled = { exactly = 'all' }, population = 'orphans' }",
+        "{ enrolled = { exactly = 'all', population = 'orphans' } }",
         "{ agents = { state = 'enrolled', at_least = 0.95 } }",
         "{ share = { endpoint = 'check-in', outcome = 'not_modified', at_least = 0.99 } }",
         "{ latency = { of = 'response', percentile = 99, at_most = '1s' } }",
@@ -64,8 +64,8 @@ fn run_stops_unless_the_scenario_provides_for_the_missing_site() {
     }
     for expectations in [
         "{ enrolled = { exactly = 9 } }",
-        "{ enrolled = { exactly = 0 }, population = 'orphans' }",
-        "{ enrolled = { exactly = 'all' }, population = 'known' }",
+        "{ enrolled = { exactly = 0, population = 'orphans' } }",
+        "{ enrolled = { exactly = 'all', population = 'known' } }",
         "{ agents = { state = 'enrolled', at_least = 0.9 } }",
         "{ agents = { state = 'backing_off', at_least = 0.1 } }",
         "{ share = { endpoint = 'check-in', outcome = 'not_modified', at_least = 0.5 } }",
