@@ -52,7 +52,7 @@ enum Command {
     },
     /// Print the public key of a key file for PBX_RELEASE_KEYS.
     PublicKey {
-        /// A private or public key in PEM.
+        /// A private or public key in PEM or DER.
         file: PathBuf,
     },
     /// Print an unsigned manifest for agent binaries, images and add-ons.

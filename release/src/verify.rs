@@ -29,7 +29,7 @@ use crate::{input, keys};
 pub(crate) struct Options {
     /// The signed manifest.
     file: PathBuf,
-    /// The one or two keys that the running agents trust, each in base64 or as a PEM file.
+    /// The one or two keys that the running agents trust, each in base64 or as a PEM or DER file.
     #[arg(
         long,
         visible_alias = "release-key",

@@ -205,7 +205,7 @@ pub struct RunOptions {
         env = "LOADGEN_IDENTITIES"
     )]
     pub identities: Option<PathBuf>,
-    /// Public keys that sign the portal's releases: one or two base64 lines, a PEM file, or a mock portal's ready line.
+    /// Public keys that sign the portal's releases: one or two base64 lines, a PEM or DER file, or a mock portal's ready line.
     /// Without them, agents reject every document.
     #[arg(
         long,

@@ -485,7 +485,7 @@ expect = [{ latency = { of = "response", endpoint = "sync", percentile = 100, at
     );
     dir.call(&["sim", "s.toml", "--out", "out"])
         .assert_verdict(0, "PASS");
-    let result = std::fs::read_to_string(dir.path("out/result.json")).unwrap();
+    let result = fs::read_to_string(dir.path("out/result.json")).unwrap();
     assert!(result.contains("23 h 0 min 1 s to 23 h 58 min 20 s"));
     assert!(!result.contains("not_recovered"));
 }
