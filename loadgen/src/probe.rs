@@ -137,6 +137,14 @@ fn print_findings(report: &Report) {
             .iter()
             .for_each(|line| print_line(&format!("{label:<9}{line}")));
     }
+    if !report.dialect_lines.is_empty() {
+        print_line(
+            "The portal's response names fields. Put these lines into a --dialect file, merged with any tables that it has:",
+        );
+        for line in &report.dialect_lines {
+            print_line(&format!("  {line}"));
+        }
+    }
     for step in &report.steps {
         let detail = step
             .detail

@@ -70,7 +70,13 @@ pub(crate) fn run(
     }
     let build = (*options.build).into();
     let populations = options.population;
-    let prepare =
-        move |scenario, options, _: &_| prepare_processes(scenario, options, build, &populations);
+    let prepare = move |scenario, options, external: &fleet::run::ExternalOptions| {
+        if external.client.dialect.is_some() {
+            return Err(fleet::run::NotStarted::Usage(vec![
+                "--dialect: a run with --command uses the default dialect; check such an agent with `loadgen conformance agent --dialect`".to_owned(),
+            ]));
+        }
+        prepare_processes(scenario, options, build, &populations)
+    };
     console::run::run_prepared_by(Box::new(prepare), mode, options.run, options.pace, frontend)
 }

@@ -392,6 +392,7 @@ pub fn read_dialect(path: &Path) -> Result<Dialect, String> {
     let file: DialectFile = toml::from_str(&text)
         .map_err(|error| at_line(error.span().map(|span| span.start), error.message()))?;
     Dialect::try_from(file)
+        .inspect(crate::secrets::add_dialect)
         .map_err(|error| at_line(key_offset(&text, error.key()), &error.to_string()))
 }
 

@@ -4,6 +4,7 @@
 //! the private keys. Each call is exactly one request, with no retries.
 
 use std::sync::Arc;
+use std::time::SystemTime;
 
 use agent_core::machine::{Call, KeyHandle, Machine, Stamp, Unreachable};
 use agent_core::port::Portal;
@@ -12,11 +13,13 @@ use http::header::{ACCEPT, CONTENT_TYPE};
 use http::{HeaderMap, HeaderName, HeaderValue, Method};
 use protocol::dialect::{Dialect, SignedRequest};
 use protocol::endpoint::Endpoint;
-use protocol::internal::HeaderValues;
+use protocol::id::{ClusterId, NodeName};
+use protocol::internal::{HeaderValues, RequestValues};
 use protocol::json::JsonError;
 use protocol::pbx::cache::{ReplyReader, RequestWriter};
 use protocol::pbx::call::{BrokenBody, Reply, Request, read_reply};
 use protocol::sign::Signature;
+use protocol::time::Timestamp;
 use record::Outcome;
 
 use crate::intercept::{Intercepted, Interceptor};
@@ -116,6 +119,15 @@ pub struct HttpPortal<S, M = ()> {
     signer: S,
     meter: M,
     caches: Option<(RequestWriter, ReplyReader)>,
+    /// Set only if the dialect can use it.
+    node: Option<Box<NodeNames>>,
+}
+
+/// The names that a dialect can put into a request.
+#[derive(Debug)]
+struct NodeNames {
+    cluster: ClusterId,
+    node: NodeName,
 }
 
 impl<S: Signer, M: Meter> HttpPortal<S, M> {
@@ -140,7 +152,57 @@ impl<S: Signer, M: Meter> HttpPortal<S, M> {
             signer,
             meter,
             caches: None,
+            node: None,
         }
+    }
+
+    /// Sets the values of a dialect's `{cluster_id}` and `{node_name}`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn for_node(mut self, cluster: &ClusterId, node: &NodeName) -> Self {
+        if self.dialect_headers.dialect().shapes_requests() {
+            self.node = Some(Box::new(NodeNames {
+                cluster: cluster.clone(),
+                node: node.clone(),
+            }));
+        }
+        self
+    }
+
+    /// The path with its query, and the body, as they are signed and sent.
+    fn encode(
+        &mut self,
+        request: &Request,
+        stamp: Option<&Stamp>,
+    ) -> Result<(String, Vec<u8>), Unreachable> {
+        let dialect = self.dialect_headers.dialect();
+        let endpoint = request.endpoint();
+        let body = match &mut self.caches {
+            Some((requests, _)) => requests.body(request),
+            None => request.body(),
+        };
+        if !dialect.shapes_requests() {
+            return Ok((
+                request.path(dialect),
+                dialect.request_to_wire(endpoint, body),
+            ));
+        }
+        if self.node.is_none() && dialect.names_node(endpoint) {
+            return Err(Unreachable {
+                why: "the dialect needs {cluster_id} or {node_name}, and this client has neither"
+                    .into(),
+            });
+        }
+        let values = RequestValues {
+            cluster_id: self.node.as_ref().map(|it| it.cluster.as_str()),
+            node_name: self.node.as_ref().map(|it| it.node.as_str()),
+            agent_id: stamp.map(|it| it.agent.as_str()),
+            time: Some(request_time(stamp)),
+        };
+        Ok((
+            dialect.request_target(&request.route(), &values),
+            dialect.request_body(endpoint, body, &values),
+        ))
     }
 
     /// Skips parsing a document, and serializing a report, that repeats the previous one. For load generators; a node's agent
@@ -189,13 +251,10 @@ where
         } = call;
         let endpoint = request.endpoint();
         self.meter.planned(endpoint, intended);
+        let (path, body) = self
+            .encode(&request, stamp.as_ref())
+            .inspect_err(|_| self.meter.dropped(endpoint))?;
         let dialect = &self.dialect_headers.0.dialect;
-        let path = request.path(dialect);
-        let body = match &mut self.caches {
-            Some((requests, _)) => requests.body(&request),
-            None => request.body(),
-        };
-        let body = dialect.request_to_wire(endpoint, body);
         let mut exchange = Exchange {
             method: method(&request),
             path: &path,
@@ -249,6 +308,18 @@ where
             }
         }
     }
+}
+
+/// The time of signing. An enrollment has none, and the agent does not know the portal's clock yet, so it gets this machine's time.
+fn request_time(stamp: Option<&Stamp>) -> Timestamp {
+    let seconds = match stamp {
+        Some(stamp) => stamp.at.0,
+        None => SystemTime::UNIX_EPOCH
+            .elapsed()
+            .unwrap_or_default()
+            .as_secs(),
+    };
+    Timestamp::from_unix_ms(seconds.saturating_mul(1000).try_into().unwrap_or(i64::MAX))
 }
 
 /// Names a redirect or a compressed body, which the parser reports only as a status or as invalid JSON.

@@ -77,6 +77,18 @@ pub(crate) fn add_header(name: &str, value: &str) {
     }
 }
 
+/// Registers the values that a dialect adds under a name such as `api_key`.
+#[doc(hidden)]
+pub fn add_dialect(dialect: &protocol::dialect::Dialect) {
+    for (keys, text) in dialect.added_strings() {
+        // A template such as `{node_name}` is no secret.
+        let is_placeholder = text.starts_with('{') && text.ends_with('}');
+        if !is_placeholder && keys.iter().any(|key| is_sensitive_name(key)) {
+            add_credential(&text.replace("{{", "{").replace("}}", "}"));
+        }
+    }
+}
+
 /// Registers the credentials in a URL.
 pub fn add_url(url: &str) {
     for value in recognize::in_url(url) {

@@ -1,5 +1,6 @@
 //! `pbx-agent run`: drives the agent on this node until it receives a signal (CMD-1).
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::pin::pin;
 use std::sync::Arc;
@@ -59,7 +60,9 @@ impl Clients {
 
 pub(crate) fn dialect_in(file: Option<&Path>) -> anyhow::Result<Dialect> {
     let dialect = file.map(read_dialect).transpose();
-    Ok(dialect.map_err(anyhow::Error::msg)?.unwrap_or_default())
+    let dialect = dialect.map_err(anyhow::Error::msg)?.unwrap_or_default();
+    // A node belongs to no population, so the file must have every label.
+    dialect.with_labels(&BTreeMap::new()).context("--dialect")
 }
 
 pub(crate) fn run(
@@ -136,6 +139,7 @@ async fn drive<'a>(
     let errors = Box::new(PortalErrors::of(&config));
     let world = World {
         portal: HttpPortal::new(&portal, dialect.headers, node.clone(), ())
+            .for_node(&config.agent.cluster_id, &config.agent.node_name)
             .intercepted_by(Some(errors)),
         host: Port(node.clone()),
         store: Port(node.clone()),

@@ -24,9 +24,11 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
+use protocol::dialect::{Dialect, Message};
 use protocol::endpoint::Endpoint;
 use protocol::id::{AgentId, ClusterId, Generation, NodeName, ReleaseVersion};
 use protocol::pbx::call::{Request, ResponseBody};
+use protocol::pbx::operation::OperationEvents;
 use protocol::pbx::release::Manifest;
 use record::Micros;
 use record::agents::AgentName;
@@ -45,7 +47,7 @@ pub use self::owners::{Owners, is_join_token, join_tokens};
 use self::queue::IdleSyncs;
 pub use self::removals::leftover;
 use self::reports::RecentReports;
-pub use self::reports::{SentReports, report_difference};
+pub use self::reports::{SentReports, report_as_sent, report_difference};
 pub use self::revocation::REVOCATION_SECONDS;
 pub use self::secrets::{DecryptedContent, Secrets, foreign_canary, unseal};
 pub use self::template::Template;
@@ -92,6 +94,8 @@ pub struct Checker {
     has_several_clusters: bool,
     /// Only the embedded portal loses data on purpose.
     is_external: bool,
+    /// A portal cannot have stored the fields that this omits.
+    dialect: Dialect,
     owners: Owners,
     /// By agent, a response to search for secrets once its own sealed values are known.
     unsearched: BTreeMap<usize, (Value, Option<Source>)>,
@@ -178,6 +182,24 @@ impl Checker {
         }
     }
 
+    /// Sets the dialect in which the agents send their requests.
+    pub fn use_dialect(&mut self, dialect: &Dialect) {
+        self.dialect = dialect.clone();
+    }
+
+    /// The events as the portal reads them, if the dialect omits some of their fields.
+    fn events_as_received(&self, events: &OperationEvents) -> Option<OperationEvents> {
+        if self
+            .dialect
+            .omitted_fields(Message::EventsRequest)
+            .is_empty()
+        {
+            return None;
+        }
+        let sent = serde_json::to_vec(events).ok()?;
+        serde_json::from_slice(&self.dialect.as_received(Message::EventsRequest, &sent)).ok()
+    }
+
     /// Sets the exchange that the following checks are about.
     pub(crate) fn set_source(&mut self, source: Option<Source>) {
         self.findings.source = source;
@@ -230,7 +252,7 @@ impl Checker {
     pub(crate) fn sent_reports(&self, agent: usize, id: &AgentId) -> Option<SentReports> {
         self.reports
             .get(agent)?
-            .finish(&self.agents[agent].name, id)
+            .finish(&self.agents[agent].name, id, &self.dialect)
     }
 
     /// What is wrong with the agent's latest document, if anything is known to be.
@@ -276,10 +298,12 @@ impl Checker {
             syncs.record_report(report.leader);
         }
         if let Request::Events { operation, body } = request {
+            let received = self.events_as_received(body);
+            let events = received.as_ref().unwrap_or(body);
             let history = &mut self.agents[agent];
             history
                 .operations
-                .record_events(&history.name, operation, body, self.now);
+                .record_events(&history.name, operation, events, self.now);
         }
     }
 

@@ -35,7 +35,7 @@ use fleet_base::panics::{self, PanicLog};
 use fleet_base::plan::{NotStarted, preflight_failed};
 use fleet_base::process::command::BuildOptions;
 use futures_util::future::BoxFuture;
-use protocol::dialect::Dialect;
+use protocol::dialect::{Dialect, Message};
 use record::result::Protocol;
 use tokio::runtime::Runtime;
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
@@ -177,6 +177,7 @@ impl AgentSuite {
         options: &SuiteOptions,
         cases: &[&'static AgentCase],
     ) -> Result<Self, NotStarted> {
+        check_omissions(&options.dialect)?;
         let build = Arc::new(build.load(options.protocol)?);
         let files = fleet_base::usage::raise_files_limit();
         let panics = PanicLog::default();
@@ -222,4 +223,26 @@ impl AgentSuite {
     pub fn panics(&self) -> Vec<record::internal::Panic> {
         self.panics.redacted()
     }
+}
+
+/// The fields that no check of an agent reads.
+const UNCHECKED_FIELDS: [&str; 4] = ["problems", "boot.entry", "k3s.version", "events[].log_tail"];
+
+/// The checks would read a substitute for an omitted field, and blame the agent for it.
+fn check_omissions(dialect: &Dialect) -> Result<(), NotStarted> {
+    let omitted = Message::ALL
+        .iter()
+        .flat_map(|it| dialect.omitted_fields(*it));
+    let needed: Vec<&str> = omitted
+        .map(String::as_str)
+        .filter(|it| !UNCHECKED_FIELDS.contains(it))
+        .collect();
+    if needed.is_empty() {
+        return Ok(());
+    }
+    Err(NotStarted::Usage(vec![format!(
+        "--dialect: the checks of an agent need fields that the dialect omits: {}; for this check, give the agent and loadgen a \
+         dialect that sends them",
+        needed.join(", ")
+    )]))
 }

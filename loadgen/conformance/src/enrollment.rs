@@ -1,5 +1,6 @@
 //! Cases for enrollment and tokens.
 
+use protocol::dialect::Message;
 use protocol::endpoint::Endpoint;
 use protocol::hash::Sha256Hex;
 use serde_json::{Value, json};
@@ -76,6 +77,9 @@ pub(super) const CASES: &[Case] = &[
             let mut other = agent.with_other_keys().node.enrollment();
             other["server_id"] = json!(other["server_id"].as_u64().map(|id| id ^ 1));
             for field in ["signing_key", "sealing_key", "server_id"] {
+                if portal.dialect.omits(Message::EnrollRequest, field) {
+                    continue;
+                }
                 let mut body = agent.node.enrollment();
                 body[field] = other[field].clone();
                 token_rejected(&portal.send(&Request::post("/enroll", body))?)?;
@@ -103,6 +107,7 @@ pub(super) const CASES: &[Case] = &[
         rule: "ENR-4",
         summary: "another boot image is rejected",
         check: |portal| {
+            portal.needs_field(Message::EnrollRequest, "boot_image_sha256")?;
             let node = portal.node()?;
             node.token
                 .boot_image_sha256
@@ -165,6 +170,7 @@ pub(super) const WEAK_KEY: &str = "AQAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA="
 
 /// Enrolls with a fresh token and one changed field.
 fn enroll_with_field(portal: &mut Session, field: &str, value: Value) -> Check<Response> {
+    portal.needs_field(Message::EnrollRequest, field)?;
     portal.agent()?;
     let mut body = portal.node()?.enrollment();
     body[field] = value;

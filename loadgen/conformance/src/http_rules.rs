@@ -1,5 +1,6 @@
 //! Cases for size limits, JSON and error responses.
 
+use protocol::dialect::Message;
 use protocol::id::ReleaseVersion;
 use serde::Deserialize as _;
 
@@ -109,6 +110,7 @@ pub(super) const CASES: &[Case] = &[
         rule: "KEY-2",
         summary: "duplicate fields get 400",
         check: |portal| {
+            portal.needs_field(Message::SyncRequest, "leader")?;
             send_altered_sync(portal, |it| it.body.insert_str(1, r#""leader":false,"#))?
                 .error(400, "invalid_request")
         },
@@ -143,6 +145,7 @@ pub(super) const CASES: &[Case] = &[
         rule: "SIGN-6",
         summary: "an old protocol version gets 426 with a release",
         check: |portal| {
+            portal.needs_field(Message::SyncRequest, "protocol")?;
             let response = send_altered_sync(portal, |it| {
                 it.body = it.body.replace(r#""protocol":1"#, r#""protocol":0"#);
             })?;

@@ -4,6 +4,7 @@ use agent_drive::RawResponse;
 use fleet_base::content::{Secrets, unseal};
 use fleet_base::evidence::error_text;
 use http::Method;
+use portal_core::control::TokenLine;
 use protocol::dialect::{Dialect, Message};
 use protocol::endpoint::{Endpoint, Route, route};
 use protocol::hash::Sha256Hex;
@@ -11,6 +12,7 @@ use protocol::internal::{HeaderField, SignatureExtras};
 use protocol::pbx::call::{Reply, read_reply};
 use protocol::seal::{Sealed, SealingSecretKey};
 use protocol::sign::SigningKey;
+use protocol::time::Timestamp;
 use serde::Deserialize as _;
 use serde_json::Value;
 
@@ -81,6 +83,35 @@ pub(super) fn canonical_route(path: &str) -> Option<Route> {
         .find_map(|method| route(&dialect, method, &path).ok())
 }
 
+/// The values of a dialect's placeholders. They stay the same when a case changes the headers of a signed request.
+#[derive(Clone, Default)]
+pub(super) struct Sender {
+    pub(super) cluster_id: Option<String>,
+    pub(super) node_name: Option<String>,
+    pub(super) agent_id: Option<String>,
+    pub(super) time: Option<Timestamp>,
+}
+
+impl Sender {
+    /// The node that the canonical body of an enrollment names.
+    pub(super) fn of_enrollment(body: &str) -> Self {
+        let body: Value = serde_json::from_str(body).unwrap_or_default();
+        Self {
+            cluster_id: body["cluster_id"].as_str().map(str::to_owned),
+            node_name: body["node_name"].as_str().map(str::to_owned),
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn of_token(token: &TokenLine) -> Self {
+        Self {
+            cluster_id: Some(token.cluster_id.to_string()),
+            node_name: Some(token.node_name.to_string()),
+            ..Self::default()
+        }
+    }
+}
+
 /// A request in canonical form. The session translates it into the portal's dialect.
 #[derive(Clone)]
 pub(super) struct Request {
@@ -96,6 +127,7 @@ pub(super) struct Request {
     pub(super) timestamp: Option<String>,
     pub(super) signatures: Vec<String>,
     pub(super) extras: SignatureExtras,
+    pub(super) sender: Sender,
     /// A signature header that is sent twice.
     pub(super) repeated_header: Option<HeaderField>,
     /// Whether 409 `conflict` is the final response. Otherwise it asks for a retry (ENR-9).
@@ -104,11 +136,18 @@ pub(super) struct Request {
 
 impl Request {
     pub(super) fn post(path: &str, body: impl ToString) -> Self {
+        let body = body.to_string();
+        let message = canonical_route(path).and_then(|it| Message::request(it.endpoint));
         Self {
             method: Method::POST,
             path: path.to_owned(),
-            body: body.to_string(),
-            message: canonical_route(path).and_then(|it| Message::request(it.endpoint)),
+            sender: if message == Some(Message::EnrollRequest) {
+                Sender::of_enrollment(&body)
+            } else {
+                Sender::default()
+            },
+            body,
+            message,
             content_type: "application/json",
             agent_id: None,
             timestamp: None,
@@ -117,6 +156,20 @@ impl Request {
             repeated_header: None,
             provokes_conflict: false,
         }
+    }
+
+    pub(super) fn sent_by(self, token: &TokenLine) -> Self {
+        Self {
+            sender: Sender::of_token(token),
+            ..self
+        }
+    }
+
+    /// The request with a time for a dialect's `{time}`, which a signed request already has.
+    pub(super) fn dated(&self, now: Timestamp) -> Self {
+        let mut request = self.clone();
+        request.sender.time.get_or_insert(now);
+        request
     }
 
     pub(super) fn get(path: &str) -> Self {

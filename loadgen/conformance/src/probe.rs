@@ -1,9 +1,11 @@
 //! Takes one agent through enroll, sync and manifest, and finds the dialect that the portal accepts.
 //!
 //! This module sends the requests. `variants` lists the request formats to try, `responses` parses
-//! the responses, and `mask` redacts the output. Only the enrollment changes settings that all
+//! the responses, `complaints` and `advice` interpret rejected fields, and `mask` redacts the output. Only the enrollment changes settings that all
 //! messages share, so a later step cannot invalidate an earlier one.
 
+mod advice;
+mod complaints;
 mod mask;
 mod report;
 mod responses;
@@ -11,6 +13,7 @@ mod settings;
 mod variants;
 
 use agent_drive::RawResponse;
+use agent_drive::secrets::redact_known;
 use fleet_base::plan::NotStarted;
 use fleet_base::setup::options::{ExternalOptions, Options};
 use protocol::dialect::{Dialect, Message};
@@ -19,6 +22,7 @@ use protocol::time::UnixSeconds;
 use record::timeline::Capability;
 use serde_json::{Value, json};
 
+use self::advice::Advice;
 use self::mask::Mask;
 pub use self::report::{Report, Status, Step};
 use self::responses::Response;
@@ -35,6 +39,8 @@ pub struct Probe {
     requests: usize,
     notes: Vec<String>,
     unmapped: Vec<String>,
+    /// What the rejection of a step says about its fields.
+    advice: Option<Advice>,
 }
 
 impl Probe {
@@ -55,6 +61,7 @@ impl Probe {
             requests: 0,
             notes: Vec::new(),
             unmapped: Vec::new(),
+            advice: None,
         })
     }
 
@@ -101,6 +108,11 @@ impl Probe {
             });
         let detected = Settings::of(&self.session.dialect);
         let differences = detected.differences(&configured);
+        let dialect_lines = self
+            .advice
+            .as_ref()
+            .map(|it| it.lines(&configured.dialect()))
+            .unwrap_or_default();
         Report {
             steps: steps.collect(),
             requests: self.requests,
@@ -108,6 +120,7 @@ impl Probe {
             differences: differences.iter().map(|it| self.mask.own(it)).collect(),
             unmapped: self.unmapped.iter().map(|it| self.mask.text(it)).collect(),
             notes: self.notes,
+            dialect_lines: dialect_lines.iter().map(|it| redact_known(it)).collect(),
         }
     }
 
@@ -221,12 +234,13 @@ impl Probe {
     ) -> Check<RawResponse> {
         let before = self.session.dialect.clone();
         let mut rejections = Vec::new();
+        let mut all_advice = Vec::new();
         for dialect in dialects {
             let changes = Settings::of(&dialect)
                 .changes(&Settings::of(&before))
                 .join(", ");
             self.session.dialect = dialect;
-            let request = build(&mut self.session);
+            let request = build(&mut self.session).dated(self.session.now());
             let sent = self.exchange(endpoint, &changes, &request);
             let dialect = std::mem::replace(&mut self.session.dialect, before.clone());
             let raw = sent?;
@@ -235,13 +249,23 @@ impl Probe {
                 return Ok(raw);
             }
             let rejection = variants::Rejection::new(&dialect, &raw, changes);
-            let is_final = rejection.is_final();
+            let body = wire::body(&dialect, &request);
+            let advice = Advice::new(endpoint, &dialect, &body, raw.status, &raw.body);
+            // The variants of a signed request differ only in the signature, which cannot supply a field.
+            let is_final =
+                rejection.is_final() || (endpoint != Endpoint::Enroll && !advice.is_empty());
+            all_advice.push(advice);
             rejections.push(rejection);
             if is_final {
                 break;
             }
         }
-        Err(variants::explain(endpoint, &rejections))
+        self.advice = Advice::best(all_advice);
+        Err(variants::explain(
+            endpoint,
+            &rejections,
+            self.advice.is_some(),
+        ))
     }
 
     /// Sends a request, and prints it and its response.

@@ -19,7 +19,7 @@ use fleet_base::targets::control::ControlResult;
 use fleet_base::targets::external::calls::ControlClient;
 use fleet_base::targets::external::request_ids::RequestIds;
 use portal_core::control::TokenLine;
-use protocol::dialect::Dialect;
+use protocol::dialect::{Dialect, Message};
 use protocol::hash::Sha256Hex;
 use protocol::id::AgentId;
 use protocol::time::{Timestamp, UnixSeconds};
@@ -37,7 +37,7 @@ use self::delivery::Availability;
 use self::pacer::Pacer;
 use super::exchanges::ExchangeLog;
 use super::locked::Locked;
-use super::message::{Keys, Request, Response};
+use super::message::{Keys, Request, Response, Sender};
 use super::model::{Coverage, ModelOptions, ModelState};
 use super::{Case, CaseOutcome, Check, Finding, Reproduction, failed, precondition, untested};
 
@@ -88,7 +88,7 @@ pub struct Session {
     pub(super) differences: Vec<(Finding, ExchangeLog, Reproduction)>,
     request_ids: Option<RequestIds>,
     /// The node and cluster of each agent ID.
-    names: Locked<BTreeMap<String, String>>,
+    names: Locked<BTreeMap<String, Sender>>,
     pub(super) model: ModelState,
     pub(super) max_lag: Duration,
     /// The number of sequences so far.
@@ -186,6 +186,10 @@ impl Session {
                 ])
             })?;
         let mut target = ValidatedTarget::validate(portal, options, external, &scenario)?;
+        // The check's agents belong to no population of the user's, so the file must have every label.
+        let dialect = target.client.dialect().with_labels(&BTreeMap::new());
+        let dialect =
+            dialect.map_err(|error| NotStarted::Usage(vec![format!("--dialect: {error}")]))?;
         let runtime = Builder::new_current_thread()
             .enable_all()
             .build()
@@ -194,7 +198,7 @@ impl Session {
             runtime.block_on(target.probe(&scenario, options.reach_within))?;
         let run_id = run_id();
         Ok(Self {
-            dialect: target.client.dialect().clone(),
+            dialect,
             release_keys: target
                 .address
                 .release_keys()
@@ -361,8 +365,9 @@ impl Session {
     }
 
     pub(super) fn name_agent(&self, id: &AgentId, token: &TokenLine) {
-        let name = format!("{} of cluster {}", token.node_name, token.cluster_id);
-        self.names.lock().insert(id.to_string(), name);
+        self.names
+            .lock()
+            .insert(id.to_string(), Sender::of_token(token));
     }
 
     pub(super) fn block_on<T>(&self, future: impl Future<Output = T>) -> T {
@@ -415,6 +420,14 @@ impl Session {
         self.unavailable
             .get(&capability)
             .map_or(Ok(()), |remedy| Err(untested(remedy)))
+    }
+
+    /// A case that changes a field has no effect if the field is not sent.
+    pub(super) fn needs_field(&self, message: Message, field: &str) -> Check {
+        if self.dialect.omits(message, field) {
+            return Err(untested(format!("needs {field}, which the dialect omits")));
+        }
+        Ok(())
     }
 
     /// Makes one call to the control adapter.
@@ -565,11 +578,15 @@ impl Session {
 
     /// Signs with a clock that is `skew` seconds ahead.
     pub(super) fn sign(&self, agent: &Agent, request: Request, skew: i64) -> Request {
+        let request = request.sent_by(&agent.node.token);
         self.sign_as(agent.id.as_str(), agent.node.keys, request, skew)
     }
 
     /// A repeated request gets the next second, so that it is not a replay.
-    pub(super) fn sign_as(&self, id: &str, keys: Keys, request: Request, skew: i64) -> Request {
+    pub(super) fn sign_as(&self, id: &str, keys: Keys, mut request: Request, skew: i64) -> Request {
+        if let Some(sender) = self.names.lock().get(id) {
+            request.sender = sender.clone();
+        }
         let at = UnixSeconds((self.now().unix_seconds() + skew).unsigned_abs());
         let signed = wire::sign(&self.dialect, request, id, keys, at);
         if self.signatures.lock().insert(signed.signatures.concat()) {

@@ -287,7 +287,7 @@ fn probe_skew(portal: &mut Session, skew: i64) -> Check<Option<Check>> {
     let started = Instant::now();
     let before = time(&portal.sync(&agent)?)
         .map_err(|_| untested("the sync response has no portal_time"))?;
-    let request = Request::post("/sync", portal.report(&agent));
+    let request = Request::post("/sync", portal.report(&agent)).sent_by(&agent.node.token);
     let at = UnixSeconds((before + skew).unsigned_abs());
     let response = portal.send(&wire::sign(
         &portal.dialect,

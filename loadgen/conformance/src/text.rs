@@ -1,6 +1,6 @@
 //! The case for awkward but valid text in reports, which needs no adapter.
 
-use fleet_base::content::report_difference;
+use fleet_base::content::{report_as_sent, report_difference};
 use serde_json::json;
 
 use super::Basis::Project;
@@ -36,6 +36,7 @@ fn report_text(portal: &mut Session) -> Check {
     if !portal.has_control() {
         return Ok(());
     }
+    let report = report_as_sent(&portal.dialect, &report);
     let compare = |portal: &mut Session| {
         let stored =
             portal.control(async |it| it.last_reports([&agent.id].into_iter()).await.remove(0))?;

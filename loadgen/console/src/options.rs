@@ -335,7 +335,7 @@ pub struct ExternalArgs {
     #[arg(long, value_name = "IP", requires = "target", env = "LOADGEN_SOURCE_ADDRESS", help_heading = EXTERNAL, value_delimiter = ',')]
     source_address: Vec<IpAddr>,
     /// TOML file that describes how the portal's wire format differs from the default (docs/dialect.md).
-    #[arg(long, value_name = "FILE", requires = "portal", env = "LOADGEN_DIALECT", help_heading = EXTERNAL)]
+    #[arg(long, value_name = "FILE", env = "LOADGEN_DIALECT", help_heading = EXTERNAL)]
     dialect: Option<PathBuf>,
     /// TOML file with expected failures and shared secrets, each with a reason (docs/declarations.md).
     #[arg(long, value_name = "FILE", env = "LOADGEN_DECLARATIONS", help_heading = EXTERNAL)]

@@ -418,6 +418,7 @@ async fn run_boots(
                     recorder.clone(),
                 )
                 .with_reply_cache()
+                .for_node(&spec.cluster, &spec.node)
                 .intercepted_by(context.interceptor(
                     external,
                     spec,

@@ -8,11 +8,12 @@ use fleet_base::plan::population::split;
 use fleet_base::plan::preflight::{ResourcePlan, SHARDS_MAX};
 use fleet_base::plan::{NotStarted, preflight_failed};
 use fleet_base::setup::external::{ConnectedTarget, ValidatedTarget};
-use fleet_base::targets::embedded::{EmbeddedPortal, MakeTokens, PortalSetup};
+use fleet_base::targets::embedded::{EmbeddedPortal, MakeTokens, PortalLaunch, PortalSetup};
 use fleet_base::timeline::interpreter::Interpreter;
 use fleet_base::timeline::selection::Selection;
 use fleet_base::worker::{Program, Service, WorkerHandle, WorkerProcess};
 use portal_core::control::TokenLine;
+use protocol::dialect::Dialect;
 use record::result::{IndexRange, Protocol};
 use record::shard::ShardId;
 use scenario::internal::Scenario;
@@ -20,7 +21,7 @@ use tokio::sync::Mutex;
 
 use super::backend::External;
 use super::shard::setup::Setup;
-use super::shard::{Roster, Shard, ShareSecrets, TargetAddress, UseExternal};
+use super::shard::{Roster, Shard, ShareSecrets, TargetAddress, UseDialect, UseExternal};
 use super::shard_handle::{ShardHandle, Target};
 use super::shared_worker::SharedWorker;
 
@@ -50,6 +51,7 @@ impl Assembly<'_> {
     /// Builds shards that each have their own embedded portal.
     pub(super) async fn with_portals(
         self,
+        dialect: &Dialect,
         messages: &mut Vec<String>,
         processes: Option<&dyn ProcessSetup>,
     ) -> Result<Vec<ShardHandle>, NotStarted> {
@@ -64,12 +66,17 @@ impl Assembly<'_> {
                     self.global_shard_number(number),
                 )
             };
-            let mut settings = setup.settings();
+            let launch = PortalLaunch {
+                setup,
+                dialect: dialect.clone(),
+            };
+            let mut settings = launch.settings();
             if let Some(processes) = processes {
                 processes.configure(&mut settings);
             }
-            let start = async |setup| EmbeddedPortal::start(setup, settings).await;
-            let (portal, ready) = self.start_worker(number, setup, start).await?;
+            let start =
+                async |launch: PortalLaunch| EmbeddedPortal::start(launch.setup, settings).await;
+            let (portal, ready) = self.start_worker(number, launch, start).await?;
             messages.push(format!("portal: embedded, {}", ready.base_url));
             messages.push(format!(
                 "to clear its faults: mock-portal fault clear --lab-url {}",
@@ -100,8 +107,10 @@ impl Assembly<'_> {
                     tokens,
                 });
             }
+            // The agents add the dialect's base path themselves.
+            let root = ready.base_url.strip_suffix(dialect.base_path());
             let address = TargetAddress {
-                url: ready.base_url,
+                url: root.unwrap_or(&ready.base_url).to_owned(),
                 is_manager: false,
                 ca_pem: Some(ready.ca_pem),
                 release_keys: ready.release_keys,
@@ -111,6 +120,10 @@ impl Assembly<'_> {
             let mut shard = self
                 .build_shard(number, address, rosters, None, target)
                 .await?;
+            if *dialect != Dialect::default() {
+                let command = UseDialect(dialect.clone());
+                shard.agents.send(command).await.map_err(preflight_failed)?;
+            }
             if let (Some(processes), Some(agents), Target::Embedded(portal)) =
                 (processes, shard.agents.in_process(), &mut shard.target)
                 && let Some(portal) = portal.in_process()

@@ -14,6 +14,7 @@ use fleet_base::plan::preflight::{
 use fleet_base::timeline::interpreter::initial_actions;
 use fleet_base::usage::{self, ThreadGroup, check_thread_capacity, runtime_threads};
 use fleet_base::worker::WorkerLost;
+use protocol::dialect::Dialect;
 use protocol::endpoint::Endpoint;
 use record::Micros;
 use record::result::Protocol;
@@ -160,7 +161,9 @@ fn run_trial(scenario: Scenario, with_portal: bool) -> Result<Costs, TrialError>
         resources: ResourcePlan::default(),
     };
     runtime.block_on(async {
-        let shards = assembly.with_portals(&mut Vec::new(), None).await;
+        let shards = assembly
+            .with_portals(&Dialect::default(), &mut Vec::new(), None)
+            .await;
         let mut shards = shards.map_err(
             |(NotStarted::Usage(errors) | NotStarted::Preflight(errors))| {
                 TrialError::NotStarted(errors)

@@ -16,8 +16,10 @@ use agent_drive::SystemClock;
 use fleet_base::plan::population::split;
 use fleet_base::plan::preflight::{AGENTS_PER_SHARD, Requirements};
 use fleet_base::plan::preflight_failed;
+use fleet_base::setup::dialect::embedded_dialect;
 use fleet_base::setup::external::{PortableTarget, ValidatedTarget};
 use portal_core::control::TokenLine;
+use protocol::dialect::Dialect;
 use protocol::time::Timestamp;
 use record::internal::RunResult;
 use record::result::{IndexRange, Protocol};
@@ -56,6 +58,9 @@ pub struct Assignment {
     #[serde(default)]
     tempo: Option<Tempo>,
     target: Option<PortableTarget>,
+    /// The dialect of the embedded portal.
+    #[serde(default)]
+    dialect: Dialect,
     #[serde(default)]
     goal: Goal,
     #[serde(default)]
@@ -109,6 +114,7 @@ pub fn assign_shards(
     count: u64,
 ) -> Result<Vec<Assignment>, NotStarted> {
     let target = ValidatedTarget::from_options(options, external, scenario)?;
+    let dialect = embedded_dialect(options, external, scenario)?;
     let tokens = divide(scenario, target.as_ref(), count)?;
     let assignments = (0..).zip(tokens).map(|(index, tokens)| {
         let requirements = Requirements {
@@ -126,6 +132,7 @@ pub fn assign_shards(
             overrides: scenario.adjustments(),
             tempo: scenario.tempo_override(),
             target: target.as_ref().map(|it| it.pack(tokens)),
+            dialect: dialect.clone(),
             goal: Goal::Run,
             declarations: scenario.declarations.clone(),
             skips_memory_check: scenario.skips_memory_check,
@@ -183,7 +190,7 @@ impl Assignment {
         });
         let target = self.target.map(PortableTarget::unpack).transpose();
         let target = target.map_err(preflight_failed)?;
-        let mut shard = PreparedShard::new(scenario, options, target, self.id)?;
+        let mut shard = PreparedShard::new(scenario, options, target, &self.dialect, self.id)?;
         shard.goal = self.goal;
         shard.prepared = match (plan, self.goal) {
             // The exchange carries the events.
@@ -215,7 +222,8 @@ pub fn prepare_independent_shard(
     if let Some(target) = &mut target {
         target.tokens = tokens.swap_remove(id.index as usize);
     }
-    PreparedShard::new(scenario, options, target, id)
+    let dialect = embedded_dialect(&options, external, &scenario)?;
+    PreparedShard::new(scenario, options, target, &dialect, id)
 }
 
 /// The target's tokens, by shard.
@@ -265,11 +273,12 @@ impl PreparedShard {
         scenario: Scenario,
         options: Options,
         target: Option<ValidatedTarget>,
+        dialect: &Dialect,
         id: ShardId,
     ) -> Result<Self, NotStarted> {
         let ranges = split(&scenario.populations, id.index, id.count);
         Ok(Self {
-            prepared: prepare_part(scenario, options, target, id, None)?,
+            prepared: prepare_part(scenario, options, target, dialect, id, None)?,
             id,
             agents: ranges.iter().map(|it| it.count).sum(),
             goal: Goal::Run,

@@ -19,6 +19,7 @@ use fleet_base::setup::options::Options;
 use fleet_base::targets::embedded::EmbeddedPortal;
 use mock_portal::internal::kubernetes::Kubernetes;
 use portal_core::Settings;
+use protocol::dialect::Dialect;
 use protocol::id::EnrollmentToken;
 use record::result::Protocol;
 use record::shard::ShardId;
@@ -39,7 +40,14 @@ pub fn prepare(
     options.shards = None;
     let storage = Storage::redirect(&mut scenario).map_err(preflight_failed)?;
     let setup = Setup { build, storage };
-    let mut run = prepare_part(scenario, options, None, ShardId::WHOLE, Some(&setup))?;
+    let mut run = prepare_part(
+        scenario,
+        options,
+        None,
+        &Dialect::default(),
+        ShardId::WHOLE,
+        Some(&setup),
+    )?;
     run.prepend_messages(messages);
     Ok(run)
 }

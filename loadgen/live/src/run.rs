@@ -15,9 +15,11 @@ use fleet_base::plan::population::split;
 use fleet_base::plan::preflight::{self, Requirements, Split, fit_scenario, fit_with_cpu};
 use fleet_base::plan::preflight_failed;
 use fleet_base::plan::secrets::canaries;
+use fleet_base::setup::dialect::embedded_dialect;
 use fleet_base::setup::external::ValidatedTarget;
 use fleet_base::setup::host_addresses::ManagerAccess;
 use fleet_base::usage::{ThreadGroup, check_thread_capacity, has_loopback_range, runtime_threads};
+use protocol::dialect::Dialect;
 use record::exposition::Exposition;
 use record::internal::{Dashboard, ProgressPeriod, RunResult};
 use record::shard::ShardId;
@@ -69,14 +71,16 @@ pub fn prepare_run(
     external: &ExternalOptions,
 ) -> Result<PreparedRun, NotStarted> {
     let target = ValidatedTarget::from_options(&options, external, &scenario)?;
-    prepare_part(scenario, options, target, ShardId::WHOLE, None)
+    let dialect = embedded_dialect(&options, external, &scenario)?;
+    prepare_part(scenario, options, target, &dialect, ShardId::WHOLE, None)
 }
 
-/// Prepares the agents that belong to `part` of the fleet.
+/// Prepares the agents that belong to `part` of the fleet. Without a `target`, they use `dialect` with an embedded portal.
 pub(super) fn prepare_part(
     scenario: Scenario,
     options: Options,
     target: Option<ValidatedTarget>,
+    dialect: &Dialect,
     part: ShardId,
     processes: Option<&dyn ProcessSetup>,
 ) -> Result<PreparedRun, NotStarted> {
@@ -149,7 +153,7 @@ pub(super) fn prepare_part(
         None => {
             messages.extend(scenario.skips(&Unavailable::new()).notices());
             (
-                runtime.block_on(assembly.with_portals(&mut messages, processes))?,
+                runtime.block_on(assembly.with_portals(dialect, &mut messages, processes))?,
                 Unavailable::new(),
             )
         }

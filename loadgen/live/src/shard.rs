@@ -5,6 +5,7 @@
 
 mod capacity;
 mod content;
+mod dialect;
 mod evidence;
 mod external;
 mod lifecycle;
@@ -42,6 +43,8 @@ use tokio::task::JoinSet;
 
 pub use self::capacity::{CloseWindow, OpenWindow, Resize, StartPaused, UnfinishedRequests};
 pub(super) use self::content::{CollectContent, ConfirmRevocation, ExpectContent};
+#[doc(hidden)]
+pub use self::dialect::UseDialect;
 pub(super) use self::evidence::{CollectExchanges, FailedChecks, ShareSecrets};
 pub use self::external::{UpdateRelay, UseExternal};
 pub(super) use self::lifecycle::Drain;
@@ -81,6 +84,7 @@ pub struct Shard {
     address: TargetAddress,
     /// Present if the target is external.
     external: Option<Arc<Interception>>,
+    dialect: Dialect,
     /// Its clusters, by population.
     clusters: Vec<Vec<ClusterServers>>,
     collectors: Vec<Arc<Mutex<MetricsCollector>>>,
@@ -172,6 +176,7 @@ impl Shard {
             collectors: Vec::new(),
             clusters: Vec::new(),
             external: None,
+            dialect: Dialect::default(),
             address: setup.portal.clone(),
             slots: Vec::new(),
             pending: Vec::new(),
@@ -293,11 +298,7 @@ impl Shard {
                         _ => self.transport.clone(),
                     }
                     .with_client(self.scenario.client_of(population)),
-                    spoken: self
-                        .external
-                        .as_ref()
-                        .map(|it| it.dialect_headers.clone())
-                        .unwrap_or_default(),
+                    spoken: self.dialect_headers_for(population),
                     api_key: self.address.api_key.clone(),
                     clock: self.clock,
                     shelf: manifest_cache.clone(),
@@ -364,6 +365,7 @@ worker_commands! {
         OnTheirWay,
         Report,
         UseExternal,
+        UseDialect,
         ShareSecrets,
         UpdateRelay,
         ExpectRevocation,

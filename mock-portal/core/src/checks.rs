@@ -11,7 +11,7 @@ use std::sync::Arc;
 use protocol::dialect::Dialect;
 use protocol::endpoint::{Endpoint, Route, RouteError, route};
 use protocol::id::AgentId;
-use protocol::internal::{HeaderField, SignatureExtras};
+use protocol::internal::{HeaderField, RequestMismatch, RequestValues, SignatureExtras};
 use protocol::json::{JsonError, nuls, parse, scan};
 use protocol::limits::{BODY_BYTES_MAX, CLOCK_SKEW_SECONDS_MAX};
 use protocol::mutant;
@@ -32,6 +32,8 @@ use crate::state::{Change, Transaction};
 /// A request with a known route, an acceptable body size and the right content type.
 pub(crate) struct RoutedRequest<'a> {
     pub(crate) route: Route,
+    /// The path and query.
+    pub(crate) target: &'a str,
     pub(crate) body: &'a [u8],
 }
 
@@ -85,7 +87,11 @@ pub(crate) fn check_route<'a>(
     if request.method == "POST" {
         check_content_type(request).map_err(|rejection| (endpoint, rejection))?;
     }
-    Ok(RoutedRequest { route, body })
+    Ok(RoutedRequest {
+        route,
+        target: request.target,
+        body,
+    })
 }
 
 /// Requires exactly one `Content-Type` of `application/json`, with no parameter except
@@ -396,7 +402,7 @@ pub(crate) enum BodyError {
     ProtocolTooOld(Box<Rejection>),
 }
 
-/// Parses the body. Rejects a query or invalid JSON syntax (400), then an old `protocol` (426),
+/// Parses the body. Rejects an unexpected query or invalid JSON syntax (400), then an old `protocol` (426),
 /// then a wrong shape (400). Sync reports are parsed by `parse_report`.
 pub(crate) fn parse_body(
     routed: &RoutedRequest<'_>,
@@ -412,12 +418,11 @@ pub(crate) fn parse_body(
         ))
     };
     let route = &routed.route;
-    if route.has_query {
-        return Err(invalid(
-            "SIGN-2",
-            "a path without a query",
-            "one with a query".to_owned(),
-        ));
+    if route.has_query || settings.dialect.shapes_requests() {
+        settings
+            .dialect
+            .check_target(route.endpoint, routed.target, &RequestValues::default())
+            .map_err(|mismatch| BodyError::of_mismatch("SIGN-2", mismatch))?;
     }
     if let (Endpoint::Manifest, Some(release)) = (route.endpoint, &route.release) {
         if !routed.body.is_empty() {
@@ -515,6 +520,15 @@ fn protocol_too_old(minimum_protocol: u32) -> Box<Rejection> {
 }
 
 impl BodyError {
+    pub(crate) fn of_mismatch(rule: &'static str, mismatch: RequestMismatch) -> Self {
+        Self::Rejected(Rejection::new(
+            ProblemCode::InvalidRequest,
+            rule,
+            mismatch.expected,
+            mismatch.received,
+        ))
+    }
+
     /// Converts the error to a rejection. For a 426, `release` supplies the release to upgrade to.
     pub(crate) fn into_rejection(
         self,

@@ -35,6 +35,7 @@ use protocol::dialect::{Dialect, Message};
 use protocol::endpoint::{self, Endpoint};
 use protocol::id::{AgentId, AgentVersion, ReleaseVersion};
 use protocol::pbx::call::Request;
+use protocol::pbx::enroll::EnrollRequest;
 use protocol::problem::{Problem, ProblemCode};
 use protocol::time::Timestamp;
 use scenario::fault::kind::{Cut, Operation, Problem as ProblemFault, Redirect, Snapshot};
@@ -88,7 +89,9 @@ impl Portal {
         let dialect = &self.settings().dialect;
         let route = endpoint::route(dialect, request.method, request.target).ok();
         let endpoint = route.map(|route| route.endpoint);
-        let sender = Sender::of(request, endpoint, dialect, |agent| self.sender_of(agent));
+        let sender = self.token_holder(request, endpoint).unwrap_or_else(|| {
+            Sender::of(request, endpoint, dialect, |agent| self.sender_of(agent))
+        });
         self.note_version(&sender, || reported_version(request, endpoint, dialect));
         let faults = self.trigger_faults(sender, endpoint, now, |fault, sender| {
             self.is_applicable(fault, sender)
@@ -96,6 +99,26 @@ impl Portal {
         Some(RequestFaults {
             target: request.target.to_owned(),
             ..faults
+        })
+    }
+
+    /// The node of an enrollment's token, if the dialect omits its names from the request.
+    fn token_holder(&self, request: &RawRequest<'_>, endpoint: Option<Endpoint>) -> Option<Sender> {
+        let (Some(Endpoint::Enroll), Body::Complete(body)) = (endpoint, request.body) else {
+            return None;
+        };
+        let dialect = &self.settings().dialect;
+        let omits = |field| dialect.omits(Message::EnrollRequest, field);
+        if !omits("cluster_id") && !omits("node_name") {
+            return None;
+        }
+        let body = dialect.to_canonical(Message::EnrollRequest, body).ok()?;
+        let enrollment: EnrollRequest = serde_json::from_slice(&body).ok()?;
+        let binding = self.binding_of(&enrollment.token)?;
+        Some(Sender {
+            agent: None,
+            node: Some(binding.node_name.to_string()),
+            cluster: Some(binding.cluster.to_string()),
         })
     }
 

@@ -55,6 +55,7 @@ mod releases;
 mod replay;
 mod seals;
 mod secret;
+mod sender_checks;
 mod shard;
 
 pub use control::{Control, ControlError};

@@ -197,7 +197,8 @@ impl Portal {
             Ok(routed) if routed.route.endpoint == Endpoint::Enroll => self.enroll(
                 || {
                     let report = |json: &[u8]| parse(json).map(Arc::new);
-                    checks::parse_body(&routed, &self.settings, report)
+                    let request = checks::parse_body(&routed, &self.settings, report)?;
+                    self.complete_enrollment(&routed, request)
                 },
                 instant,
             ),
@@ -206,6 +207,10 @@ impl Portal {
                 Ok(verified) => {
                     let parsed = checks::parse_body(&routed, &self.settings, |json| {
                         self.read_report(&verified.agent, json)
+                    })
+                    .and_then(|request| {
+                        self.check_signer(&routed, &verified.agent)
+                            .map(|()| request)
                     });
                     self.handle_signed(routed.route.endpoint, &verified, parsed, instant)
                 }

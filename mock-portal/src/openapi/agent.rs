@@ -190,6 +190,7 @@ fn operation(endpoint: Endpoint, dialect: &Dialect, generator: &mut SchemaGenera
         }
         _ => {}
     }
+    parameters.extend(dialect_parameters(endpoint, dialect));
     if endpoint.authentication() == Authentication::Signature {
         parameters.extend(signature_headers(dialect, generator));
     }
@@ -217,6 +218,23 @@ fn operation(endpoint: Endpoint, dialect: &Dialect, generator: &mut SchemaGenera
         });
     }
     operation
+}
+
+/// Describes the sender's names in a dialect's path, and its query.
+fn dialect_parameters(endpoint: Endpoint, dialect: &Dialect) -> Vec<Value> {
+    let schema = json_schema!({"type": "string"});
+    let parts = dialect.path_template(endpoint).split('{').skip(1);
+    let placeholders: std::collections::BTreeSet<&str> = parts
+        .filter_map(|it| Some(it.split_once('}')?.0))
+        .filter(|name| !["id", "version"].contains(name))
+        .collect();
+    let in_path = placeholders
+        .into_iter()
+        .map(|name| path_parameter(name, "The sender's value (WIRE-10).", &schema));
+    let in_query = dialect.query_names(endpoint).into_iter().map(|name| {
+        json!({"name": name, "in": "query", "required": true, "description": "As the dialect file sets it.", "schema": schema})
+    });
+    in_path.chain(in_query).collect()
 }
 
 /// Describes the signature headers (SIGN-3).

@@ -156,6 +156,28 @@ fn dialect_manifest_verifies_before_and_after_restart() {
     }
 }
 
+// rule WIRE-10
+#[test]
+fn dialect_adds_fields_and_needs_every_label() {
+    let text = include_str!("../../../../e2e/reference_portal/other-fields.toml");
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, text).unwrap();
+    let lab = Lab::with_dialect(agent_drive::client::read_dialect(file.path()).unwrap());
+    lab.write("dialect.toml", text.split("[labels]").next().unwrap());
+    let agent = lab.start();
+    lab.until("the error", |lab| {
+        lab.read("agent.log").contains("set region under [labels]")
+    });
+    drop(agent);
+
+    lab.write("dialect.toml", text);
+    let agent = lab.start();
+    lab.until("the first sync", |lab| {
+        lab.status()["last_sync"].is_string()
+    });
+    assert_eq!(agent.stop(), Some(0));
+}
+
 // rule ENR-5: if the configuration is a symlink, the token is removed from its target.
 #[test]
 fn enr_5_token_is_removed_through_symlink() {

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use protocol::dialect::{Dialect, Message};
 use protocol::id::AgentId;
 use protocol::pbx::sync::SyncReport;
 use record::Micros;
@@ -38,7 +39,7 @@ pub(super) struct RecentReports {
 pub struct SentReports {
     pub id: AgentId,
     pub agent: Recipient,
-    reports: Vec<Arc<SyncReport>>,
+    reports: Vec<Value>,
 }
 
 impl RecentReports {
@@ -64,13 +65,21 @@ impl RecentReports {
         self.dropped_at = self.dropped_at.filter(may_be_handled_later);
     }
 
-    pub(super) fn finish(&self, agent: &Recipient, id: &AgentId) -> Option<SentReports> {
+    pub(super) fn finish(
+        &self,
+        agent: &Recipient,
+        id: &AgentId,
+        dialect: &Dialect,
+    ) -> Option<SentReports> {
         let unacknowledged = self.unacknowledged.iter().map(|(_, report)| report);
         (!self.acknowledged.is_empty() && self.dropped_at.is_none()).then(|| SentReports {
             id: id.clone(),
             agent: agent.clone(),
             // A violation describes the difference from the last one.
-            reports: unacknowledged.chain(&self.acknowledged).cloned().collect(),
+            reports: unacknowledged
+                .chain(&self.acknowledged)
+                .map(|report| report_as_sent(dialect, &json!(report)))
+                .collect(),
         })
     }
 }
@@ -80,7 +89,7 @@ impl SentReports {
         let changes: Option<Vec<_>> = self
             .reports
             .iter()
-            .map(|sent| report_difference(&json!(sent), stored))
+            .map(|sent| report_difference(sent, stored))
             .collect();
         let text = format!(
             "{}: the portal acknowledged a sync report, but its stored {}",
@@ -89,6 +98,12 @@ impl SentReports {
         );
         Some((ContentKind::LostReport, text))
     }
+}
+
+/// A canonical report without the fields that the dialect omits.
+pub fn report_as_sent(dialect: &Dialect, report: &Value) -> Value {
+    let sent = dialect.without_omitted(Message::SyncRequest, report.to_string().into_bytes());
+    serde_json::from_slice(&sent).unwrap_or_else(|_| report.clone())
 }
 
 /// Compares the top-level fields that `stored` has.
@@ -136,7 +151,7 @@ mod tests {
             cluster: "c".parse().unwrap(),
             node: "n".parse().unwrap(),
         };
-        let sent = recent.finish(&agent, &"agt_1".parse().unwrap())?;
+        let sent = recent.finish(&agent, &"agt_1".parse().unwrap(), &Dialect::default())?;
         let is_allowed = |number: &usize| {
             sent.violation(&json!({"node_name": name(*number)}))
                 .is_none()

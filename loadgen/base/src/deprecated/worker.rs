@@ -184,7 +184,9 @@ impl Worker for EmbeddedPortal {
     type Order = PortalOrder;
 
     async fn begin(setup: PortalSetup) -> Result<(Self, PortalReady), String> {
-        Self::launch(setup).await.map_err(|it| it.to_string())
+        Self::start(setup, setup.settings())
+            .await
+            .map_err(|it| it.to_string())
     }
 
     async fn obey(&mut self, command: PortalOrder) -> serde_json::Result<String> {

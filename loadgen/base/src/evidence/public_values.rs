@@ -43,7 +43,7 @@ const GATEWAY_ERROR: [&str; 4] = ["message", "error", "error.message", "title"];
 const CONTROL_WRAPPERS: [&str; 2] = ["tokens[].", "last_report."];
 
 /// The normalized names of the public fields in an unknown dialect.
-const FOREIGN_PUBLIC: &str = "agentid agentversion arch code days detail error id ingressmode k3sversion keyid kind message name \
+const FOREIGN_PUBLIC: &str = "agentid agentversion arch code days detail error id ingressmode k3sversion keyid kind loc message msg name \
                               nodeid payloadtype reason release snapshotschedule start status target templateengine timezone title \
                               type version";
 

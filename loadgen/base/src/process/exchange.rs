@@ -58,11 +58,12 @@ impl Exchange {
         } = capture;
         let header = |name: &str| messages.headers.get(name)?.to_str().ok();
         let route = endpoint::route(dialect, entry.method.as_str(), &entry.target).ok();
+        let digest = digest(route.as_ref(), &entry.target, &messages.body, dialect);
         let mut exchange = Self {
             began: began - origin,
             ended: ended - origin,
             request: route.and_then(|route| read_request(route, &messages.body, dialect)),
-            digest: Sha256Hex::of(&[entry.target.as_bytes(), &messages.body].concat()),
+            digest,
             signed_at: dialect
                 .header_field(HeaderField::Timestamp, header)
                 .and_then(|it| Some(dialect.parse_timestamp(it)?.0)),
@@ -242,6 +243,17 @@ fn loss(fault: &Fault) -> Option<Outcome> {
         Fault::FlipBit(_) | Fault::Framing(_) => Some(Outcome::BrokenAnswer),
         _ => None,
     }
+}
+
+/// A dialect can add the time to a request, so what it adds does not distinguish a retry from a new request.
+fn digest(route: Option<&Route>, target: &str, body: &[u8], dialect: &Dialect) -> Sha256Hex {
+    let canonical = route
+        .filter(|_| dialect.shapes_requests())
+        .and_then(|route| {
+            let body = dialect.request_to_canonical(route.endpoint, body).ok()?;
+            Some([route.path(dialect).as_bytes(), &body].concat())
+        });
+    Sha256Hex::of(&canonical.unwrap_or_else(|| [target.as_bytes(), body].concat()))
 }
 
 fn read_request(route: Route, body: &[u8], dialect: &Dialect) -> Option<Request> {

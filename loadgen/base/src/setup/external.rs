@@ -94,6 +94,7 @@ impl ValidatedTarget {
         let target = portal.map(|it| Self::validate(it, options, external, scenario));
         let target = target.transpose()?;
         if let Some(target) = &target {
+            super::dialect::check_dialect(target.client.dialect(), scenario)?;
             // An adapter may lack any capability, so `probe` checks again.
             let checked = check_duration(scenario, &unavailable(&target.address, None, scenario));
             if checked.is_err() && external.control.is_some() {

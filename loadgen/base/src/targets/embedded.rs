@@ -35,6 +35,8 @@ pub use self::operations::InspectOperations;
 pub use self::operations::{LookUpOperations, PostOperations};
 #[cfg(feature = "portal")]
 use self::server::{RunningServer, serve};
+#[doc(hidden)]
+pub use self::setup::PortalLaunch;
 pub use self::setup::{PortalReady, PortalSetup};
 use super::control::SetClusterDocuments;
 pub use super::control::{
@@ -124,13 +126,13 @@ impl std::fmt::Debug for EmbeddedPortal {
 
 impl Service for EmbeddedPortal {
     const NAME: &'static str = ThreadGroup::Portal.thread_name();
-    type Setup = PortalSetup;
+    type Setup = PortalLaunch;
     type Ready = PortalReady;
     type Error = ControlError;
     type Commands = PortalCommand;
 
-    async fn launch(setup: PortalSetup) -> Result<(Self, PortalReady), ControlError> {
-        Self::start(setup, setup.settings()).await
+    async fn launch(launch: PortalLaunch) -> Result<(Self, PortalReady), ControlError> {
+        Self::start(launch.setup, launch.settings()).await
     }
 
     async fn execute(&mut self, command: PortalCommand) -> serde_json::Result<String> {

@@ -1,5 +1,6 @@
 //! The model: a `portal-core` portal in memory, behind the same requests and adapter calls as the portal under test.
 
+use fleet_base::content::report_as_sent;
 use portal_core::control::{TokenLine, TokensInput};
 use portal_core::{Body, Control, Portal, PortalNow, RawRequest, Settings, Shards};
 use protocol::dialect::Dialect;
@@ -28,8 +29,10 @@ pub(super) struct Expected {
 }
 
 impl Oracle {
-    pub(super) fn new(releases: &[Manifest], now: Timestamp) -> Self {
+    /// The model uses the canonical form, but learns no field that the portal's `dialect` omits.
+    pub(super) fn new(releases: &[Manifest], now: Timestamp, dialect: &Dialect) -> Self {
         let settings = Settings {
+            dialect: dialect.only_omissions(),
             shards: Shards::new(1),
             ..Settings::of_seed(0)
         };
@@ -75,11 +78,12 @@ impl Oracle {
             .iter()
             .map(|(name, value)| (*name, value.as_bytes()))
             .collect();
+        let body = wire::body(self.dialect(), request);
         let raw = RawRequest {
             method: request.method.as_str(),
             target: &wire::path(self.dialect(), request),
             headers: &headers,
-            body: Body::Complete(request.body.as_bytes()),
+            body: Body::Complete(&body),
         };
         let (response, _) = self.portal.respond(&raw, self.now());
         let endpoint = response.endpoint;
@@ -129,7 +133,8 @@ impl Oracle {
     }
 
     pub(super) fn last_report(&self, agent: &AgentId) -> Check<Value> {
-        Ok(json!(accepted(self.control().agent(agent))?.last_report))
+        let report = json!(accepted(self.control().agent(agent))?.last_report);
+        Ok(report_as_sent(self.dialect(), &report))
     }
 }
 

@@ -162,7 +162,7 @@ impl<'a> Trial<'a> {
             releases: context.releases.clone(),
             name: format!("{}-m{}", session.run_id, context.trials.get()),
             channel: session.channel(log),
-            oracle: Oracle::new(&context.releases, session.now()),
+            oracle: Oracle::new(&context.releases, session.now(), &session.dialect),
             world: World::default(),
             token_groups: Default::default(),
             steps: Vec::new(),

@@ -38,10 +38,15 @@ impl Settings {
             return String::new();
         }
         let (parent, name) = self.split(message, path);
-        match self.0["field_naming"].as_str() {
-            Some("camelCase") => join(&parent, &camel_case(name)),
-            _ => join(&parent, name),
+        if self.is_camel_case() {
+            join(&parent, &camel_case(name))
+        } else {
+            join(&parent, name)
         }
+    }
+
+    pub(super) fn is_camel_case(&self) -> bool {
+        self.0["field_naming"] == "camelCase"
     }
 
     pub(super) fn renamed(&self, message: Message, path: &str) -> Option<&str> {
@@ -61,7 +66,10 @@ impl Settings {
     /// Each setting with its nested key.
     fn flat(&self) -> BTreeMap<Vec<&str>, &Value> {
         fn add<'a>(key: &[&'a str], value: &'a Value, all: &mut BTreeMap<Vec<&'a str>, &'a Value>) {
-            match value.as_object().filter(|_| key != ["sealed_form"]) {
+            match value
+                .as_object()
+                .filter(|it| key != ["sealed_form"] && (key.len() < 2 || !it.is_empty()))
+            {
                 Some(table) => table
                     .iter()
                     .for_each(|(name, value)| add(&[key, &[name]].concat(), value, all)),
@@ -121,17 +129,19 @@ pub(super) fn join(parent: &str, name: &str) -> String {
     }
 }
 
-fn camel_case(name: &str) -> String {
+pub(super) fn camel_case(name: &str) -> String {
     let mut words = name.split('_');
     let first = words.next().unwrap_or_default().to_owned();
     words.fold(first, |name, word| {
-        name + &word[..1].to_ascii_uppercase() + &word[1..]
+        let mut letters = word.chars();
+        let initial = letters.next().map(|it| it.to_ascii_uppercase());
+        name + &initial.into_iter().chain(letters).collect::<String>()
     })
 }
 
-fn dotted(key: &[&str]) -> String {
+pub(super) fn dotted(key: &[&str]) -> String {
     let quoted = key.iter().map(|it| {
-        if it.contains(['.', '[']) {
+        if it.contains(|it: char| !it.is_ascii_alphanumeric() && !"_-".contains(it)) {
             format!("{it:?}")
         } else {
             (*it).to_owned()

@@ -112,8 +112,8 @@ impl Rejection {
     }
 }
 
-/// The finding for a request whose variants were all rejected.
-pub(super) fn explain(endpoint: Endpoint, rejections: &[Rejection]) -> Finding {
+/// The finding for a request whose variants were all rejected. `has_advice` is whether the report has lines for the dialect.
+pub(super) fn explain(endpoint: Endpoint, rejections: &[Rejection], has_advice: bool) -> Finding {
     // A response that differs from the others may mean that its variant got further.
     let mut kinds = Vec::<&Rejection>::new();
     for rejection in rejections {
@@ -135,6 +135,7 @@ pub(super) fn explain(endpoint: Endpoint, rejections: &[Rejection]) -> Finding {
         ((_, "token_used" | "token_expired"), _) => {
             return untested(format!("{responses}; each probe needs a fresh token"));
         }
+        _ if has_advice => "change the dialect as shown, and probe again",
         ((_, "invalid_token"), _) => {
             "check the token, and its field name in [fields.enroll_request]"
         }

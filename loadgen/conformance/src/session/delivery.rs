@@ -9,6 +9,7 @@ use futures_util::future::join_all;
 use http::header::{CONTENT_TYPE, RETRY_AFTER};
 use http::{HeaderMap, HeaderName, HeaderValue, Method};
 use protocol::endpoint::Endpoint;
+use protocol::text::mask_url;
 use protocol::time::UnixSeconds;
 use serde_json::Value;
 use tokio::sync::SemaphorePermit;
@@ -16,7 +17,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::{IN_FLIGHT_MAX, Session, wire};
 use crate::exchanges::ExchangeLog;
-use crate::message::{Keys, Request, Response, canonical_route};
+use crate::message::{Keys, Request, Response, Sender, canonical_route};
 use crate::{Check, Finding, failed, untested};
 
 /// Enough attempts for a portal that sheds every second request, and enough time for a deploy.
@@ -394,6 +395,7 @@ impl Session {
         channel: &mut Channel<'_>,
         request: &Request,
     ) -> Result<RawResponse, NoResponse> {
+        let dated = request.dated(self.now());
         let invalid = |error: &dyn ToString| NoResponse::Final(untested(error.to_string()));
         let mut headers = HeaderMap::new();
         if request.method != Method::GET && !request.content_type.is_empty() {
@@ -405,12 +407,12 @@ impl Session {
                 HeaderValue::try_from(value).map_err(|it| invalid(&it))?,
             );
         }
-        let path = wire::path(&self.dialect, request);
+        let path = wire::path(&self.dialect, &dated);
         let exchange = Exchange {
             method: request.method.clone(),
             path: &path,
             headers,
-            body: wire::body(&self.dialect, request).into(),
+            body: wire::body(&self.dialect, &dated).into(),
             patience: TimeoutMode::Whole,
         };
         let started = Instant::now();
@@ -490,21 +492,22 @@ impl Session {
             .agent_id
             .as_ref()
             .and_then(|id| self.names.lock().get(id).cloned());
-        let enrolling = || {
-            let body: Value = serde_json::from_str(&request.body).ok()?;
-            Some(format!(
-                "{} of cluster {}",
-                body["node_name"].as_str()?,
-                body["cluster_id"].as_str()?
-            ))
-        };
-        named
-            .or_else(enrolling)
-            .unwrap_or_else(|| "unknown node".to_owned())
+        let sender = named.unwrap_or_else(|| Sender::of_enrollment(&request.body));
+        match sender.node_name.zip(sender.cluster_id) {
+            Some((node, cluster)) => format!("{node} of cluster {cluster}"),
+            None => "unknown node".to_owned(),
+        }
     }
 
     fn describe(&self, request: &Request) -> String {
-        format!("{} {}", request.method, wire::path(&self.dialect, request))
+        let target = wire::path(&self.dialect, request);
+        // A dialect's query can hold a credential or the time.
+        let shown = match target.split_once('?') {
+            Some((path, _)) if !request.path.contains('?') => path.to_owned(),
+            _ if self.dialect.shapes_requests() => mask_url(&target),
+            _ => target,
+        };
+        format!("{} {shown}", request.method)
     }
 
     fn response(&self, request: &Request, raw: RawResponse) -> Check<Response> {

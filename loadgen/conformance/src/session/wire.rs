@@ -1,32 +1,74 @@
 //! Translates the canonical requests of the cases into the portal's dialect, keeping the errors that a case put in.
 
-use protocol::dialect::{Dialect, SignedRequest};
-use protocol::internal::{HeaderField, HeaderValues};
+use protocol::dialect::{Dialect, Message, SignedRequest};
+use protocol::endpoint::Endpoint;
+use protocol::internal::{HeaderField, HeaderValues, RequestValues};
 use protocol::limits::BODY_BYTES_MAX;
-use protocol::time::UnixSeconds;
+use protocol::time::{Timestamp, UnixSeconds};
 
-use crate::message::{Keys, Request, canonical_route};
+use crate::message::{Keys, Request, Sender, canonical_route};
 
+/// An enrollment in which a case has changed a name has the new name everywhere, unless the dialect omits that field.
+fn sender(dialect: &Dialect, request: &Request) -> Sender {
+    let original = request.sender.clone();
+    if request.message != Some(Message::EnrollRequest) || !dialect.shapes_requests() {
+        return original;
+    }
+    let named = Sender::of_enrollment(&request.body);
+    let is_sent = |field| !dialect.omits(Message::EnrollRequest, field);
+    Sender {
+        cluster_id: named
+            .cluster_id
+            .filter(|_| is_sent("cluster_id"))
+            .or(original.cluster_id),
+        node_name: named
+            .node_name
+            .filter(|_| is_sent("node_name"))
+            .or(original.node_name),
+        ..original
+    }
+}
+
+fn values(sender: &Sender) -> RequestValues<'_> {
+    RequestValues {
+        cluster_id: sender.cluster_id.as_deref(),
+        node_name: sender.node_name.as_deref(),
+        agent_id: sender.agent_id.as_deref(),
+        time: sender.time,
+    }
+}
+
+/// The path and query. A query that a case has added follows the dialect's.
 pub(crate) fn path(dialect: &Dialect, request: &Request) -> String {
-    let query = request.path.find('?').map_or("", |at| &request.path[at..]);
-    match canonical_route(&request.path) {
-        Some(route) => route.path(dialect) + query,
-        None => format!("{}{}", dialect.base_path(), request.path),
+    let Some(route) = canonical_route(&request.path) else {
+        return format!("{}{}", dialect.base_path(), request.path);
+    };
+    let target = dialect.request_target(&route, &values(&sender(dialect, request)));
+    match request.path.split_once('?') {
+        Some((_, query)) if target.contains('?') => format!("{target}&{query}"),
+        Some((_, query)) => format!("{target}?{query}"),
+        None => target,
     }
 }
 
 /// Keeps the whitespace after the opening brace and at the end, and the size of a body that was padded to the limit.
 pub(crate) fn body(dialect: &Dialect, request: &Request) -> Vec<u8> {
     let canonical = request.body.as_bytes();
-    let (Some(message), Some(fields)) = (
-        request.message.filter(|it| dialect.translates(*it)),
+    let message = request.message.filter(|it| dialect.translates(*it));
+    let mut endpoints = Endpoint::ALL.iter().copied();
+    let (Some(endpoint), Some(fields)) = (
+        endpoints.find(|it| message.is_some() && Message::request(*it) == message),
         canonical.strip_prefix(b"{"),
     ) else {
         return canonical.to_vec();
     };
     let (before, rest) = fields.split_at(fields.len() - fields.trim_ascii_start().len());
     let (fields, after) = rest.split_at(rest.trim_ascii_end().len());
-    let wire = dialect.to_wire(message, [b"{", fields].concat());
+    let wire = dialect.request_body(
+        endpoint,
+        [b"{", fields].concat(),
+        &values(&sender(dialect, request)),
+    );
     let mut body = [b"{", before, &wire[1..]].concat();
     if canonical.len() >= BODY_BYTES_MAX {
         body.resize(canonical.len().max(body.len()), b' ');
@@ -80,6 +122,10 @@ pub(crate) fn sign(
     at: UnixSeconds,
 ) -> Request {
     let key = keys.signing();
+    request.sender.agent_id = Some(agent_id.to_owned());
+    request.sender.time = Some(Timestamp::from_unix_ms(
+        at.0.cast_signed().saturating_mul(1000),
+    ));
     request.extras = with_parts(dialect, &request, agent_id, at, |parts| {
         dialect.signature_extras(parts, &key.public())
     });

@@ -29,15 +29,12 @@ impl Command<Shard> for UseExternal {
 
     async fn run(self, shard: &mut Shard) -> Self::Response {
         let client = self.0;
-        let scenario = &shard.scenario;
         shard.transport = shard.address.transport_with(&client)?;
-        shard.start_recording(client.dialect());
-        let release_keys = shard.address.release_keys().map_err(|it| it.to_string())?;
-        shard.release_keys = Arc::new(release_keys.with_dialect(client.dialect()));
+        shard.use_dialect(client.dialect());
+        let scenario = &shard.scenario;
         let mut owners = None;
         for collector in &shard.collectors {
             lock(collector).content.use_external(&mut owners);
-            lock(collector).use_release_keys(&shard.release_keys);
             lock(collector).use_external();
         }
         let rules = scenario.fault_rules();
@@ -60,7 +57,7 @@ impl Command<Shard> for UseExternal {
         }
         shard.external = Some(Arc::new(Interception {
             relay,
-            dialect_headers: DialectHeaders::new(shard.transport.base().locate(client.dialect())),
+            dialect_headers: DialectHeaders::new(shard.dialect.clone()),
             release_keys: Arc::clone(&shard.release_keys),
             request_ids: RequestIds::new(client.id_headers()?, run_id()),
             host_addresses: None,

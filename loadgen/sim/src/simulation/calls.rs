@@ -114,7 +114,8 @@ impl<O: Observer> Simulation<O> {
         let intended = call.intended;
         let wire = self.settings.wire;
         let dialect = &self.portal.settings().dialect;
-        let payload = match wire.encode(dialect, &mut self.nodes[agent], call, request_hash) {
+        let time = self.wall();
+        let payload = match wire.encode(dialect, &mut self.nodes[agent], call, request_hash, time) {
             Ok(payload) => payload,
             Err(error) => {
                 self.observer.call_dropped(agent, endpoint, intended);

@@ -25,7 +25,7 @@ use crate::host::{CrashScope, Interruption, SimHost};
 
 /// A node in a simulation.
 pub(super) struct SimNode {
-    facts: BootFacts,
+    pub(super) facts: BootFacts,
     /// When the node is first powered on.
     pub(super) starts_at: Monotonic,
     pub(super) host: SimHost,

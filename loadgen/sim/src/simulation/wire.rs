@@ -13,12 +13,12 @@ use portal_core::{
 };
 use protocol::dialect::{Dialect, SignedRequest};
 use protocol::endpoint::Endpoint;
-use protocol::internal::HeaderValues;
+use protocol::internal::{HeaderValues, RequestValues};
 use protocol::json;
 use protocol::pbx::cache::ReplyReader;
 use protocol::pbx::call::{Reply, Request};
 use protocol::sign::SigningPublicKey;
-use protocol::time::UnixSeconds;
+use protocol::time::{Timestamp, UnixSeconds};
 
 use super::lifecycle::SimNode;
 
@@ -78,16 +78,28 @@ impl Wire {
         node: &mut SimNode,
         call: Call<Request>,
         request_hash: RequestHash,
+        time: Timestamp,
     ) -> Result<WireRequest, Unreachable> {
         let Call { request, stamp, .. } = call;
-        let SimNode { host, requests, .. } = node;
+        let SimNode {
+            host,
+            requests,
+            facts,
+            ..
+        } = node;
         let missing_key = || Unreachable {
             why: "the signing key is missing on this node".into(),
         };
         if self == Self::Signed {
             let method = request.method();
-            let path = request.path(dialect);
-            let body = dialect.request_to_wire(request.endpoint(), requests.body(&request));
+            let values = RequestValues {
+                cluster_id: Some(facts.config.cluster_id.as_str()),
+                node_name: Some(facts.config.node_name.as_str()),
+                agent_id: stamp.as_ref().map(|it| it.agent.as_str()),
+                time: Some(time),
+            };
+            let path = dialect.request_target(&request.route(), &values);
+            let body = dialect.request_body(request.endpoint(), requests.body(&request), &values);
             let mut headers = vec![("Accept".to_owned(), "application/json".to_owned())];
             if method == "POST" {
                 headers.push(("Content-Type".to_owned(), "application/json".to_owned()));

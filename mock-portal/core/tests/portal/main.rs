@@ -6,6 +6,7 @@
 )]
 
 mod control;
+mod dialect_requests;
 mod documents;
 mod enrollment;
 mod faults;

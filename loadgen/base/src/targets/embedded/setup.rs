@@ -1,5 +1,6 @@
 //! The configuration with which an embedded portal starts, and the addresses that it returns.
 
+use protocol::dialect::Dialect;
 use protocol::hash::Sha256Hex;
 use protocol::sign::SigningPublicKey;
 use scenario::{PortalSpec, Profile};
@@ -20,6 +21,25 @@ pub struct PortalSetup {
     pub fault_seed: u64,
     /// The time scale of the fastest population.
     pub tempo: f64,
+}
+
+/// Everything that a portal's worker starts from. A worker that reads only a [`PortalSetup`] can read it too.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct PortalLaunch {
+    #[serde(flatten)]
+    pub setup: PortalSetup,
+    #[serde(default)]
+    pub dialect: Dialect,
+}
+
+impl PortalLaunch {
+    /// The settings of the portal's state machine, without the profile.
+    pub fn settings(&self) -> portal_core::Settings {
+        portal_core::Settings {
+            dialect: self.dialect.clone(),
+            ..self.setup.settings()
+        }
+    }
 }
 
 /// The addresses and credentials of a portal that has started.
