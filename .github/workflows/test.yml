@@ -50,7 +50,7 @@ jobs:
         tiers:
           - format tidy lint python-lint workflows deny doc api released
           - manual vectors python-client hostile-requests dashboards fuzz mutants mutation-tool main-job
-          - own-portal findings own-agent shipped-scenarios
+          - own-portal front-ends findings own-agent shipped-scenarios
           - tutorials git-dependency binstall macos
           - cluster
     container:

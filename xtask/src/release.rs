@@ -54,6 +54,17 @@ pub(crate) const LOADGEN_RELEASE: ReleaseBuild = ReleaseBuild {
     ..LOADGEN
 };
 
+/// A mock portal that keeps up with a benchmark. It selects `loadgen` too, to share the dependencies of [`LOADGEN_RELEASE`].
+pub(crate) const MOCK_PORTAL_RELEASE: ReleaseBuild = ReleaseBuild {
+    cargo_args: &[
+        "build",
+        "--release",
+        "--package=loadgen",
+        "--bin=mock-portal",
+    ],
+    ..MOCK_PORTAL
+};
+
 /// This and [`PBX_RELEASE`] select both packages, so that they share dependencies.
 pub(crate) const MOCK_PORTAL: ReleaseBuild = ReleaseBuild {
     name: "mock-portal",

@@ -142,6 +142,25 @@ pub(crate) fn workflow_linters(project: &Project) -> Result<PathBuf> {
     Ok(directory)
 }
 
+/// Installs Traefik and Go if necessary, and returns their directory.
+pub(crate) fn front_ends(project: &Project) -> Result<PathBuf> {
+    let home = project.tools.join("traefik-3.7.1-go-1.26.3");
+    let directory = home.join("bin");
+    let binaries = format!("'{0}/traefik' '{0}/go'", directory.display());
+    let packages = ["traefik=3.7.1", "go-nocgo=1.26.3"];
+    conda(project, &home, &packages, &binaries, "")?;
+    Ok(directory)
+}
+
+/// Checks that the system has nginx and openssl. Nothing is installed.
+pub(crate) fn nginx(project: &Project) -> Result<()> {
+    let find = "PATH=$PATH:/usr/sbin; command -v nginx && command -v openssl";
+    project
+        .run("find nginx", Command::new("sh").args(["-c", find]))?
+        .ensure_success("install nginx and openssl")
+        .map(drop)
+}
+
 /// Installs PostgreSQL if necessary and returns the directory of its programs.
 ///
 /// Root has to run them as another user, who may not reach the tools directory, and an installation cannot be moved. Root therefore

@@ -17,6 +17,7 @@ SOURCES = Path(__file__).parent.parent
 def pytest_addoption(parser):
     parser.addoption("--binaries", required=True, type=Path, help="directory with loadgen and mock-portal")
     parser.addoption("--postgres", default=find_programs(), type=Path, help="directory with initdb and postgres")
+    parser.addoption("--front-ends", type=Path, help="directory with traefik and go")
     parser.addoption("--shipped", action="store_true", help="run every shipped portal scenario instead of one")
     parser.addoption("--together", default=1, type=int, help="shipped scenarios to run at a time")
     parser.addoption("--agents", default="100", help="fleet size for the shipped scenarios")

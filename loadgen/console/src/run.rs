@@ -584,8 +584,8 @@ pub fn summary_lines(result: &record::internal::RunResult) -> Vec<String> {
         Some(_) => summary::errors(result),
     };
     [
-        result.details.clients.lines(),
         requests,
+        result.details.clients.lines(),
         summary::brief_histories(result),
         evaluation_lines_with(result, &result.details),
         result.details.content_violations.lines(&result.referees),

@@ -126,7 +126,8 @@ pub fn assign_shards(
         };
         Assignment {
             id: ShardId { index, count },
-            memory_bytes: requirements.memory_bytes(requirements.agents.div_ceil(AGENTS_PER_SHARD)),
+            memory_bytes: requirements
+                .memory_bytes(scenario, requirements.agents.div_ceil(AGENTS_PER_SHARD)),
             name: scenario.name.clone(),
             source: source.to_owned(),
             overrides: scenario.adjustments(),

@@ -12,6 +12,7 @@
 //! | [`external`] | external portals: tokens, keys and preflight errors |
 //! | [`external_manager`] | an external Manager: source addresses, its rate limiter and missing sites |
 //! | [`faulty_portals`] | portals that corrupt or drop responses, lose data or hang |
+//! | [`go_client`] | `--client go`, and where it has no effect |
 //! | [`load`] | large fleets, request rates and lateness |
 //! | [`interrupts`] | Ctrl-C, once and twice, before and during a run |
 //! | [`slow_steps`] | progress and cancellation while a step waits for the control adapter |
@@ -61,6 +62,7 @@ mod explore;
 mod external;
 mod external_manager;
 mod faulty_portals;
+mod go_client;
 mod guesses;
 mod histories;
 mod interrupts;

@@ -19,6 +19,8 @@ pub(super) enum Subject {
     Loadgen,
     /// `loadgen`, wrk, oha and k6.
     LoadgenAndPeers,
+    /// The same, with `mock-portal`, nginx and openssl.
+    LoadgenPeersAndPortal,
     /// `loadgen`, Valgrind and oha.
     LoadgenAndValgrind,
     /// The published `pbx-agent`.
@@ -83,11 +85,14 @@ pub(super) const MEASUREMENTS: &[Measurement] = &[
         name: "real-pace",
         title: "Signed syncs at the real pace",
         runs: 1,
-        subject: Subject::LoadgenAndPeers,
-        method: "`loadgen run large-fleet --shards 1` with 12,000 agents. Each syncs every 30 s over its own TLS connection. CPU \
-                 time is measured for 70 s after all have enrolled, and includes Lease renewals, checks and progress reports. Then \
-                 each other program posts a report, unsigned, over as many TLS connections and at the same rate to a server that \
-                 returns a fixed response, for 60 s. These costs decide how large a fleet fits on a machine.",
+        subject: Subject::LoadgenPeersAndPortal,
+        method: "`loadgen run large-fleet` with 12,000 agents. Each syncs every 30 s over its own TLS connection. CPU time is measured \
+                 for 70 s after all have enrolled, and includes Lease renewals, checks and progress reports. The first figures are for \
+                 the embedded portal, with `--shards 1`. With `--portal`, the target is a separate `mock-portal serve`, and `--metrics` \
+                 is read every 15 s. `--client go` reaches that portal through nginx, over HTTP/2 and without compression. Memory is \
+                 the generator's peak, fixed costs included. Then each other program posts a report, unsigned, over as many TLS \
+                 connections and at the same rate to a server that returns a fixed response, for 60 s; over HTTP/2 it goes through \
+                 the same nginx. These costs decide how large a fleet fits on a machine.",
         metrics: &[
             metric("sync_us", "`loadgen`, per signed sync", "µs"),
             metric("portal_us", "Mock portal, per signed sync", "µs"),
@@ -99,6 +104,48 @@ pub(super) const MEASUREMENTS: &[Measurement] = &[
                 "times",
             ),
             metric("k6_ratio", "A signed sync against a request of k6", "times"),
+            metric("external_sync_us", "With `--portal`, per signed sync", "µs"),
+            metric(
+                "external_oha_ratio",
+                "With `--portal`, against oha",
+                "times",
+            )
+            .at_most(1.1),
+            metric(
+                "external_agent_kib",
+                "With `--portal`, memory per agent",
+                "KiB",
+            ),
+            metric(
+                "metrics_sync_us",
+                "With `--portal` and `--metrics`, per signed sync",
+                "µs",
+            ),
+            metric(
+                "metrics_oha_ratio",
+                "With `--portal` and `--metrics`, against oha",
+                "times",
+            )
+            .at_most(1.1),
+            metric("go_sync_us", "`--client go`, per signed sync", "µs"),
+            metric(
+                "oha_http2_us",
+                "oha over HTTP/2, per unsigned request",
+                "µs",
+            ),
+            metric("k6_http2_us", "k6 over HTTP/2, per unsigned request", "µs"),
+            metric(
+                "go_oha_ratio",
+                "`--client go` against oha over HTTP/2",
+                "times",
+            )
+            .at_most(1.3),
+            metric(
+                "go_k6_ratio",
+                "`--client go` against k6 over HTTP/2",
+                "times",
+            ),
+            metric("go_agent_kib", "`--client go`, memory per agent", "KiB").at_most(60.0),
             metric("errors", "Failed requests", "").at_most(0.0),
             metric("lateness_p99_ms", "Lateness, p99 (wall time)", "ms").at_most(15.0),
         ],

@@ -18,7 +18,7 @@ use clap::Args;
 use crate::binaries::{Build, executable_path};
 use crate::dist::{OPENSOURCE_AGENT, PBX_AGENT, static_binary};
 use crate::project::Project;
-use crate::release::LOADGEN_RELEASE;
+use crate::release::{LOADGEN_RELEASE, MOCK_PORTAL_RELEASE};
 use crate::report::Provenance;
 use crate::test::PRODUCT_PATHS;
 use crate::tools;
@@ -83,16 +83,20 @@ pub(crate) fn run(project: &Project, options: &Options, out: &mut dyn Write) -> 
 fn command(project: &Project, measurement: &Measurement) -> Result<Command> {
     let mut command;
     match measurement.subject {
-        Subject::Loadgen | Subject::LoadgenAndPeers | Subject::LoadgenAndValgrind => {
-            command = Command::new(harness(project, "figures")?);
-            command
-                .arg(measurement.name)
-                .arg(LOADGEN_RELEASE.build(project)?);
-            if measurement.subject == Subject::LoadgenAndPeers {
-                command.args(tools::peers(project)?);
-            } else if measurement.subject == Subject::LoadgenAndValgrind {
-                command.args([tools::valgrind(project)?, tools::oha(project)?]);
-            }
+        Subject::Loadgen => command = loadgen_harness(project, measurement)?,
+        Subject::LoadgenAndPeers => {
+            command = loadgen_harness(project, measurement)?;
+            command.args(tools::peers(project)?);
+        }
+        Subject::LoadgenPeersAndPortal => {
+            tools::nginx(project)?;
+            command = loadgen_harness(project, measurement)?;
+            command.args(tools::peers(project)?);
+            command.arg(MOCK_PORTAL_RELEASE.build(project)?);
+        }
+        Subject::LoadgenAndValgrind => {
+            command = loadgen_harness(project, measurement)?;
+            command.args([tools::valgrind(project)?, tools::oha(project)?]);
         }
         Subject::Node => {
             command = Command::new(harness(project, "node")?);
@@ -104,6 +108,14 @@ fn command(project: &Project, measurement: &Measurement) -> Result<Command> {
             command.arg(static_binary(project, &OPENSOURCE_AGENT)?);
         }
     }
+    Ok(command)
+}
+
+fn loadgen_harness(project: &Project, measurement: &Measurement) -> Result<Command> {
+    let mut command = Command::new(harness(project, "figures")?);
+    command
+        .arg(measurement.name)
+        .arg(LOADGEN_RELEASE.build(project)?);
     Ok(command)
 }
 

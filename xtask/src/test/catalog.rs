@@ -355,6 +355,17 @@ pub(super) const TIERS: &[Tier] = &[
         run: pytest::tutorials,
     },
     Tier {
+        name: "front-ends",
+        description: "behind nginx and Traefik, `--client go` looks like a Go program, also through a reload",
+        inputs: &[PYTEST, LOADGEN, PORTAL, Files("e2e/reference_portal")],
+        subject: subjects::FRONT_ENDS,
+        group: Exclusive,
+        minutes: 3,
+        selection: Always,
+        min_count: 7,
+        run: pytest::front_ends,
+    },
+    Tier {
         name: "findings",
         description: "loadgen reports that portal's incidents and its slow variants on PostgreSQL, and finds nothing in healthy ones",
         inputs: &[PYTEST, LOADGEN, Files("e2e/reference_portal")],

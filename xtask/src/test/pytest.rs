@@ -101,6 +101,15 @@ pub(super) fn findings(project: &Project) -> Result<Outcome> {
     with_reference_portal(project, "findings", &[&postgres, &tests, &incidents])
 }
 
+pub(super) fn front_ends(project: &Project) -> Result<Outcome> {
+    let programs = match tools::front_ends(project) {
+        Ok(directory) => format!("--front-ends={}", directory.display()),
+        Err(error) => return Ok(Outcome::NotRun(format!("{error:#}"))),
+    };
+    let tests = format!("{REFERENCE_PORTAL}/tests/front_ends.py");
+    with_reference_portal(project, "front-ends", &[&programs, &tests])
+}
+
 fn with_reference_portal(project: &Project, name: &str, arguments: &[&str]) -> Result<Outcome> {
     let programs = ["nginx", "openssl"];
     with_loadgen(

@@ -166,6 +166,16 @@ pub(super) const TUTORIALS: Subject = Paths(&[
     "mock-portal/src/program/node",
     "e2e/reference_portal",
 ]);
+pub(super) const FRONT_ENDS: Subject = Paths(&[
+    "agent/drive/src/transport",
+    "loadgen/base/src/evidence/capture",
+    "loadgen/base/src/metrics/collector/clients",
+    "record/src/clients",
+    "scenarios/src/scenario/client",
+    "e2e/reference_portal/tests/front_ends",
+    "e2e/reference_portal/tests/front_end_servers",
+    "e2e/reference_portal/tests/go_client",
+]);
 pub(super) const FINDINGS: Subject = Paths(&[
     "record/src/breakdown",
     "record/src/diagnosis",

@@ -154,6 +154,7 @@ pub fn fit_with_cpu(
         + scenario.timeline.len() as u64 * STEP_BYTES;
     let memory = MemoryCheck {
         scenario_bytes: bytes,
+        http2_bytes: requirements.http2_bytes(scenario),
         has_huge_pages: usage::has_huge_pages(),
         is_skipped: scenario.skips_memory_check,
     };

@@ -27,29 +27,6 @@ pub(crate) fn virtual_time(loadgen: &str) -> Result<Measurements> {
     ]))
 }
 
-/// A signed sync at the real pace, against the unsigned requests of other load generators with the same connections and rate.
-pub(crate) fn real_pace(loadgen: &str, peers: [Peer<'_>; 2]) -> Result<Measurements> {
-    const AGENTS: u64 = 12_000;
-    let keys = format!(
-        r#"
-        duration = "210s"
-        warm_up = "90s"
-        population = [{{ name = "nodes", count = {AGENTS}, arrival.ramp.over = "30s" }}]
-        "#
-    );
-    let file = modified("large-fleet", &keys, |_| {})?;
-    let mut measurements = fleet(loadgen, &[&file.path().to_string_lossy(), "--shards=1"])?;
-    let sync_us = measurements["sync_us"];
-    for peer in peers {
-        let request_us = peers::measure_at_real_pace(peer, AGENTS)?;
-        measurements.extend([
-            (format!("{}_us", peer.name()), request_us),
-            (format!("{}_ratio", peer.name()), sync_us / request_us),
-        ]);
-    }
-    Ok(measurements)
-}
-
 /// A signed sync in a closed loop, against the unsigned requests of other load generators.
 pub(crate) fn live(loadgen: &str, peers: [Peer<'_>; 3]) -> Result<Measurements> {
     // A sync is due 60 ms after the previous one, which two cores cannot keep up with.
@@ -109,6 +86,15 @@ population = [{ name = "nodes", count = 200000, arrival = { stages = [
 
 /// A live run of a scenario whose last two minutes are measured.
 pub(crate) fn fleet(loadgen: &str, arguments: &[&str]) -> Result<Measurements> {
+    fleet_with(loadgen, arguments, |_| {})
+}
+
+/// Like [`fleet`], and calls `each_second` with the number of seconds so far.
+pub(crate) fn fleet_with(
+    loadgen: &str,
+    arguments: &[&str],
+    mut each_second: impl FnMut(usize),
+) -> Result<Measurements> {
     let out = tempfile::tempdir()?;
     let mut process = start(loadgen, &[&["run"], arguments].concat(), out.path())?;
     // The CPU seconds of the generator and of the portals, and the portals' memory, every second.
@@ -126,6 +112,7 @@ pub(crate) fn fleet(loadgen: &str, arguments: &[&str]) -> Result<Measurements> {
         }
         let cpu_seconds = [all.cpu_seconds - portal_seconds, portal_seconds];
         samples.push((uptime_seconds(), cpu_seconds, portal_kib));
+        each_second(samples.len());
         wait(Duration::from_secs(1));
     }
     // A FAIL or OVERLOADED run still yields measurements, which then miss their limits.

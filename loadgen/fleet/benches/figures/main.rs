@@ -7,11 +7,14 @@
 mod callgrind;
 mod commands;
 mod example;
+mod front_end;
 mod instructions;
 mod loadgen;
 mod machine;
 mod noop_server;
 mod peers;
+mod real_pace;
+mod server;
 mod signature;
 mod stages;
 
@@ -52,8 +55,8 @@ fn run() -> Result<()> {
     let background = BackgroundLoad::start()?;
     let mut measurements = match arguments[..] {
         ["nothing", directory] => return noop_server::run_server(directory.as_ref()),
-        ["real-pace", loadgen, _wrk, oha, k6] => {
-            commands::real_pace(loadgen, [Peer::Oha(oha), Peer::K6(k6)])?
+        ["real-pace", loadgen, _wrk, oha, k6, mock_portal] => {
+            real_pace::measure(loadgen, mock_portal, [Peer::Oha(oha), Peer::K6(k6)])?
         }
         ["live", loadgen, wrk, oha, k6] => {
             commands::live(loadgen, [Peer::Wrk(wrk), Peer::Oha(oha), Peer::K6(k6)])?

@@ -27,6 +27,8 @@ use tokio::runtime::Builder;
 use tokio::sync::watch;
 
 use crate::example::settled_node;
+use crate::front_end::FrontEnd;
+use crate::server::make_certificate;
 
 /// The sample report in the server's directory.
 pub(crate) const REPORT: &str = "report.json";
@@ -48,6 +50,7 @@ pub(crate) struct NoopServer {
     process: Child,
     stdin: Option<ChildStdin>,
     stdout: BufReader<ChildStdout>,
+    front_end: Option<FrontEnd>,
 }
 
 impl NoopServer {
@@ -66,7 +69,16 @@ impl NoopServer {
             process,
             stdin,
             stdout: BufReader::new(stdout.context("its output is piped")?),
+            front_end: None,
         })
+    }
+
+    /// Like [`Self::start`], behind an HTTP/2 front end. The statistics then have the port and the connections of that.
+    pub(crate) fn start_with_http2(directory: &Path) -> Result<Self> {
+        let mut server = Self::start(directory)?;
+        make_certificate(directory)?;
+        server.front_end = Some(FrontEnd::start(directory, server.stats()?.port)?);
+        Ok(server)
     }
 
     /// Queries the current statistics. Fails if the server has exited.
@@ -78,7 +90,17 @@ impl NoopServer {
         stdin.write_all(b"\n")?;
         let mut line = String::new();
         self.stdout.read_line(&mut line)?;
-        serde_json::from_str(&line).context("the no-op server has exited")
+        let stats = serde_json::from_str(&line).context("the no-op server has exited")?;
+        let Some(front_end) = &mut self.front_end else {
+            return Ok(stats);
+        };
+        let connections = front_end.connections()?;
+        Ok(ServerStats {
+            port: front_end.port,
+            open: connections.open,
+            accepted: connections.accepted,
+            ..stats
+        })
     }
 
     /// Stops the server and checks its exit status.

@@ -13,6 +13,7 @@ use agent_core::port::Clock as _;
 use agent_drive::SystemClock;
 use anyhow::{Context as _, Result, bail, ensure};
 use fleet::usage::raise_files_limit;
+use record::internal::HttpVersion;
 use rustix::process::{Pid, Signal, kill_process_group};
 
 use crate::machine::{ProcessTree, wait};
@@ -50,14 +51,14 @@ pub(crate) struct Cost {
 enum Load {
     /// Each of these connections sends again as soon as it has a response.
     ClosedLoop(u64),
-    /// Each of these connections sends once per [`INTERVAL`].
-    RealPace(u64),
+    /// Each of these connections sends once per [`INTERVAL`], with this protocol.
+    RealPace(u64, HttpVersion),
 }
 
 impl Load {
     fn connections(self) -> u64 {
         match self {
-            Self::ClosedLoop(connections) | Self::RealPace(connections) => connections,
+            Self::ClosedLoop(connections) | Self::RealPace(connections, _) => connections,
         }
     }
 
@@ -65,16 +66,23 @@ impl Load {
     fn warm_up_requests(self) -> u64 {
         match self {
             Self::ClosedLoop(connections) => 2 * connections,
-            Self::RealPace(_) => 0,
+            Self::RealPace(..) => 0,
         }
     }
 }
 
 /// A client's CPU time per request, in microseconds, when each of its connections sends at an agent's real pace.
-pub(crate) fn measure_at_real_pace(peer: Peer<'_>, connections: u64) -> Result<f64> {
+pub(crate) fn measure_at_real_pace(
+    peer: Peer<'_>,
+    connections: u64,
+    version: HttpVersion,
+) -> Result<f64> {
     let directory = tempfile::tempdir()?;
-    let mut server = NoopServer::start(directory.path())?;
-    let load = Load::RealPace(connections);
+    let mut server = match version {
+        HttpVersion::Http1 => NoopServer::start(directory.path())?,
+        HttpVersion::Http2 => NoopServer::start_with_http2(directory.path())?,
+    };
+    let load = Load::RealPace(connections, version);
     let run = run(peer, directory.path(), &mut server, load, 2 * INTERVAL)?;
     server.stop()?;
     let due = 2 * connections;
@@ -331,13 +339,17 @@ impl Peer<'_> {
                 ],
             ),
         };
-        if let Load::RealPace(connections) = load {
+        if let Load::RealPace(connections, version) = load {
             let seconds = INTERVAL.as_secs();
             match self {
                 Peer::Wrk(_) => bail!("wrk cannot send at a fixed rate"),
                 Peer::Oha(_) => command.args(["-q", &(connections / seconds).to_string()]),
                 Peer::K6(_) => command.env("PEER_INTERVAL", seconds.to_string()),
             };
+            // k6 uses HTTP/2 whenever the server offers it.
+            if matches!(self, Peer::Oha(_)) && version == HttpVersion::Http2 {
+                command.arg("--http2");
+            }
         }
         Ok(command)
     }

@@ -7,7 +7,6 @@ use fleet_base::usage::contention::Contention;
 use fleet_base::usage::{self, ProcessUsage};
 use futures_util::FutureExt as _;
 use record::agents::AgentPage;
-use record::exposition::Exposition;
 use record::internal::{Dashboard, Details};
 use record::result::Protocol;
 use record::snapshot::{Arrivals, GeneratorUsage, LastSync, LastSyncs};
@@ -27,6 +26,11 @@ use crate::user_requests::DashboardRequest;
 /// How often expectations are evaluated during a run. Each time copies every histogram and every agent's record.
 const fn evaluation_interval_seconds(agents: u64) -> u64 {
     if agents < 20_000 { 5 } else { 20 }
+}
+
+/// The same, if only the progress lines show the result. At the real pace, every 5 s would copy each agent six times for each sync.
+const fn unwatched_interval_seconds(agents: u64) -> u64 {
+    if agents < 2_000 { 5 } else { 20 }
 }
 
 impl Coordinator {
@@ -61,12 +65,13 @@ impl Coordinator {
             sample.add(&part);
         }
         if self.metrics.receiver_count() > 0 {
-            let mut total = Exposition::default();
-            for part in self
+            let mut parts = self
                 .broadcast(async |shard| shard.agents.send(Scrape).await)
-                .await
-            {
-                total.add(&part);
+                .await;
+            // Adding is costly, and most runs have one shard.
+            let mut total = parts.pop().unwrap_or_default();
+            for part in &parts {
+                total.add(part);
             }
             self.metrics.send_replace(total);
         }
@@ -82,7 +87,10 @@ impl Coordinator {
         self.generator.pressure = self.pressure.recent();
         // Expectations are about the whole fleet, which neither one shard nor a capacity search runs.
         let runs_whole_fleet = self.membership.is_none() && !self.is_searching;
-        let evaluated = if should_evaluate && runs_whole_fleet {
+        let is_needed = self.aborts_on_failure
+            || self.dashboard.receiver_count() > 0
+            || second.is_multiple_of(unwatched_interval_seconds(self.scenario.agents()));
+        let evaluated = if should_evaluate && is_needed && runs_whole_fleet {
             self.evaluate_so_far(at).await
         } else {
             None

@@ -1,7 +1,7 @@
 //! Queries for the progress line and the dashboard.
 
 use fleet_base::content::NO_SECRET_LEAK;
-use fleet_base::metrics::collector::lock;
+use fleet_base::metrics::collector::{MetricsCollector, lock};
 use fleet_base::metrics::sum::CollectorTotals;
 use fleet_base::plan::population::clock_offset_ms;
 use fleet_base::usage::{self};
@@ -256,11 +256,7 @@ impl Command<Shard> for Scrape {
     type Response = Exposition;
 
     async fn run(self, shard: &mut Shard) -> Exposition {
-        let mut total = Exposition::default();
-        for collector in &shard.collectors {
-            lock(collector).export(&mut total);
-        }
-        total
+        MetricsCollector::export(&shard.collectors)
     }
 }
 

@@ -7,8 +7,9 @@ use fleet_base::plan::forecast::sync_rate;
 use record::result::IndexRange;
 use scenario::Population;
 
-/// Smaller fleets have CPU time to spare, and keep exact timers.
+/// A fleet that is below both has CPU time to spare, and keeps exact timers.
 const SYNCS_PER_SECOND_MIN: f64 = 200.0;
+const AGENTS_MIN: u64 = 2_000;
 /// Larger batches save little more, and would reach the portal as bursts.
 const SYNCS_PER_TICK: f64 = 10.0;
 const TICK_MS_MAX: f64 = 20.0;
@@ -26,7 +27,8 @@ pub(super) fn timer_tick(populations: &[Population], ranges: &[IndexRange]) -> (
     let rate: f64 = parts()
         .map(|(population, range)| sync_rate(population, range.count))
         .sum();
-    if rate < SYNCS_PER_SECOND_MIN {
+    let agents: u64 = ranges.iter().map(|range| range.count).sum();
+    if rate < SYNCS_PER_SECOND_MIN && agents < AGENTS_MIN {
         return (1, 0);
     }
     let limits = parts().map(|(population, _)| AGENT_MS_MAX * population.tempo);
@@ -62,7 +64,8 @@ mod tests {
     #[test]
     fn only_large_fleets_at_a_slow_pace_have_a_tick() {
         for (tempo, agents, expected) in [
-            (1.0, 5_000, 1),
+            (1.0, 1_999, 1),
+            (1.0, 2_000, 20),
             (0.2, 1_000, 1),
             (1.0, 9_000, 20),
             (1.0, 60_000, 5),

@@ -159,7 +159,7 @@ impl Meter for AgentRecorder {
 
     fn replaced_connection(&mut self, call: &CallRecord) {
         let sample = self.sample(call);
-        self.collector().recorder.replaced_connection(&sample);
+        self.collector().record_replaced_connection(&sample);
     }
 
     fn ended(&mut self, call: &CallRecord) {

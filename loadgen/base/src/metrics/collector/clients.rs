@@ -1,10 +1,18 @@
 //! Counts how the agents' requests used their connections.
 
 use agent_drive::transport::ConnectionUsage;
+use record::Sample;
 
 use super::MetricsCollector;
 
 impl MetricsCollector {
+    /// Records a connection that the request in flight opened and then had to replace. Its end reports only the last one.
+    pub(super) fn record_replaced_connection(&mut self, call: &Sample) {
+        self.recorder.replaced_connection(call);
+        self.record_connection(call);
+        self.export_connection(call);
+    }
+
     /// Records the usage of the request in flight. Must precede the end of that request.
     pub(super) fn record_usage(&mut self, index: usize, usage: ConnectionUsage) {
         let counts = self.clients.0.entry(usage.client).or_default();

@@ -1,12 +1,14 @@
 //! Cumulative metrics for Prometheus. Unlike the result's histograms, they include the warm-up.
 
+use std::sync::{Arc, Mutex};
+
 use agent_core::log_event::LogEvent;
 use record::catalogue::Type;
 use record::exposition::Exposition;
 use record::fleet::Kind;
-use record::{Label as _, Metric, Outcome, Sample};
+use record::{Label as _, Metric, Outcome, RequestCounters, Sample};
 
-use super::MetricsCollector;
+use super::{MetricsCollector, lock};
 
 impl MetricsCollector {
     /// Enables the Prometheus metrics. Simulations leave them off.
@@ -44,16 +46,21 @@ impl MetricsCollector {
                 .series(Metric::LoadgenService, &labels)
                 .observe(call.ended.since(sent));
         }
-        if let Some(connect) = call.connect {
-            let handshake = if connect.tls.is_some_and(|tls| tls.resumed) {
-                "resumed"
-            } else {
-                "full"
-            };
-            exported
-                .series(Metric::LoadgenConnect, &[handshake])
-                .observe(connect.total);
-        }
+        self.export_connection(call);
+    }
+
+    pub(super) fn export_connection(&mut self, call: &Sample) {
+        let (Some(exported), Some(connect)) = (&mut self.exported, call.connect) else {
+            return;
+        };
+        let handshake = if connect.tls.is_some_and(|tls| tls.resumed) {
+            "resumed"
+        } else {
+            "full"
+        };
+        exported
+            .series(Metric::LoadgenConnect, &[handshake])
+            .observe(connect.total);
     }
 
     pub(super) fn export_event(&mut self, event: &LogEvent) {
@@ -76,16 +83,23 @@ impl MetricsCollector {
         exported.series(metric, labels).count += 1;
     }
 
-    /// Adds the current values to `total`.
+    /// The sum of the collectors' current values.
     #[doc(hidden)]
-    pub fn export(&mut self, total: &mut Exposition) {
-        if let Some(exported) = &self.exported {
-            total.add(exported);
+    pub fn export(collectors: &[Arc<Mutex<Self>>]) -> Exposition {
+        let mut total = Exposition::default();
+        // The counters are hundreds of series, each of which is found by its labels. Summing them first does that only once.
+        let mut counters = RequestCounters::default();
+        for collector in collectors {
+            let mut collector = lock(collector);
+            if let Some(exported) = &collector.exported {
+                total.add(exported);
+            }
+            for (state, count) in collector.gauges.iter() {
+                total.series(Metric::LoadgenAgents, &[state.label()]).count += count;
+            }
+            counters.add(&collector.recorder.metrics().account);
         }
-        for (state, count) in self.gauges.iter() {
-            total.series(Metric::LoadgenAgents, &[state.label()]).count += count;
-        }
-        for (endpoint, line) in self.recorder.metrics().account.by_endpoint() {
+        for (endpoint, line) in counters.by_endpoint() {
             for (metric, count) in [
                 (Metric::LoadgenRequestsPlanned, line.planned),
                 (Metric::LoadgenRequestsDropped, line.dropped),
@@ -101,5 +115,6 @@ impl MetricsCollector {
                 }
             }
         }
+        total
     }
 }

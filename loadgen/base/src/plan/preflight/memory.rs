@@ -1,6 +1,8 @@
 //! Estimates the peak memory of a run's processes, without their code and the kernel's sockets. The constants are fitted to the
 //! measurements in docs/large-run-reference.md.
 
+use scenario::internal::Scenario;
+
 use super::{HostResources, Requirements, ResourcePlan, Split};
 
 const KIB: u64 = 1 << 10;
@@ -35,6 +37,9 @@ const AGENTS: Side = Side {
     buffers_max: 10 * MIB,
 };
 
+/// What an agent with Go's client adds if the target speaks HTTP/2: mostly the buffers and header tables of `h2`.
+const HTTP2_BYTES_PER_AGENT: u64 = 30 * KIB;
+
 /// The embedded portal's connections and records.
 const PORTAL: Side = Side {
     per_agent: 43 * KIB,
@@ -54,6 +59,8 @@ impl Side {
 pub(super) struct MemoryCheck {
     /// What the scenario's steps and expectations need in each process that collects metrics.
     pub(super) scenario_bytes: u64,
+    /// See [`Requirements::http2_bytes`].
+    pub(super) http2_bytes: u64,
     pub(super) has_huge_pages: bool,
     /// Whether the user has passed `--skip-memory-check`.
     pub(super) is_skipped: bool,
@@ -63,6 +70,7 @@ impl Default for MemoryCheck {
     fn default() -> Self {
         Self {
             scenario_bytes: 0,
+            http2_bytes: 0,
             has_huge_pages: true,
             is_skipped: false,
         }
@@ -86,15 +94,28 @@ impl MemoryCheck {
         if requirements.embedded {
             bytes += PORTAL.bytes(requirements.agents, shards.max(1));
         }
-        bytes + self.scenario_bytes * (1 + shards)
+        bytes + self.http2_bytes + self.scenario_bytes * (1 + shards)
     }
 }
 
 impl Requirements {
+    /// The memory for the HTTP/2 connections of these agents. Any external target may offer that protocol.
+    pub(super) fn http2_bytes(self, scenario: &Scenario) -> u64 {
+        if self.embedded {
+            return 0;
+        }
+        let go_agents: u64 = scenario.go_populations().map(|it| it.count).sum();
+        self.agents * go_agents / scenario.agents().max(1) * HTTP2_BYTES_PER_AGENT
+    }
+
     /// The memory to reserve on another machine for a run with this number of shards.
     #[doc(hidden)]
-    pub fn memory_bytes(self, shards: u64) -> u64 {
-        let estimate = MemoryCheck::default().estimate(self, shards, USUAL_CPUS);
+    pub fn memory_bytes(self, scenario: &Scenario, shards: u64) -> u64 {
+        let check = MemoryCheck {
+            http2_bytes: self.http2_bytes(scenario),
+            ..MemoryCheck::default()
+        };
+        let estimate = check.estimate(self, shards, USUAL_CPUS);
         (estimate as f64 * MARGIN) as u64 + CODE_BYTES
     }
 }
@@ -150,6 +171,19 @@ mod tests {
             loopback: true,
             split: Split::Never,
         }
+    }
+
+    #[test]
+    fn only_go_agents_of_an_external_target_need_memory_for_http2() {
+        let text = "name = 's'\nduration = '1m'\nexpect = [{ enrolled.exactly = 'all' }]\n\
+                    population = [{ name = 'a', count = 300 }, { name = 'b', count = 100, client = 'go' }]";
+        let scenario = Scenario::parse("s", text).unwrap();
+        assert_eq!(fleet(400).http2_bytes(&scenario), 0);
+        let half = Requirements {
+            embedded: false,
+            ..fleet(200)
+        };
+        assert_eq!(half.http2_bytes(&scenario), 50 * HTTP2_BYTES_PER_AGENT);
     }
 
     #[test]
