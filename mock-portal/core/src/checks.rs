@@ -29,6 +29,10 @@ use crate::request::{Body, RawRequest};
 use crate::response::Rejection;
 use crate::state::{Change, Transaction};
 
+/// The length of a present-day Unix time in milliseconds.
+const UNIX_MS_DIGITS: usize = 13;
+const QUOTED_CHARS_MAX: usize = 80;
+
 /// A request with a known route, an acceptable body size and the right content type.
 pub(crate) struct RoutedRequest<'a> {
     pub(crate) route: Route,
@@ -181,16 +185,13 @@ pub(crate) fn parse_signature_headers<'a>(
                 quote_truncated(at),
             );
         }
-        let looks_like_ms = at.len() == 13 && at.bytes().all(|b| b.is_ascii_digit());
-        let actual = format!(
-            "{}{}",
-            quote_truncated(at),
-            if looks_like_ms {
-                ", which looks like milliseconds"
-            } else {
-                ""
-            }
-        );
+        let looks_like_ms = at.len() == UNIX_MS_DIGITS && at.bytes().all(|b| b.is_ascii_digit());
+        let hint = if looks_like_ms {
+            ", which looks like milliseconds"
+        } else {
+            ""
+        };
+        let actual = format!("{}{hint}", quote_truncated(at));
         malformed(
             dialect.header_timestamp(),
             "Unix seconds in 1 to 10 digits, no sign, no leading zero",
@@ -307,12 +308,11 @@ pub(crate) fn admit(
         ));
     }
     let ahead = now.seconds_ahead(verified.at);
-    let skew_max = CLOCK_SKEW_SECONDS_MAX
-        / if mutant!("refuses-half-a-minute") {
-            2
-        } else {
-            1
-        };
+    let skew_max = if mutant!("refuses-half-a-minute") {
+        CLOCK_SKEW_SECONDS_MAX / 2
+    } else {
+        CLOCK_SKEW_SECONDS_MAX
+    };
     if ahead.unsigned_abs() > skew_max && !mutant!("takes-any-clock") {
         let expected =
             format!("a timestamp within {CLOCK_SKEW_SECONDS_MAX} s of the portal's time");
@@ -544,7 +544,10 @@ impl BodyError {
     }
 }
 
-/// Quotes at most 80 characters of client input for an error message.
+/// Quotes the start of client input for an error message.
 fn quote_truncated(text: &str) -> String {
-    format!("{:?}", text.chars().take(80).collect::<String>())
+    format!(
+        "{:?}",
+        text.chars().take(QUOTED_CHARS_MAX).collect::<String>()
+    )
 }

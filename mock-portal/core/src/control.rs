@@ -57,6 +57,10 @@ const DOCUMENT_BYTES_MAX: usize = 128 * 1024;
 /// The size limit of an operation's kind, parameters and consent together (WIRE-2).
 const OPERATION_BYTES_MAX: usize = 32 * 1024;
 
+/// The page size of `GET /agents`.
+const PAGE_AGENTS_DEFAULT: u32 = 100;
+const PAGE_AGENTS_MAX: u32 = 1000;
+
 /// Rejects input that would exceed the response size that agents accept (WIRE-2).
 fn check_size(field: &str, bytes: usize, max_bytes: usize) -> Result<(), ControlError> {
     if bytes <= max_bytes {
@@ -120,11 +124,11 @@ impl<'a> Control<'a> {
 
     /// `GET /agents`.
     pub fn agents(&self, query: &AgentsQuery) -> Result<AgentsPage, ControlError> {
-        let limit = query.limit.unwrap_or(100);
-        if !(1..=1000).contains(&limit) {
+        let limit = query.limit.unwrap_or(PAGE_AGENTS_DEFAULT);
+        if !(1..=PAGE_AGENTS_MAX).contains(&limit) {
             return Err(ControlError::invalid(
                 "limit",
-                format!("{limit} is invalid; it must be 1 to 1000"),
+                format!("{limit} is invalid; it must be 1 to {PAGE_AGENTS_MAX}"),
             ));
         }
         let limit = limit as usize;
@@ -228,14 +232,11 @@ impl<'a> Control<'a> {
             .clusters
             .get(cluster)
             .ok_or_else(|| ControlError::UnknownCluster(cluster.clone()))?;
-        let generation = Generation(
-            cluster_state
-                .document
-                .as_ref()
-                .map_or(0, |document| document.generation.0)
-                + 1,
-        )
-        .max(least);
+        let previous = cluster_state
+            .document
+            .as_ref()
+            .map_or(0, |document| document.generation.0);
+        let generation = Generation(previous + 1).max(least);
         let warnings = document_warnings(&self.portal.releases(), &input);
         let document = Document {
             generation,
@@ -560,7 +561,9 @@ impl<'a> Control<'a> {
     /// `DELETE /faults/{id}`: removes a rule by name, or by number if no rule has that name.
     pub fn clear_fault(&self, name_or_id: &str) -> Result<FaultView, ControlError> {
         let mut cleared = self.clear(|active| active.rule.name == name_or_id);
-        if let (true, Ok(number)) = (cleared.is_empty(), name_or_id.parse()) {
+        if cleared.is_empty()
+            && let Ok(number) = name_or_id.parse()
+        {
             cleared = self.clear(|active| active.id == FaultId(number));
         }
         let unknown = || ControlError::UnknownFault(name_or_id.to_owned());
@@ -649,20 +652,20 @@ fn document_warnings(releases: &Releases, input: &DesiredInput) -> Vec<String> {
         ));
     }
     for (index, addon) in input.addons.iter().enumerate() {
-        if input.addons[..index]
+        let is_repeated = input.addons[..index]
             .iter()
-            .any(|earlier| earlier.name == addon.name)
-        {
+            .any(|earlier| earlier.name == addon.name);
+        if is_repeated {
             warnings.push(format!(
                 "add-on {} is listed twice; agents will report it failed",
                 addon.name
             ));
         }
-        if !manifest
+        let is_in_release = manifest
             .addons
             .iter()
-            .any(|template| template.name == addon.name)
-        {
+            .any(|template| template.name == addon.name);
+        if !is_in_release {
             warnings.push(format!(
                 "release {} has no add-on {}; agents will report it failed",
                 input.release, addon.name

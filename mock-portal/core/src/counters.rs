@@ -15,7 +15,10 @@ use crate::response::{Content, PortalResponse};
 pub(crate) struct ResponseCounters([[AtomicU64; COLUMNS]; ROWS]);
 
 const ROWS: usize = Endpoint::ALL.len() + 1;
-const COLUMNS: usize = ProblemCode::ALL.len() + 2;
+const COLUMNS: usize = FIRST_ERROR_COLUMN + ProblemCode::ALL.len();
+const NO_RESPONSE_COLUMN: usize = 0;
+const SUCCESS_COLUMN: usize = 1;
+const FIRST_ERROR_COLUMN: usize = 2;
 
 impl ResponseCounters {
     pub(crate) fn new() -> Self {
@@ -29,16 +32,16 @@ impl ResponseCounters {
             return;
         }
         let column = match &response.content {
-            Content::Unheard { .. } => 0,
-            Content::Done(_) => 1,
-            Content::Refused(rejection) => 2 + rejection.problem.code as usize,
+            Content::Unheard { .. } => NO_RESPONSE_COLUMN,
+            Content::Done(_) => SUCCESS_COLUMN,
+            Content::Refused(rejection) => FIRST_ERROR_COLUMN + rejection.problem.code as usize,
         };
         self.add(response.endpoint, column);
     }
 
     /// Counts a request that received no response.
     pub(crate) fn count_unanswered(&self, endpoint: Option<Endpoint>) {
-        self.add(endpoint, 0);
+        self.add(endpoint, NO_RESPONSE_COLUMN);
     }
 
     fn add(&self, endpoint: Option<Endpoint>, column: usize) {

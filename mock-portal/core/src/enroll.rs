@@ -292,7 +292,10 @@ fn enroll_response(
         agent_token: seal(&cluster.secrets.k3s_agent_token),
     };
     let secrets = match &cluster.document {
-        Some(document) => sealer.seal_document(agent_id, &keys.sealing, document).1,
+        Some(document) => {
+            let (_raw, secrets) = sealer.seal_document(agent_id, &keys.sealing, document);
+            secrets
+        }
         None => cluster.secrets.bootstrap.seal(&mut seal),
     };
     EnrollResponse {

@@ -92,7 +92,7 @@ impl Portal {
         let sender = self.token_holder(request, endpoint).unwrap_or_else(|| {
             Sender::of(request, endpoint, dialect, |agent| self.sender_of(agent))
         });
-        self.note_version(&sender, || reported_version(request, endpoint, dialect));
+        self.record_version(&sender, || reported_version(request, endpoint, dialect));
         let faults = self.trigger_faults(sender, endpoint, now, |fault, sender| {
             self.is_applicable(fault, sender)
         })?;
@@ -141,7 +141,7 @@ impl Portal {
             (_, Some(agent)) => self.sender_of(agent.clone()),
             (_, None) => Sender::default(),
         };
-        self.note_version(&sender, || match request {
+        self.record_version(&sender, || match request {
             Request::Enroll(request) => Some(request.agent_version.clone()),
             Request::Sync(report) => Some(report.agent_version.clone()),
             _ => None,
@@ -191,7 +191,7 @@ impl Portal {
     }
 
     /// Reads the version in a request only if a rule selects by version, because that parses the body a second time.
-    fn note_version(&self, sender: &Sender, read: impl FnOnce() -> Option<AgentVersion>) {
+    fn record_version(&self, sender: &Sender, read: impl FnOnce() -> Option<AgentVersion>) {
         let is_needed = self.fault_rules().selects_versions();
         if is_needed && let Some(version) = read() {
             self.fault_rules()
@@ -366,11 +366,11 @@ impl RequestFaults {
             .triggered
             .iter()
             .filter(|triggered| triggered.rule.fault == Fault::Pause);
-        let rules = pauses
-            .clone()
-            .next()
-            .is_some()
-            .then(|| portal.fault_rules())?;
+        let has_pause = pauses.clone().next().is_some();
+        if !has_pause {
+            return None;
+        }
+        let rules = portal.fault_rules();
         let remaining =
             pauses.find_map(|triggered| rules.remaining(triggered, now.monotonic_ms))?;
         Some(remaining.min(FAULT_POLL_INTERVAL))

@@ -318,13 +318,10 @@ pub(crate) fn request_rotation_if_due(
     let Some(agent) = tx.agent(agent_id) else {
         return;
     };
-    let Keys {
-        current: keys,
-        next: None,
-    } = &agent.keys
-    else {
+    if agent.keys.next().is_some() {
         return;
-    };
+    }
+    let keys = agent.keys.current();
     let key = keys.signing.public();
     let recently_requested =
         agent

@@ -40,6 +40,10 @@ pub use crate::deprecated::in_manager::*;
 
 /// The length limit of a volume's message in the original's database.
 const MESSAGE_CHARS_MAX: usize = 2_000;
+/// The length of the original's API keys.
+const KEY_CHARS: usize = 43;
+/// The default of [`ManagerSettings::refusals_max`].
+const REJECTIONS_MAX: u32 = 10;
 
 /// Switches for the Manager's behaviour.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -69,7 +73,7 @@ impl ManagerSettings {
         Self {
             believes_forwarded: is_faithful,
             compares_bytes: is_faithful,
-            refusals_max: (profile != Profile::Friendly).then_some(10),
+            refusals_max: (profile != Profile::Friendly).then_some(REJECTIONS_MAX),
             locks_out_addresses: is_faithful,
             trusts_own_machine: true,
             pins_keys: true,
@@ -78,27 +82,31 @@ impl ManagerSettings {
 
     /// Describes the enabled behaviours that another Manager might not share, one per line.
     pub fn describe(&self) -> Vec<String> {
-        let rejections_max = self.refusals_max.unwrap_or_default();
-        let lines = [
-            (
-                self.believes_forwarded,
+        let mut lines = Vec::new();
+        if self.believes_forwarded {
+            lines.push(
                 "the Manager trusts X-Forwarded-For and X-Real-IP from any client".to_owned(),
-            ),
-            (
-                self.compares_bytes,
-                "the Manager compares If-None-Match byte for byte, so weak tags and lists do not match".to_owned(),
-            ),
-            (
-                self.refusals_max.is_some() && !self.locks_out_addresses,
-                format!("the Manager returns 429 for a wrong key after {rejections_max} rejections of that address in 5 minutes"),
-            ),
-            (
-                self.refusals_max.is_some() && self.locks_out_addresses,
-                format!("the Manager returns 429 to an address, even with a valid key, after {rejections_max} rejections in 5 minutes"),
-            ),
-        ];
-        let enabled = lines.into_iter().filter(|(enabled, _)| *enabled);
-        enabled.map(|(_, line)| line).collect()
+            );
+        }
+        if self.compares_bytes {
+            lines.push(
+                "the Manager compares If-None-Match byte for byte, \
+                 so weak tags and lists do not match"
+                    .to_owned(),
+            );
+        }
+        match self.refusals_max {
+            Some(max) if self.locks_out_addresses => lines.push(format!(
+                "the Manager returns 429 to an address, even with a valid key, \
+                 after {max} rejections in 5 minutes"
+            )),
+            Some(max) => lines.push(format!(
+                "the Manager returns 429 for a wrong key \
+                 after {max} rejections of that address in 5 minutes"
+            )),
+            None => {}
+        }
+        lines
     }
 }
 
@@ -294,8 +302,7 @@ impl Manager {
         let mut state = self.state();
         let id = state.keys.len() as u64 + 1;
         let text = Sha256Hex::of(&[&self.seed[..], &id.to_be_bytes()].concat()).to_string();
-        // The original's keys have 43 characters.
-        let key = text[..43].to_owned();
+        let key = text[..KEY_CHARS].to_owned();
         self.known_secrets.record_text(&key);
         state.keys.push(Arc::new(ApiKey {
             id,

@@ -86,13 +86,13 @@ impl WrongSignature<'_> {
         for (mistake, signed) in self.mistakes(canonical) {
             tried += 1;
             if keys.iter().any(|key| key.verify(&signed, self.signature)) {
-                let (offset, expected, actual) = first_difference(canonical, &signed);
+                let offset = common_prefix_length(canonical, &signed);
                 return NearMiss::Found {
                     mistake,
                     signed: text(&signed[..signed.len().min(SHOWN_BYTES_MAX)]),
                     offset,
-                    expected,
-                    came: actual,
+                    expected: canonical.get(offset).copied(),
+                    came: signed.get(offset).copied(),
                 };
             }
         }
@@ -215,11 +215,12 @@ impl WrongSignature<'_> {
         // The hash of the body.
         let hash_text = Sha256Hex::of(body).to_string();
         if let Some(at) = canonical
-            .windows(64)
+            .windows(hash_text.len())
             .rposition(|it| it == hash_text.as_bytes())
         {
-            let replace_hash =
-                |other: &[u8]| [&canonical[..at], other, &canonical[at + 64..]].concat();
+            let replace_hash = |other: &[u8]| {
+                [&canonical[..at], other, &canonical[at + hash_text.len()..]].concat()
+            };
             add(
                 "the hash in upper case",
                 replace_hash(hash_text.to_uppercase().as_bytes()),
@@ -280,10 +281,10 @@ fn reformatted_bodies(body: &[u8]) -> Vec<(&'static str, Vec<u8>)> {
         ("the hash of an empty body", Vec::new()),
         ("the hash of the body and a newline", [body, b"\n"].concat()),
     ];
-    let Some(json) = (body.len() <= REFORMAT_BYTES_MAX)
-        .then(|| std::str::from_utf8(body).ok())
-        .flatten()
-    else {
+    if body.len() > REFORMAT_BYTES_MAX {
+        return candidates;
+    }
+    let Ok(json) = std::str::from_utf8(body) else {
         return candidates;
     };
     let Ok(value) = serde_json::from_str::<Value>(json) else {
@@ -408,17 +409,12 @@ fn replace_separator(canonical: &[u8], separator: &str) -> Vec<u8> {
     text(canonical).replace('\n', separator).into_bytes()
 }
 
-fn first_difference(canonical: &[u8], signed: &[u8]) -> (usize, Option<u8>, Option<u8>) {
-    let offset = canonical
+fn common_prefix_length(canonical: &[u8], signed: &[u8]) -> usize {
+    canonical
         .iter()
         .zip(signed)
         .take_while(|(one, other)| one == other)
-        .count();
-    (
-        offset,
-        canonical.get(offset).copied(),
-        signed.get(offset).copied(),
-    )
+        .count()
 }
 
 fn text(bytes: &[u8]) -> String {

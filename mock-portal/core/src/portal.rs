@@ -5,9 +5,12 @@
 //! Signature verification, the most expensive step, runs outside the lock. Everything that depends
 //! on the agent's state is decided in a single critical section, in the order of SIGN-6.
 
+mod access;
+mod settings;
+
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use foldhash::fast::FixedState;
 use protocol::dialect::{Dialect, Message, SignedRequest};
@@ -21,82 +24,27 @@ use protocol::pbx::call::{Request, ResponseBody};
 use protocol::pbx::enroll::EnrollRequest;
 use protocol::pbx::sync::{SyncReport, SyncResponse};
 use protocol::problem::ProblemCode;
-use protocol::seal::{Sealed, SealingPublicKey, seal};
-use protocol::sign::SigningKey;
 use protocol::time::Timestamp;
-use rand_chacha::ChaCha20Rng;
-use scenario::internal::{FaultRules, TriggeredFault};
+use protocol::verified::{SignedManifest, sign_manifest};
+use scenario::internal::FaultRules;
 
+pub use self::settings::{RateLimit, RateLimits, Seal, Settings};
 use crate::checks::{self, BodyError, RoutedRequest, SignatureHeaders, VerifiedRequest};
-use crate::clock::{ClockSetting, PortalInstant};
+use crate::clock::PortalInstant;
 use crate::control::Control;
 use crate::counters::ResponseCounters;
 use crate::enroll::EnrollContext;
-use crate::hetzner::Hetzner;
 use crate::identities::{self, KeyPair};
 use crate::known_secrets::KnownSecrets;
 use crate::limiter::Window;
 use crate::near_miss::{SearchBudget, WrongSignature};
 use crate::operations;
-use crate::releases::Releases;
 use crate::replay::ReplayKey;
 use crate::request::{PortalNow, RawRequest, TypedCall};
 use crate::response::{Content, PortalResponse, Rejection};
 use crate::seals::Sealer;
-use crate::shard::Shards;
 use crate::snapshot::{ShardCountMismatch, ShardSnapshot, SharedSnapshot, Snapshot};
 use crate::state::{Change, Changes, ShardState, SharedState, Transaction};
-
-/// The configuration of a [`Portal`].
-#[derive(Debug, Clone)]
-pub struct Settings {
-    /// The paths, header names and field names that the portal uses.
-    pub dialect: Dialect,
-    /// The key that signs releases.
-    pub release_key: SigningKey,
-    /// The random seed. The same seed and the same calls yield the same IDs, tokens and sealed
-    /// boxes.
-    pub seed: [u8; 32],
-    /// The sealing function. Use [`seal`] unless only simulated nodes will open the boxes.
-    pub seal: Seal,
-    /// The capacity of the replay cache across all shards (SIGN-5). Each shard holds at least one
-    /// signature.
-    pub replay_capacity: usize,
-    /// The lowest supported protocol version. Lower versions get 426.
-    pub minimum_protocol: u32,
-    /// Whether strings may contain U+0000, which some databases cannot store.
-    pub takes_nul: bool,
-    pub rate_limits: RateLimits,
-    pub shards: Shards,
-    /// The initial fault rules, which a reset restores.
-    #[expect(clippy::disallowed_types, reason = "a released field")]
-    pub faults: Vec<scenario::fault::Injection>,
-    /// The random seed for faults, derived from `seed` by default. The portals of one fleet share
-    /// it, so that the agents affected by a rule do not depend on how the fleet is split.
-    pub fault_seed: Option<u64>,
-}
-
-/// Seals a secret to a validated public key.
-pub type Seal = fn(&SealingPublicKey, &[u8], &mut ChaCha20Rng) -> Sealed;
-
-/// The limits beyond which the portal returns 429. There are none by default.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct RateLimits {
-    /// The limit on each agent's signed requests.
-    pub per_agent: Option<RateLimit>,
-    /// The limit on all enrollments together, because the sender is unknown until its token is
-    /// read.
-    pub enroll: Option<RateLimit>,
-}
-
-/// A fixed-window rate limit.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct RateLimit {
-    /// The number of requests allowed per window.
-    pub requests: u32,
-    /// The length of the window, which starts with its first request.
-    pub seconds: u32,
-}
 
 /// The mock portal. It can be shared by reference between threads, and requests to different shards
 /// run concurrently.
@@ -123,38 +71,6 @@ pub(crate) struct Shard {
     windows: HashMap<AgentId, Window>,
     /// Speeds up parsing, because most reports repeat the previous one.
     reports: HashMap<AgentId, LastReport, FixedState>,
-}
-
-impl Settings {
-    /// The defaults: the default dialect, a replay cache of one million signatures, protocol 1, no
-    /// rate limits and 16 shards.
-    pub fn new(release_key: SigningKey, seed: [u8; 32]) -> Self {
-        Self {
-            dialect: Dialect::default(),
-            release_key,
-            seed,
-            seal,
-            replay_capacity: 1_000_000,
-            minimum_protocol: 1,
-            takes_nul: false,
-            rate_limits: RateLimits::default(),
-            shards: Shards::default(),
-            faults: Vec::new(),
-            fault_seed: None,
-        }
-    }
-
-    /// Deterministic settings that yield the same release key, IDs, tokens and sealed boxes in
-    /// every run. The seed reveals all of them, so use this only for tests.
-    pub fn of_seed(seed: u64) -> Self {
-        let derive = |purpose: &str| {
-            *Sha256Hex::of(format!("mock-portal {purpose} {seed}").as_bytes()).as_bytes()
-        };
-        Self::new(
-            SigningKey::from_seed(derive("release key")),
-            derive("chance"),
-        )
-    }
 }
 
 impl Portal {
@@ -436,9 +352,11 @@ impl Portal {
             keys: &keys,
         };
         let search = lock(&self.search_budget).try_acquire(instant.monotonic_ms);
-        let layout = match dialect.signed_string() {
-            template if template != Dialect::default().signed_string() => format!("{template:?}"),
-            _ => "METHOD LF PATH LF TIMESTAMP LF HEX(SHA256(BODY))".to_owned(),
+        let template = dialect.signed_string();
+        let layout = if template == Dialect::default().signed_string() {
+            "METHOD LF PATH LF TIMESTAMP LF HEX(SHA256(BODY))".to_owned()
+        } else {
+            format!("{template:?}")
         };
         let mut rejection = checks::wrong_signature(
             &format!("a signature of the agent's key over {layout}"),
@@ -551,9 +469,11 @@ impl Portal {
         let desired = document.map(|document| sealer.document(agent, &sealing, document));
         // Most clusters have no pending operation.
         let has_operation = cluster.is_some_and(|cluster| !cluster.queue.is_empty());
-        let operation = has_operation
-            .then(|| operations::next_offer(tx, sealer, agent, &pair.sealing, instant))
-            .flatten();
+        let operation = if has_operation {
+            operations::next_offer(tx, sealer, agent, &pair.sealing, instant)
+        } else {
+            None
+        };
         SyncResponse {
             portal_time: instant.time,
             desired,
@@ -563,23 +483,16 @@ impl Portal {
 
     /// Signs the wire form of a canonical manifest. Releases are stored in canonical form, so that a data file works with any
     /// dialect.
-    pub(crate) fn sign_in_dialect(&self, canonical: Vec<u8>) -> protocol::verified::SignedManifest {
+    pub(crate) fn sign_in_dialect(&self, canonical: Vec<u8>) -> SignedManifest {
         let payload = self.settings.dialect.to_wire(Message::Manifest, canonical);
-        protocol::verified::sign_manifest(&self.settings.release_key, payload)
+        sign_manifest(&self.settings.release_key, payload)
     }
 
-    fn manifest(
-        &self,
-        version: &ReleaseVersion,
-    ) -> Result<Arc<protocol::verified::SignedManifest>, Box<Rejection>> {
+    fn manifest(&self, version: &ReleaseVersion) -> Result<Arc<SignedManifest>, Box<Rejection>> {
         let stored = self.releases().signed(version);
         // A release that was signed elsewhere is served unchanged.
-        let is_own = |signed: &protocol::verified::SignedManifest| {
-            *signed
-                == protocol::verified::sign_manifest(
-                    &self.settings.release_key,
-                    Arc::clone(&signed.payload),
-                )
+        let is_own = |signed: &SignedManifest| {
+            *signed == sign_manifest(&self.settings.release_key, Arc::clone(&signed.payload))
         };
         let in_dialect = stored.map(|signed| {
             if self.settings.dialect.translates(Message::Manifest) && is_own(&signed) {
@@ -696,128 +609,6 @@ impl Portal {
     ) -> (PortalResponse, Changes) {
         self.counters.count(&outcome.0);
         outcome
-    }
-}
-
-/// State access for the control API.
-impl Portal {
-    pub(crate) fn instant(&self, now: PortalNow) -> PortalInstant {
-        self.clock().instant(now)
-    }
-
-    pub(crate) fn counters(&self) -> &ResponseCounters {
-        &self.counters
-    }
-
-    /// Restores the initial fault rules and discards any added since.
-    pub(crate) fn reset_faults(&self, at_ms: u64) {
-        *self.fault_rules() = initial_fault_rules(&self.settings, at_ms);
-        self.removed_counts().clear();
-        let has_faults = !self.settings.faults.is_empty();
-        self.has_faults.store(has_faults, Ordering::Relaxed);
-    }
-
-    /// The fault rules. They belong to the test setup and are not persisted.
-    pub(crate) fn fault_rules(&self) -> MutexGuard<'_, FaultRules> {
-        lock(&self.faults)
-    }
-
-    /// Reverts the injection count of a fault that had no effect, even if its rule has since been
-    /// removed.
-    pub(crate) fn revert_injection(&self, triggered: &TriggeredFault) {
-        let is_active = self.fault_rules().undo_trigger(triggered);
-        if !is_active && let Some(count) = self.removed_counts().get_mut(&triggered.rule.name) {
-            *count = count.saturating_sub(1);
-        }
-    }
-
-    /// The injection counts of removed rules, by name. Lock this after the fault rules.
-    pub(crate) fn removed_counts(&self) -> MutexGuard<'_, BTreeMap<String, u64>> {
-        lock(&self.removed_counts)
-    }
-
-    /// Assigns the next sequence number to `changes`. The affected state must still be locked.
-    pub(crate) fn assign_sequence(&self, changes: Vec<Change>) -> Changes {
-        let sequence = if changes.is_empty() {
-            0
-        } else {
-            self.sequence.fetch_add(1, Ordering::Relaxed) + 1
-        };
-        for change in &changes {
-            self.known_secrets.record(change);
-        }
-        Changes { sequence, changes }
-    }
-
-    /// Discards all state except the settings, the release keys, the clock setting and the
-    /// simulated Hetzner API. Calls `finish` with the last two while everything is still locked.
-    pub(crate) fn clear_all<T>(
-        &self,
-        finish: impl FnOnce(&mut ClockSetting, &mut Hetzner) -> T,
-    ) -> T {
-        let mut shards: Vec<_> = self.shards.iter().map(lock).collect();
-        let mut registry = self.registry();
-        let mut releases = self.releases_mut();
-        for shard in &mut shards {
-            shard.state.apply(&Change::Emptied);
-            shard.sealer.clear();
-            shard.windows.clear();
-            shard.reports.clear();
-        }
-        registry.apply(&Change::Emptied);
-        *releases = Releases::initial(&self.settings.release_key);
-        let mut hetzner = self.hetzner_mut();
-        finish(&mut self.clock_mut(), &mut hetzner)
-    }
-
-    pub(crate) fn shard(&self, index: usize) -> MutexGuard<'_, Shard> {
-        lock(&self.shards[index])
-    }
-
-    pub(crate) fn registry(&self) -> MutexGuard<'_, identities::KeyRegistry> {
-        lock(&self.shared.registry)
-    }
-
-    pub(crate) fn releases(&self) -> RwLockReadGuard<'_, Releases> {
-        self.shared
-            .releases
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
-    }
-
-    pub(crate) fn releases_mut(&self) -> RwLockWriteGuard<'_, Releases> {
-        self.shared
-            .releases
-            .write()
-            .unwrap_or_else(PoisonError::into_inner)
-    }
-
-    pub(crate) fn hetzner(&self) -> RwLockReadGuard<'_, Hetzner> {
-        self.shared
-            .hetzner
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
-    }
-
-    pub(crate) fn hetzner_mut(&self) -> RwLockWriteGuard<'_, Hetzner> {
-        self.shared
-            .hetzner
-            .write()
-            .unwrap_or_else(PoisonError::into_inner)
-    }
-
-    pub(crate) fn clock(&self) -> RwLockReadGuard<'_, ClockSetting> {
-        self.shared
-            .clock
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
-    }
-
-    pub(crate) fn clock_mut(&self) -> RwLockWriteGuard<'_, ClockSetting> {
-        self.shared
-            .clock
-            .write()
-            .unwrap_or_else(PoisonError::into_inner)
     }
 }
 

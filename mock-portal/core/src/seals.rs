@@ -40,7 +40,14 @@ pub(crate) struct Sealer {
 type AgentCache<K> = HashMap<AgentId, CacheEntries<K>, FixedState>;
 
 /// The most recently sealed item for each of an agent's active keys, so at most two.
-type CacheEntries<K> = Vec<(SealingPublicKey, K, RawJson)>;
+type CacheEntries<K> = Vec<CacheEntry<K>>;
+
+struct CacheEntry<K> {
+    recipient: SealingPublicKey,
+    /// The generation of the document, or the ID of the operation.
+    version: K,
+    sealed: RawJson,
+}
 
 /// The maximum number of active keys per agent.
 const KEYS_MAX: usize = 2;
@@ -93,7 +100,8 @@ impl Sealer {
         if let Some(raw) = cache_get(&self.documents, agent, recipient, &document.generation) {
             return raw;
         }
-        self.seal_document(agent, recipient, document).0
+        let (raw, _secrets) = self.seal_document(agent, recipient, document);
+        raw
     }
 
     /// Seals and caches a document. Also returns its cluster secrets, which an enrollment response repeats: sharing those boxes
@@ -196,10 +204,11 @@ fn cache_get<K: PartialEq>(
     recipient: &SealingPublicKey,
     version: &K,
 ) -> Option<RawJson> {
-    let entry = cache.get(agent)?.iter().find(|(key, cached_version, _)| {
-        key == recipient && (cached_version == version || mutant!("seals-a-document-once"))
+    let entry = cache.get(agent)?.iter().find(|entry| {
+        entry.recipient == *recipient
+            && (entry.version == *version || mutant!("seals-a-document-once"))
     })?;
-    Some(entry.2.clone())
+    Some(entry.sealed.clone())
 }
 
 fn cache_insert<K>(
@@ -210,8 +219,13 @@ fn cache_insert<K>(
     raw: RawJson,
 ) -> RawJson {
     let entries = cache.entry(agent.clone()).or_default();
-    entries.retain(|(key, _, _)| key != recipient);
+    entries.retain(|entry| entry.recipient != *recipient);
     entries.truncate(KEYS_MAX - 1);
-    entries.insert(0, (*recipient, version, raw.clone()));
+    let entry = CacheEntry {
+        recipient: *recipient,
+        version,
+        sealed: raw.clone(),
+    };
+    entries.insert(0, entry);
     raw
 }

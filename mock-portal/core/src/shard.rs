@@ -31,8 +31,8 @@ impl Shards {
         let hash = cluster
             .as_str()
             .bytes()
-            .fold(0x811c_9dc5_u32, |hash, byte| {
-                (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193)
+            .fold(FNV_OFFSET_BASIS, |hash, byte| {
+                (hash ^ u32::from(byte)).wrapping_mul(FNV_PRIME)
             });
         hash as usize % self.count()
     }
@@ -68,31 +68,38 @@ const AGENT_PREFIX: &str = "agt_";
 const OPERATION_PREFIX: &str = "op_";
 const TOKEN_PREFIX: &str = "pbxe_";
 
+/// The number of random characters, of five bits each, in an ID and in a token or secret.
+const ID_CHARS: usize = 16;
+const SECRET_CHARS: usize = 32;
+
+const FNV_OFFSET_BASIS: u32 = 0x811c_9dc5;
+const FNV_PRIME: u32 = 0x0100_0193;
+
 /// Crockford's base 32, which omits letters that look like digits.
 const ALPHABET: &[u8; 32] = b"0123456789ABCDEFGHJKMNPQRSTVWXYZ";
 
 /// Generates an agent ID with 80 random bits.
 pub(crate) fn mint_agent(shard: usize, rng: &mut impl Rng) -> AgentId {
-    AgentId::new(mint(AGENT_PREFIX, shard, 16, rng))
+    AgentId::new(mint(AGENT_PREFIX, shard, ID_CHARS, rng))
         .expect("the prefix, hex digits and base 32 are valid in an ID")
 }
 
 /// Generates an operation ID with 80 random bits.
 pub(crate) fn mint_operation(shard: usize, rng: &mut impl Rng) -> OperationId {
-    OperationId::new(mint(OPERATION_PREFIX, shard, 16, rng))
+    OperationId::new(mint(OPERATION_PREFIX, shard, ID_CHARS, rng))
         .expect("the prefix, hex digits and base 32 are valid in an ID")
 }
 
 /// Generates a token with 160 random bits.
 pub(crate) fn mint_token(shard: usize, rng: &mut impl Rng) -> EnrollmentToken {
-    EnrollmentToken::new(mint(TOKEN_PREFIX, shard, 32, rng))
+    EnrollmentToken::new(mint(TOKEN_PREFIX, shard, SECRET_CHARS, rng))
         .expect("the prefix, hex digits and base 32 contain no control characters")
 }
 
 /// Generates a cluster secret with 160 random bits.
 pub(crate) fn mint_secret(rng: &mut impl Rng) -> String {
     let mut secret = String::new();
-    push_random(&mut secret, 32, rng);
+    push_random(&mut secret, SECRET_CHARS, rng);
     secret
 }
 
@@ -103,7 +110,7 @@ fn mint(prefix: &str, shard: usize, length: usize, rng: &mut impl Rng) -> String
 }
 
 fn push_random(text: &mut String, length: usize, rng: &mut impl Rng) {
-    let mut bytes = [0; 32];
+    let mut bytes = [0; SECRET_CHARS];
     rng.fill_bytes(&mut bytes[..length]);
     text.extend(
         bytes[..length]

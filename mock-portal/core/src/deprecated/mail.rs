@@ -55,16 +55,16 @@ pub struct MailView {
 }
 
 fn released(view: internal::MailView) -> MailView {
-    let mail = view.mail.map(|it| {
+    let mail = view.mail.map(|input| {
         let internal::DatabaseInput {
             host, port, name, ..
-        } = it.database;
+        } = input.database;
         MailInput {
-            hostname: it.hostname,
-            domains: it.domains,
-            accounts: it.accounts,
+            hostname: input.hostname,
+            domains: input.domains,
+            accounts: input.accounts,
             database: DatabaseInput { host, port, name },
-            relay: it.relay,
+            relay: input.relay,
         }
     });
     MailView {

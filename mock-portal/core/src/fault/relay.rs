@@ -36,7 +36,7 @@ const FAULT_HEADERS: [&str; 5] = ["Content-Type", "Date", "ETag", "Location", "R
 /// Fault rules, and the responses remembered for them.
 pub struct Relay {
     rules: Arc<Portal>,
-    memory: Mutex<ResponseHistory>,
+    history: Mutex<ResponseHistory>,
 }
 
 /// A request on its way to the target.
@@ -66,7 +66,7 @@ impl Relay {
     pub fn new(rules: Arc<Portal>) -> Self {
         Self {
             rules,
-            memory: Mutex::default(),
+            history: Mutex::default(),
         }
     }
 
@@ -96,12 +96,15 @@ impl Relay {
         let dialect = &self.rules.settings().dialect;
         let route = endpoint::route(dialect, raw.method, raw.target).ok();
         let endpoint = route.as_ref().map(|route| route.endpoint);
-        let mut sender = Sender::of(&raw, endpoint, dialect, |agent| self.memory().sender(agent));
+        let mut sender = Sender::of(&raw, endpoint, dialect, |agent| {
+            self.history().sender(agent)
+        });
         if let Some((cluster, node)) = request.sender {
-            (sender.cluster, sender.node) = (Some(cluster.to_owned()), Some(node.to_owned()));
+            sender.cluster = Some(cluster.to_owned());
+            sender.node = Some(node.to_owned());
         }
         self.rules
-            .note_version(&sender, || reported_version(&raw, endpoint, dialect));
+            .record_version(&sender, || reported_version(&raw, endpoint, dialect));
         let selected = self
             .rules
             .trigger_faults(sender.clone(), endpoint, now, |_, _| true);
@@ -122,17 +125,17 @@ impl Relay {
 
     /// The cluster and node of an agent whose enrollment the relay saw.
     pub fn node_of(&self, agent: &AgentId) -> Option<(String, String)> {
-        let sender = self.memory().sender(agent.clone());
+        let sender = self.history().sender(agent.clone());
         sender.cluster.zip(sender.node)
     }
 
     /// Forgets injected revocations and remembered responses. The agents' names stay, because the target still knows them.
     pub fn reset(&self) {
-        self.memory().reset();
+        self.history().reset();
     }
 
-    fn memory(&self) -> MutexGuard<'_, ResponseHistory> {
-        self.memory.lock().unwrap_or_else(PoisonError::into_inner)
+    fn history(&self) -> MutexGuard<'_, ResponseHistory> {
+        self.history.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -180,11 +183,11 @@ impl Passage<'_> {
             triggered, sender, ..
         } = &mut self.faults;
         retain_effective(triggered, rules, |it| {
-            it.rule.fault != Fault::Revoke || self.relay.memory().revoke(sender)
+            it.rule.fault != Fault::Revoke || self.relay.history().revoke(sender)
         });
         let content = match self.faults.intercept(rules, now) {
             Some((response, _)) => response.content,
-            None if self.relay.memory().is_revoked(&self.faults.sender) => {
+            None if self.relay.history().is_revoked(&self.faults.sender) => {
                 Content::Refused(Rejection::new(
                     ProblemCode::Revoked,
                     "fault",
@@ -253,20 +256,24 @@ impl Passage<'_> {
             triggered, sender, ..
         } = &mut self.faults;
         if let (Some(route), Some(body)) = (route, &canonical) {
-            self.relay.memory().observe(route, sender, body);
+            self.relay.history().observe(route, sender, body);
         }
-        retain_effective(triggered, rules, |it| match &it.rule.fault {
+        retain_effective(triggered, rules, |triggered| match &triggered.rule.fault {
             Fault::Snapshot(fault) => {
                 response.tamper(*fault, self.if_none_match.as_deref(), now.monotonic_ms)
             }
             fault @ (Fault::Document(_) | Fault::Operation(_) | Fault::Manifest(_)) => {
                 let altered = route.zip(canonical.as_ref()).and_then(|(route, body)| {
                     self.relay
-                        .memory()
+                        .history()
                         .alter(fault, route, sender, body, rules, now)
                 });
-                is_altered |= altered.is_some();
-                altered.map(|body| canonical = Some(body.into())).is_some()
+                let Some(body) = altered else {
+                    return false;
+                };
+                canonical = Some(body.into());
+                is_altered = true;
+                true
             }
             _ => true,
         });
@@ -278,10 +285,14 @@ impl Passage<'_> {
                 .as_ref()
                 .and_then(|body| content::shift_time(body, offset_ms))
             {
-                (canonical, is_altered) = (Some(shifted.into()), true);
+                canonical = Some(shifted.into());
+                is_altered = true;
             }
         }
-        if let (true, Some(message), Some(body)) = (is_altered, message, canonical) {
+        if is_altered
+            && let Some(message) = message
+            && let Some(body) = canonical
+        {
             response.body = dialect.to_wire(message, body.into_owned());
         }
         EncodedResponse {

@@ -22,8 +22,11 @@ const PIECE_BYTES_MAX: u64 = 65_536;
 const OVERSIZED_BYTES: usize = 300 * 1024;
 /// The size of each chunk of an endless body.
 const CHUNK_BYTES: usize = 16 * 1024;
-/// The name and value length of an injected unknown header.
-const UNKNOWN_HEADER: (&str, usize) = ("X-UNKNOWN", 4 * 1024);
+/// The name and the value length of an injected unknown header.
+const UNKNOWN_HEADER: &str = "X-UNKNOWN";
+const UNKNOWN_HEADER_BYTES: usize = 4 * 1024;
+/// The bytes that continue a multi-byte character in UTF-8.
+const UTF8_CONTINUATION: Range<u8> = 0x80..0xc0;
 
 /// Describes how one response is delivered. The server stores it in the response's extensions.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -349,8 +352,7 @@ fn rewrite_http(response: Vec<u8>, http: &Http) -> Vec<u8> {
     let status_line = lines.next().unwrap_or_default();
     let head = match http {
         Http::OtherHead => {
-            let (name, length) = UNKNOWN_HEADER;
-            let unknown = format!("{name}: {}\r\n", "x".repeat(length));
+            let unknown = format!("{UNKNOWN_HEADER}: {}\r\n", "x".repeat(UNKNOWN_HEADER_BYTES));
             let uppercase_name = |line: &str| match line.split_once(':') {
                 Some((name, value)) => format!("{}:{value}", name.to_ascii_uppercase()),
                 None => line.to_owned(),
@@ -385,7 +387,9 @@ fn rewrite_http(response: Vec<u8>, http: &Http) -> Vec<u8> {
 /// inside it.
 fn split_offsets(body: &[u8]) -> impl Iterator<Item = usize> {
     let count = 2 + body.len() % 4;
-    let inside = body.iter().position(|byte| (0x80..0xc0).contains(byte));
+    let inside = body
+        .iter()
+        .position(|byte| UTF8_CONTINUATION.contains(byte));
     let evenly = (1..count).map(|piece| body.len() * piece / count);
     let mut ends: Vec<usize> = inside
         .into_iter()

@@ -18,6 +18,8 @@ const REJECTION_WINDOW_MS: i64 = 5 * 60 * 1_000;
 /// The length limit of a hostname in the original's database.
 const HOSTNAME_CHARS_MAX: usize = 255;
 const COOKIE: &str = "connect.sid=";
+/// Just below 2^53, beyond which a JavaScript number cannot hold every integer.
+const EXACT_INTEGER_LIMIT: f64 = 9e15;
 
 /// An HTTP request to the Manager.
 #[derive(Debug, Clone, Copy)]
@@ -67,20 +69,35 @@ pub struct ManagerResponse {
 }
 
 /// The status, error code and message of a rejection, as in the original.
-pub(super) type Rejection = (u16, &'static str, &'static str);
+pub(super) struct Rejection {
+    status: u16,
+    code: &'static str,
+    message: &'static str,
+}
 
-const CSRF: Rejection = (403, "csrf_invalid", "Invalid CSRF token");
-const UNAUTHORIZED: Rejection = (401, "unauthorized", "Authentication required");
-const FORBIDDEN: Rejection = (403, "forbidden", "Admin access required");
-const KEY_MISMATCH: Rejection = (
+impl Rejection {
+    pub(super) const fn new(status: u16, code: &'static str, message: &'static str) -> Self {
+        Self {
+            status,
+            code,
+            message,
+        }
+    }
+}
+
+const CSRF: Rejection = Rejection::new(403, "csrf_invalid", "Invalid CSRF token");
+const UNAUTHORIZED: Rejection = Rejection::new(401, "unauthorized", "Authentication required");
+const FORBIDDEN: Rejection = Rejection::new(403, "forbidden", "Admin access required");
+const KEY_MISMATCH: Rejection = Rejection::new(
     403,
     "agent_key_mismatch",
     "This agent is known by another API key",
 );
-const NOT_FOUND: Rejection = (404, "not_found", "Agent not found");
-const INVALID: Rejection = (422, "validation_failed", "siteId and hostname are required");
-const TOO_LONG: Rejection = (500, "internal_error", "Internal server error");
-const TOO_LARGE: Rejection = (413, "error", "request entity too large");
+const NOT_FOUND: Rejection = Rejection::new(404, "not_found", "Agent not found");
+const INVALID: Rejection =
+    Rejection::new(422, "validation_failed", "siteId and hostname are required");
+const TOO_LONG: Rejection = Rejection::new(500, "internal_error", "Internal server error");
+const TOO_LARGE: Rejection = Rejection::new(413, "error", "request entity too large");
 
 pub(super) enum Caller {
     /// A client on the Manager's own machine.
@@ -213,12 +230,12 @@ impl Manager {
         };
         let forwarded = ["x-real-ip", "x-forwarded-for"];
         let is_forwarded = forwarded.iter().any(|name| request.header(name).is_some());
-        request.peer.to_canonical().is_loopback()
-            && if self.settings.believes_forwarded {
-                forwarded.into_iter().all(claims_local)
-            } else {
-                !is_forwarded
-            }
+        let has_local_headers = if self.settings.believes_forwarded {
+            forwarded.into_iter().all(claims_local)
+        } else {
+            !is_forwarded
+        };
+        request.peer.to_canonical().is_loopback() && has_local_headers
     }
 
     fn is_confidential(&self, request: &ManagerRequest<'_>) -> bool {
@@ -409,7 +426,8 @@ impl Manager {
 fn unpin(state: &mut ManagerState, host: u64) -> Result<ManagerResponse, Rejection> {
     let mut hosts = state.agents.values_mut();
     let host = hosts.find(|it| it.id == host).ok_or(NOT_FOUND)?;
-    (host.key, host.has_api_key_pin) = (None, false);
+    host.key = None;
+    host.has_api_key_pin = false;
     Ok(ManagerResponse {
         status: 204,
         headers: Vec::new(),
@@ -492,8 +510,8 @@ impl ManagerResponse {
     }
 }
 
-fn reject((status, code, message): Rejection) -> ManagerResponse {
-    error_response(status, code, message, None)
+fn reject(rejection: Rejection) -> ManagerResponse {
+    error_response(rejection.status, rejection.code, rejection.message, None)
 }
 
 fn error_response(
@@ -540,7 +558,7 @@ fn parse_site_id(value: Option<&Value>) -> Option<SiteId> {
         Value::String(text) => text.trim().parse().ok()?,
         Value::Array(_) | Value::Object(_) => return None,
     };
-    let is_integer = number.fract() == 0.0 && number.abs() < 9e15;
+    let is_integer = number.fract() == 0.0 && number.abs() < EXACT_INTEGER_LIMIT;
     // A negative ID is treated like any other unknown site.
     let number = if number < 0.0 {
         u64::MAX

@@ -6,6 +6,7 @@ use protocol::time::Timestamp;
 use schemars::JsonSchema;
 use serde::Serialize;
 
+use super::checks::Rejection;
 use super::{Manager, ManagerRequest, ManagerResponse, ManagerRoute};
 
 /// The reports that a service was used.
@@ -44,7 +45,7 @@ impl Manager {
                 http.chain(nginx.stream_services.iter().map(|it| it.id))
             });
             if !ids.any(|id| id == Some(service)) {
-                return Err((404, "not_found", "Service not found"));
+                return Err(Rejection::new(404, "not_found", "Service not found"));
             }
             let earlier = state.last_access.get(&service).map_or(0, |it| it.reports);
             let entry = LastAccess {

@@ -163,8 +163,8 @@ impl Manager {
         let is_unclaimed = state.agents.values().all(|it| it.mail_host_since.is_none());
         let mail = state.mail.as_ref().map(|mail| mail.section(&self.seed));
         let host = state.agents.get_mut(host)?;
-        let enabled = host.enabled_services.iter().flatten();
-        if !enabled.into_iter().any(|it| it == Group::Mail.as_str()) {
+        let mut enabled = host.enabled_services.iter().flatten();
+        if !enabled.any(|it| it == Group::Mail.as_str()) {
             host.mail_host_since = None;
             return None;
         }

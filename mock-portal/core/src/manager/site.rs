@@ -154,6 +154,11 @@ pub enum InvalidSite {
     Volume(u64),
 }
 
+/// A service uses a domain that the site does not have.
+struct UnknownDomain {
+    domain: String,
+}
+
 impl SiteInput {
     /// The volumes of all containers.
     pub(super) fn volumes(&self) -> impl Iterator<Item = Volume> {
@@ -193,12 +198,13 @@ impl SiteInput {
                     let backend = Backend {
                         ipv4_address: address.clone(),
                     };
-                    self.add_service(&mut nginx, id, backend, service)
-                        .map_err(|domain| InvalidSite::Domain {
+                    self.add_service(&mut nginx, id, backend, service).map_err(
+                        |UnknownDomain { domain }| InvalidSite::Domain {
                             node: node_index,
                             container: container_index,
                             domain,
-                        })?;
+                        },
+                    )?;
                 }
             }
         }
@@ -234,15 +240,14 @@ impl SiteInput {
         })
     }
 
-    /// Adds a service to the nginx configuration. If the site does not have the service's domain,
-    /// returns that domain as the error.
+    /// Adds a service to the nginx configuration.
     fn add_service(
         &self,
         nginx: &mut Nginx,
         id: Option<u64>,
         container: Backend,
         service: &ServiceInput,
-    ) -> Result<(), String> {
+    ) -> Result<(), UnknownDomain> {
         let mut stream = |port: u16, external_port: u16, protocol: &str| {
             nginx.stream_services.push(StreamService {
                 id,
@@ -272,7 +277,9 @@ impl SiteInput {
                     .domains
                     .iter()
                     .find(|site_domain| site_domain.name == *domain);
-                let site_domain = site_domain.ok_or_else(|| domain.clone())?;
+                let site_domain = site_domain.ok_or_else(|| UnknownDomain {
+                    domain: domain.clone(),
+                })?;
                 nginx.http_services.push(HttpService {
                     id,
                     internal_port: *port,

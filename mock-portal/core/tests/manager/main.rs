@@ -289,7 +289,8 @@ fn mgr_4_pins_host_to_its_first_key() {
     let outcome = |authorization: &str, unpin_host: Option<u64>| {
         let mut call = check_in(REMOTE, &[], &report(json!({})));
         if let Some(host) = unpin_host {
-            (call.route, call.method) = (ManagerRoute::KeyPin(host), "DELETE");
+            call.route = ManagerRoute::KeyPin(host);
+            call.method = "DELETE";
         }
         call.headers.push(("authorization", authorization));
         call.outcome(&manager)

@@ -893,10 +893,9 @@ fn typed_and_raw_calls_give_same_replies() {
             let response = if typed {
                 let mut fingerprint = [0; 16];
                 fingerprint[..8].copy_from_slice(&at.0.to_le_bytes());
-                let (agent, key) = (Some(agent.id().clone()), agent.signing.public());
                 lab.send_typed(TypedCall {
-                    agent,
-                    key,
+                    agent: Some(agent.id().clone()),
+                    key: agent.signing.public(),
                     at,
                     fingerprint,
                     request,

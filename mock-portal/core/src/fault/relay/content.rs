@@ -24,6 +24,9 @@ use crate::request::PortalNow;
 /// The ID prefix of operations that a fault invents. The target never sees their events.
 pub const INJECTED_OPERATION: &str = "op_injected_";
 
+/// How many documents and manifests are stored. Of two, at least one is wrong for any request.
+const SAMPLES_MAX: usize = 2;
+
 /// Data from earlier responses.
 #[derive(Default)]
 pub(super) struct ResponseHistory {
@@ -93,20 +96,26 @@ impl ResponseHistory {
             }
             Endpoint::Sync => {
                 let response: SyncResponse = from_slice(body).ok()?;
-                if let Some(document) = response.desired.filter(|_| self.documents.len() < 2) {
+                if let Some(document) = response
+                    .desired
+                    .filter(|_| self.documents.len() < SAMPLES_MAX)
+                {
                     self.documents.insert(sender.cluster.clone(), document);
                 }
                 let history = self.history(sender)?;
                 let previous =
                     std::mem::replace(&mut history.current, response.operation.map(Box::new));
-                if previous
-                    .as_ref()
-                    .is_some_and(|it| history.current.as_ref().is_none_or(|now| now.id != it.id))
-                {
+                let has_finished = previous.as_ref().is_some_and(|previous| {
+                    history
+                        .current
+                        .as_ref()
+                        .is_none_or(|current| current.id != previous.id)
+                });
+                if has_finished {
                     history.finished = previous;
                 }
             }
-            Endpoint::Manifest if self.manifests.len() < 2 => {
+            Endpoint::Manifest if self.manifests.len() < SAMPLES_MAX => {
                 self.manifests
                     .insert(route.release.clone()?, from_slice(body).ok()?);
             }
