@@ -26,6 +26,12 @@ const REQUESTS_PER_POINT: u64 = 20;
 const POINTS_MIN: usize = 60;
 /// The percentile axis ends at p99.99.
 const NINES: f64 = 4.0;
+/// The number of intervals between the points on that axis.
+const PERCENTILE_STEPS: usize = 80;
+/// The axis of fleet sizes ends a little after the largest one.
+const AGENTS_HEADROOM: f64 = 1.05;
+/// The lines of a latency chart, each with its name and quantile.
+const QUANTILES: [(&str, f64); 3] = [("p50", 0.5), ("p95", 0.95), ("p99", 0.99)];
 
 /// Draws the charts whose horizontal axis is the time of a run.
 pub(crate) struct TimeCharts<'a> {
@@ -123,7 +129,7 @@ impl<'a> TimeCharts<'a> {
                 rates.collect(),
                 &self.marks,
             ),
-            self.plot_endings(
+            self.plot_outcomes(
                 format!("Errors per second{means}"),
                 &points,
                 self.errors(&points),
@@ -162,7 +168,7 @@ impl<'a> TimeCharts<'a> {
             .iter()
             .filter_map(|it| latencies.quantile(kind, *it, 0.5));
         let points = group(&steps, medians.count(), requests);
-        let lines = [("p50", 0.5), ("p95", 0.95), ("p99", 0.99)].map(|(name, quantile)| {
+        let lines = QUANTILES.map(|(name, quantile)| {
             let times = points
                 .iter()
                 .map(|it| latencies.quantile(kind, *it, quantile));
@@ -245,14 +251,17 @@ impl<'a> TimeCharts<'a> {
     }
 
     /// A chart of request rates, whose lines are named after how the requests ended.
-    fn plot_endings(
+    fn plot_outcomes(
         &self,
         title: String,
         points: &[Window],
         lines: Vec<Line<'_>>,
         marks: &[Mark],
     ) -> Value {
-        let meanings = lines.iter().map(|it| Meaning::of_ending(it.name)).collect();
+        let meanings = lines
+            .iter()
+            .map(|it| Meaning::of_outcome(it.name))
+            .collect();
         let mut plot = self.time_plot(title, points, Unit::Number, lines, marks);
         plot.meanings = meanings;
         plot.lay_out()
@@ -320,7 +329,8 @@ fn micros(time: Micros) -> f64 {
 
 /// Each endpoint's response time by percentile, as far into the tail as its samples reach.
 pub(crate) fn by_percentile(result: &RunResult) -> Value {
-    let nines: [f64; 81] = std::array::from_fn(|index| index as f64 * NINES / 80.0);
+    let nines: [f64; PERCENTILE_STEPS + 1] =
+        std::array::from_fn(|index| index as f64 * NINES / PERCENTILE_STEPS as f64);
     let line = |endpoint: &Endpoint| {
         let histogram = distribution::successes(result, Some(*endpoint));
         let reach = (histogram.count() as f64).log10();
@@ -359,7 +369,8 @@ pub(crate) fn by_agents(capacity: &Capacity) -> Vec<Value> {
         line("generator lateness, p99", &|it| it.lateness_p99.map(micros)),
     ];
     let errors = vec![line("errors", &|it| Some(it.error_share? * 100.0))];
-    let end = 1.05 * sizes.keys().last().map_or(1, |it| *it.max(&1)) as f64;
+    let largest = sizes.keys().last().map_or(1, |agents| *agents.max(&1));
+    let end = AGENTS_HEADROOM * largest as f64;
     let beyond = |agents: u64| {
         Mark::new(
             Kind::Failure,

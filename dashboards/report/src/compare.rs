@@ -21,8 +21,10 @@ pub use self::{
     limits::{Limits, Statistic},
     run::ComparedRun,
 };
+use crate::distribution;
 use crate::tables::is_virtual;
 
+/// The standard score of a two-sided 95 % confidence interval.
 const Z: f64 = 1.96;
 
 /// Percentiles that include the warm-up. They are shown for enrollments, and are never a regression.
@@ -73,14 +75,13 @@ pub struct Difference {
 impl Difference {
     /// Whether it is worse beyond noise, and by more than `percent`, or for errors by more than `error_points`.
     pub fn is_regression(&self, percent: f64, error_points: f64) -> bool {
-        self.assessment == WORSE
-            && WHOLE_RUN.iter().all(|(name, _)| *name != self.statistic)
-            && self.change.abs()
-                > if self.statistic == "errors" {
-                    error_points
-                } else {
-                    percent
-                }
+        let includes_warm_up = WHOLE_RUN.iter().any(|(name, _)| *name == self.statistic);
+        let limit = if self.statistic == "errors" {
+            error_points
+        } else {
+            percent
+        };
+        self.assessment == WORSE && !includes_warm_up && self.change.abs() > limit
     }
 }
 
@@ -121,45 +122,47 @@ fn setup_differences(baseline: ComparedRun<'_>, candidate: ComparedRun<'_>) -> C
         (a != b).then(|| format!("{property}: {a} in the baseline, {b} in the candidate"))
     };
     let incomparable = [
-        differs("capacity", |it| match &it.capacity {
+        differs("capacity", |result| match &result.capacity {
             None => "not searched".to_owned(),
             Some(capacity) => format!("{} agents", capacity.agents.unwrap_or(0)),
         }),
-        differs("shard", |it| {
-            it.shard
+        differs("shard", |result| {
+            result
+                .shard
                 .as_ref()
-                .map_or("all".to_owned(), |it| it.id.to_string())
+                .map_or("all".to_owned(), |shard| shard.id.to_string())
         }),
-        differs("scenario", |it| {
+        differs("scenario", |result| {
             format!(
                 "{} ({:.8})",
-                it.run.scenario,
-                it.run.scenario_sha256.to_string()
+                result.run.scenario,
+                result.run.scenario_sha256.to_string()
             )
         }),
         differs("agents", |it| it.fleet.agents.to_string()),
-        differs("--real-pace", |it| {
-            let is_given = it.run.overrides.contains_key("--real-pace");
+        differs("--real-pace", |result| {
+            let is_given = result.run.overrides.contains_key("--real-pace");
             if is_given { "given" } else { "not given" }.to_owned()
         }),
         differs("duration", |it| it.run.window.until.to_string()),
-        differs("--tempo", |it| {
-            let tempo = it.run.overrides.get("--tempo");
+        differs("--tempo", |result| {
+            let tempo = result.run.overrides.get("--tempo");
             tempo.map_or("not given", String::as_str).to_owned()
         }),
         differs("time", |it| {
             if is_virtual(it) { "virtual" } else { "real" }.to_owned()
         }),
-        differs("skipped expectations", |it| {
-            it.expectations
+        differs("skipped expectations", |result| {
+            result
+                .expectations
                 .iter()
-                .filter(|it| it.verdict == Verdict::Skipped)
+                .filter(|expectation| expectation.verdict == Verdict::Skipped)
                 .count()
                 .to_string()
         })
         .filter(|_| completed_all_steps),
-        differs("skipped steps", |it| {
-            let skipped = it
+        differs("skipped steps", |result| {
+            let skipped = result
                 .timeline
                 .iter()
                 .filter(|step| step.became == StepStatus::LeftOut);
@@ -169,18 +172,20 @@ fn setup_differences(baseline: ComparedRun<'_>, candidate: ComparedRun<'_>) -> C
         unreliability("baseline", baseline),
     ];
     let warnings = [
-        differs("target", |it| {
-            it.run
+        differs("target", |result| {
+            result
+                .run
                 .portal
                 .clone()
                 .unwrap_or_else(|| "the mock portal".to_owned())
         }),
-        differs("--client", |it| {
-            let client = it.run.overrides.get("--client");
+        differs("--client", |result| {
+            let client = result.run.overrides.get("--client");
             client.map_or("not given", String::as_str).to_owned()
         }),
-        differs("generator CPUs", |it| {
-            it.run
+        differs("generator CPUs", |result| {
+            result
+                .run
                 .hosts
                 .iter()
                 .map(|host| u64::from(host.cpus))
@@ -208,11 +213,16 @@ fn difference(
     let is_unbounded = a.high.is_infinite()
         || b.high.is_infinite()
         || (statistic == Statistic::P1.name() && b.low == 0.0 && b.value > 0.0);
-    let assessment = match b.low > a.high || b.high < a.low {
-        true if (b.value > a.value) == (statistic == "throughput") => "better",
-        true => WORSE,
-        false if is_unbounded => TOO_FEW_SAMPLES,
-        false => "within noise",
+    let is_significant = b.low > a.high || b.high < a.low;
+    let is_better = (b.value > a.value) == (statistic == "throughput");
+    let assessment = if is_significant && is_better {
+        "better"
+    } else if is_significant {
+        WORSE
+    } else if is_unbounded {
+        TOO_FEW_SAMPLES
+    } else {
+        "within noise"
     };
     let base = if statistic == "errors" || a.value == b.value {
         1.0
@@ -230,14 +240,7 @@ fn difference(
 }
 
 fn estimate(result: &RunResult, endpoint: Endpoint, statistic: Statistic) -> Option<Estimate> {
-    let mut times = Histogram::new();
-    for (_, _, cell) in result
-        .samples
-        .cells()
-        .filter(|(of, outcome, _)| *of == endpoint && outcome.is_success())
-    {
-        times.add(&cell.response);
-    }
+    let times = distribution::successes(result, Some(endpoint));
     let statistics = &result.figures.endpoints[endpoint];
     let window = result.run.window;
     // The count is taken as Poisson distributed.

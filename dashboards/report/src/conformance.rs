@@ -24,24 +24,31 @@ pub fn html(verdict: Verdict, reason: &str, about: &str, cases: &[CaseReport<'_>
         let selected = cases
             .iter()
             .filter(|it| (it.status == "pass") == has_passed);
-        let rows = selected.map(|it| {
-            let mut requirement = it.requirement.clone();
-            if it.evidence.is_none() {
-                requirement.extend(it.details.iter().map(|line| format!("; {line}")));
+        let rows = selected.map(|case| {
+            let mut requirement = case.requirement.clone();
+            if case.evidence.is_none() {
+                requirement.extend(case.details.iter().map(|line| format!("; {line}")));
             }
-            [it.status.to_owned(), it.id.to_owned(), requirement]
+            [case.status.to_owned(), case.id.to_owned(), requirement]
         });
         Table::new(title, ["Result", "Case", "Requirement"], rows).with_toned_results()
     };
     let failures = cases
         .iter()
         .filter_map(|case| Some((case, case.evidence.as_ref()?)));
-    let evidence = failures.enumerate().map(|(index, (case, (file, all)))| {
-        let exchanges = all
+    let mut evidence = Vec::new();
+    for (index, (case, (file, all))) in failures.enumerate() {
+        let exchanges: Vec<_> = all
             .iter()
-            .map(|it| evidence::exchange(it, index == 0 && it.problem.is_some()));
-        json!({"name": case.id, "file": file, "details": case.details.join("\n"), "exchanges": exchanges.into_iter().collect::<Vec<_>>()})
-    });
+            .map(|it| evidence::exchange(it, index == 0 && it.problem.is_some()))
+            .collect();
+        evidence.push(json!({
+            "name": case.id,
+            "file": file,
+            "details": case.details.join("\n"),
+            "exchanges": exchanges,
+        }));
+    }
     text::markup(
         include_str!("report.html"),
         &json!({
@@ -50,7 +57,7 @@ pub fn html(verdict: Verdict, reason: &str, about: &str, cases: &[CaseReport<'_>
             "reason": reason,
             "about": about,
             "problems": table("Cases that did not pass", false),
-            "evidence": evidence.into_iter().collect::<Vec<_>>(),
+            "evidence": evidence,
             "tables": [table("Passed cases", true)],
         }),
     )

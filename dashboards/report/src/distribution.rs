@@ -9,6 +9,13 @@ const BINS_MAX: u64 = 12;
 /// If the slowest response took this many times as long as the fastest, the bins grow geometrically.
 const WIDE_RANGE: u64 = 20;
 
+struct Bin {
+    bound: Micros,
+    count: u64,
+    /// The samples in this bin and in all earlier ones.
+    cumulative: u64,
+}
+
 /// The response times of one endpoint, or of all.
 pub(crate) fn successes(result: &RunResult, endpoint: Option<Endpoint>) -> Histogram {
     let mut histogram = Histogram::new();
@@ -46,18 +53,22 @@ pub(crate) fn bins(histogram: &Histogram) -> Vec<Value> {
     for bound in bounds(min.0, max.0).into_iter().map(Micros) {
         let within = histogram.count_within(bound);
         if previous < total {
-            rows.push((bound, within - previous, within));
+            rows.push(Bin {
+                bound,
+                count: within - previous,
+                cumulative: within,
+            });
         }
         previous = within;
     }
-    let highest = rows.iter().map(|it| it.1).max().unwrap_or(1);
-    let row = |(bound, count, within): (Micros, u64, u64)| {
+    let highest = rows.iter().map(|bin| bin.count).max().unwrap_or(1);
+    let row = |bin: Bin| {
         json!({
-            "bound": bound.to_string(),
-            "count": grouped(count),
-            "cumulative": Quantity::Share(within as f64 / total as f64).to_string(),
+            "bound": bin.bound.to_string(),
+            "count": grouped(bin.count),
+            "cumulative": Quantity::Share(bin.cumulative as f64 / total as f64).to_string(),
             // Rounding up keeps a single outlier visible.
-            "percent": (100.0 * count as f64 / highest as f64).ceil(),
+            "percent": (100.0 * bin.count as f64 / highest as f64).ceil(),
         })
     };
     rows.into_iter().map(row).collect()

@@ -7,18 +7,29 @@ use crate::tables::{Table, or_dash};
 
 /// One entry for each failed check that has exchanges.
 pub(crate) fn by_check(details: &Details) -> Vec<Value> {
-    let checks = details.failures.iter().enumerate();
-    checks
-        .filter(|(_, it)| !it.exchanges.is_empty())
-        .map(|(index, it)| {
-            let problems = || it.exchanges.iter().map(|it| it.problem.as_deref());
-            let cited = problems().position(|problem| problem.is_some_and(|text| it.message.ends_with(text)));
-            let first = cited.or_else(|| problems().position(|it| it.is_some()));
-            let exchanges = it.exchanges.iter().enumerate();
-            let exchanges = exchanges.map(|(position, it)| exchange(it, index == 0 && Some(position) == first));
-            json!({"name": it.name, "expected": it.expected, "file": it.file_name(index), "exchanges": exchanges.into_iter().collect::<Vec<_>>()})
-        })
-        .collect()
+    let mut entries = Vec::new();
+    for (index, check) in details.failures.iter().enumerate() {
+        if check.exchanges.is_empty() {
+            continue;
+        }
+        let problems = || check.exchanges.iter().map(|it| it.problem.as_deref());
+        let cited = problems()
+            .position(|problem| problem.is_some_and(|text| check.message.ends_with(text)));
+        let first = cited.or_else(|| problems().position(|problem| problem.is_some()));
+        let exchanges: Vec<_> = check
+            .exchanges
+            .iter()
+            .enumerate()
+            .map(|(position, it)| exchange(it, index == 0 && Some(position) == first))
+            .collect();
+        entries.push(json!({
+            "name": check.name,
+            "expected": check.expected,
+            "file": check.file_name(index),
+            "exchanges": exchanges,
+        }));
+    }
+    entries
 }
 
 pub(crate) fn exchange(it: &RecordedExchange, is_open: bool) -> Value {
@@ -60,7 +71,8 @@ fn indented(json: &str) -> String {
     let mut previous = ' ';
     for c in json.chars() {
         if is_quoted {
-            (is_quoted, is_escaped) = (is_escaped || c != '"', !is_escaped && c == '\\');
+            is_quoted = is_escaped || c != '"';
+            is_escaped = !is_escaped && c == '\\';
         } else if c.is_whitespace() {
             continue;
         } else {
@@ -73,7 +85,8 @@ fn indented(json: &str) -> String {
             } else if previous == ':' {
                 text.push(' ');
             }
-            (is_quoted, previous) = (c == '"', c);
+            is_quoted = c == '"';
+            previous = c;
         }
         text.push(c);
     }
@@ -84,14 +97,14 @@ fn indented(json: &str) -> String {
 pub(crate) fn offending_requests(details: &Details) -> Table {
     let rows = details.failures.iter().flat_map(|check| {
         let offending = check.exchanges.iter().filter(|it| it.problem.is_some());
-        offending.map(|it| {
+        offending.map(|offender| {
             [
                 check.name.clone(),
-                it.at.to_string(),
-                it.sender.clone(),
-                or_dash(it.status),
-                or_dash(it.request_id.as_ref()),
-                or_dash(it.portal_request_id.as_ref()),
+                offender.at.to_string(),
+                offender.sender.clone(),
+                or_dash(offender.status),
+                or_dash(offender.request_id.as_ref()),
+                or_dash(offender.portal_request_id.as_ref()),
             ]
         })
     });
@@ -108,13 +121,13 @@ pub(crate) fn offending_requests(details: &Details) -> Table {
 
 /// The name of a check that the request with this ID failed.
 pub(crate) fn failed_check<'a>(details: &'a Details, request_id: &str) -> Option<&'a str> {
-    let is_it = |it: &RecordedExchange| {
+    let is_offending = |it: &RecordedExchange| {
         it.problem.is_some() && it.request_id.as_deref() == Some(request_id)
     };
     let check = details
         .failures
         .iter()
-        .find(|it| it.exchanges.iter().any(is_it))?;
+        .find(|it| it.exchanges.iter().any(is_offending))?;
     Some(&check.name)
 }
 

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use record::Micros;
 use record::micros::Window;
 
 use crate::FaultBand;
@@ -27,9 +26,10 @@ pub(crate) fn by_name(faults: &[FaultBand]) -> Vec<(&str, Vec<Window>)> {
 
 pub(crate) fn table(faults: &[FaultBand], descriptions: &BTreeMap<String, String>) -> Table {
     let rows = by_name(faults).into_iter().map(|(name, windows)| {
-        let periods = windows.iter().take(PERIODS_MAX).map(|it| {
-            let [from, until] = [it.from, it.until].map(Micros::format_elapsed);
-            if it.from == it.until {
+        let periods = windows.iter().take(PERIODS_MAX).map(|window| {
+            let from = window.from.format_elapsed();
+            let until = window.until.format_elapsed();
+            if window.from == window.until {
                 format!("at {from}")
             } else {
                 format!("{from} to {until}")

@@ -48,10 +48,7 @@ pub(crate) fn markdown(details: &Details) -> String {
         0 => String::new(),
         count => format!("\nAnd {}.\n", pluralize(count, "more incident")),
     };
-    format!(
-        "\n## Findings\n\n{}{omitted}",
-        items.into_iter().collect::<String>()
-    )
+    format!("\n## Findings\n\n{}{omitted}", items.collect::<String>())
 }
 
 /// One line for each finding.

@@ -8,18 +8,18 @@ use serde_json::{Value, json};
 pub(crate) fn by_expectation(result: &RunResult) -> Vec<Value> {
     let event =
         |it: &HistoryEvent| json!({"time": it.time(), "kind": it.kind, "text": it.to_string()});
-    let history = |it: &AgentHistory| {
-        let events: Vec<_> = it.events.iter().map(event).collect();
-        json!({"title": it.title(), "events": events})
+    let history = |agent: &AgentHistory| {
+        let events: Vec<_> = agent.events.iter().map(event).collect();
+        json!({"title": agent.title(), "events": events})
     };
     let failed = result
         .expectations
         .iter()
         .filter(|it| !it.histories().is_empty());
     failed
-        .map(|it| {
-            let agents: Vec<_> = it.histories().iter().map(history).collect();
-            json!({"expectation": it.text, "agents": agents})
+        .map(|expectation| {
+            let agents: Vec<_> = expectation.histories().iter().map(history).collect();
+            json!({"expectation": expectation.text, "agents": agents})
         })
         .collect()
 }

@@ -17,13 +17,12 @@ pub fn of_run(result: &RunResult) -> String {
 /// Like [`of_run`], with a skipped test for each expected failure, and the findings as the output of the verdict.
 #[doc(hidden)]
 pub fn of_run_with_details(result: &RunResult, details: &Details) -> String {
-    let checks =
-        tables::checks(result, details)
-            .into_iter()
-            .map(|it| match (it.verdict, result.verdict) {
-                (Verdict::NoData, Verdict::Pass) => (it.name, Verdict::Skipped, it.detail),
-                _ => (it.name, it.verdict, it.detail),
-            });
+    let checks = tables::checks(result, details).into_iter().map(|check| {
+        match (check.verdict, result.verdict) {
+            (Verdict::NoData, Verdict::Pass) => (check.name, Verdict::Skipped, check.detail),
+            _ => (check.name, check.verdict, check.detail),
+        }
+    });
     render(
         &result.run.scenario,
         &[result.run.window.until.into()],
@@ -76,9 +75,18 @@ fn render(
                 Verdict::Skipped => Some("skipped"),
                 _ => Some("error"),
             };
-            let mut lines: Vec<_> = element.is_none().then_some(&message).into_iter().collect();
+            let mut lines = Vec::new();
+            if element.is_none() {
+                lines.push(&message);
+            }
             lines.extend(output.iter().filter(|_| index == 0));
-            json!({"name": name, "element": element, "message": message, "output": lines, "time": time})
+            json!({
+                "name": name,
+                "element": element,
+                "message": message,
+                "output": lines,
+                "time": time,
+            })
         })
         .collect();
     text::markup(

@@ -112,18 +112,17 @@ pub fn markdown_with_details(result: &RunResult, details: &Details) -> String {
         .iter()
         .map(|it| format!("- {}\n\n", text::markdown(it)))
         .collect();
-    let [scenario, reason, about] =
-        [&result.run.scenario, &sentence, &tables::about(result)].map(|it| text::markdown(it));
+    let scenario = text::markdown(&result.run.scenario);
+    let reason = text::markdown(&sentence);
+    let about = text::markdown(&tables::about(result));
     let mut page = format!(
         "# {}: {scenario}\n\n**Reason:** {reason}\n\n{remarks}{about}\n",
         result.verdict.capitals()
     );
     page += &findings::markdown(details);
-    for table in [tables::problems(result, details), tables::capacity(result)]
-        .into_iter()
-        .chain(tables::details(result, details))
-        .filter(|it| !it.rows.is_empty())
-    {
+    let mut all = vec![tables::problems(result, details), tables::capacity(result)];
+    all.extend(tables::details(result, details));
+    for table in all.into_iter().filter(|table| !table.rows.is_empty()) {
         page += &format!(
             "\n## {}\n\n| {} |\n|{}\n",
             table.title,

@@ -10,6 +10,8 @@ use serde_json::{Value, json};
 const LANES_MAX: usize = 6;
 /// A generous width of one character of a label, as a share of a chart that is half as wide as the page.
 const CHAR_WIDTH: f64 = 1.0 / 64.0;
+/// The same, as a share of a chart that is as wide as the page.
+const WIDE_CHAR_WIDTH: f64 = CHAR_WIDTH / 2.3;
 const LABEL_CHARS_MAX: usize = 56;
 /// Beyond this many ranges, gaps that are too narrow to see without zooming are closed.
 const RANGES_MAX: usize = 500;
@@ -56,12 +58,12 @@ impl Mark {
 }
 
 fn union(mut ranges: Vec<Range>, end: f64) -> Vec<Range> {
-    ranges.sort_by(|one, other| one[0].total_cmp(&other[0]));
+    ranges.sort_by(|[one, _], [other, _]| one.total_cmp(other));
     for gap in [0.0, end / RANGES_MAX as f64] {
-        ranges.dedup_by(|next, kept| {
-            let touches = next[0] <= kept[1] + gap;
+        ranges.dedup_by(|[next_from, next_until], [_, until]| {
+            let touches = *next_from <= *until + gap;
             if touches {
-                kept[1] = kept[1].max(next[1]);
+                *until = until.max(*next_until);
             }
             touches
         });
@@ -107,9 +109,11 @@ impl<'a> Label<'a> {
     fn new(mark: &'a Mark, names: &[&str], end: f64, char_width: f64) -> Self {
         let text = label_text(names);
         let width = (text.chars().count() as f64 * char_width).min(1.0);
-        let start = mark.ranges[0][0] / end;
+        let [from, _] = mark.ranges[0];
+        let [_, until] = mark.ranges[mark.ranges.len() - 1];
+        let start = from / end;
         let left = start.min(1.0 - width);
-        let right = (mark.ranges[mark.ranges.len() - 1][1] / end).max(left + width);
+        let right = (until / end).max(left + width);
         Self {
             mark,
             text,
@@ -144,7 +148,7 @@ pub(crate) fn lanes(marks: &[Mark], end: f64) -> Value {
 
 /// Like [`lanes`], for a chart that is as wide as the page.
 pub(crate) fn wide_lanes(marks: &[Mark], end: f64, lanes_max: usize) -> Value {
-    lay_out_lanes(marks, end, CHAR_WIDTH / 2.3, lanes_max)
+    lay_out_lanes(marks, end, WIDE_CHAR_WIDTH, lanes_max)
 }
 
 fn lay_out_lanes(marks: &[Mark], end: f64, char_width: f64, lanes_max: usize) -> Value {

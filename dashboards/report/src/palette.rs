@@ -26,8 +26,8 @@ pub(crate) struct Stroke {
 }
 
 impl Meaning {
-    /// The meaning of a line of requests with one ending, such as `ok` or `HTTP 503`.
-    pub(crate) fn of_ending(name: &str) -> Self {
+    /// The meaning of a line of requests with one outcome, such as `ok` or `HTTP 503`.
+    pub(crate) fn of_outcome(name: &str) -> Self {
         match Outcome::from_label(name) {
             Some(outcome) if outcome.is_success() => Self::Success,
             Some(Outcome::Aborted) => Self::Neutral,

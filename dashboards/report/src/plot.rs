@@ -21,6 +21,8 @@ const X_INTERVALS_MAX: f64 = 6.0;
 const Y_INTERVALS_MAX: f64 = 6.0;
 /// The space above the highest value, and below the lowest if that is negative.
 const HEADROOM: f64 = 1.08;
+/// Beyond [`TIME_STEPS`], ticks are a round multiple of this apart.
+const HALF_DAY_SECONDS: f64 = 43_200.0;
 /// Round distances between the ticks of a time axis, in seconds.
 const TIME_STEPS: [f64; 16] = [
     1.0, 2.0, 5.0, 10.0, 15.0, 30.0, 60.0, 120.0, 300.0, 600.0, 900.0, 1_800.0, 3_600.0, 7_200.0,
@@ -50,7 +52,7 @@ pub(crate) enum Unit {
     Number,
 }
 
-/// What becomes of a line whose values are all zero.
+/// Whether a line whose values are all zero is drawn.
 #[derive(Clone, Copy)]
 pub(crate) enum Zeros {
     Omitted,
@@ -77,6 +79,12 @@ pub(crate) struct Plot<'a> {
     pub(crate) marks: &'a [Mark],
 }
 
+/// The SVG paths of one line.
+struct Paths {
+    path: String,
+    dots: String,
+}
+
 impl Plot<'_> {
     /// The values for the template's `figure` macro. Lines without values are left out.
     pub(crate) fn lay_out(&self) -> Value {
@@ -96,7 +104,7 @@ impl Plot<'_> {
             .collect();
         let range = vertical_range(&all_values);
         let drawn = lines.iter().map(|(line, stroke)| {
-            let [path, dots] = self.paths(line, &range);
+            let Paths { path, dots } = self.paths(line, &range);
             json!({"name": line.name, "stroke": stroke, "path": path, "dots": dots})
         });
         let values = lines.iter().map(|(line, _)| {
@@ -110,13 +118,13 @@ impl Plot<'_> {
             "end": self.end,
             "unit": self.unit,
             "positions": self.positions,
-            "lines": values.into_iter().collect::<Value>(),
+            "lines": values.collect::<Value>(),
             "marks": self.marks,
         });
         json!({
             "title": self.title,
             "end": self.end,
-            "lines": drawn.into_iter().collect::<Value>(),
+            "lines": drawn.collect::<Value>(),
             "x_ticks": ticks(&(0.0..self.end), self.axis.tick_step(self.end), |it| self.axis.format(it)),
             "y_ticks": ticks(&range, round_step((range.end - range.start) / Y_INTERVALS_MAX), |it| self.unit.format(it)),
             "bands": marks::bands(self.marks, self.end),
@@ -126,7 +134,7 @@ impl Plot<'_> {
     }
 
     /// The path of a line, and that of its dots. A point gets a dot if it has no neighbour or is a fleet size.
-    fn paths(&self, line: &Line<'_>, range: &Range<f64>) -> [String; 2] {
+    fn paths(&self, line: &Line<'_>, range: &Range<f64>) -> Paths {
         let group = self.positions.len().div_ceil(POINTS_MAX).max(1);
         let groups = self.positions.chunks(group).zip(line.values.chunks(group));
         let points: Vec<Option<String>> = groups
@@ -147,7 +155,7 @@ impl Plot<'_> {
                 dots.extend(segment.iter().map(|point| format!("M{point}h.01")));
             }
         }
-        [path, dots]
+        Paths { path, dots }
     }
 }
 
@@ -157,7 +165,9 @@ impl Axis {
         match self {
             Self::Time { .. } => {
                 let listed = TIME_STEPS.into_iter().find(|it| *it >= least);
-                listed.unwrap_or_else(|| 43_200.0 * round_step(least / 43_200.0).max(1.0))
+                listed.unwrap_or_else(|| {
+                    HALF_DAY_SECONDS * round_step(least / HALF_DAY_SECONDS).max(1.0)
+                })
             }
             Self::Percentile => round_step(least),
             Self::Agents => round_step(least).max(1.0),

@@ -43,9 +43,9 @@ pub fn csv_with_details(result: &RunResult, details: &Details) -> String {
             "requests_per_second",
             &step.requests_per_second,
         );
-        if let Some(it) = step.response {
-            row("capacity", &name, "p50_us", &it.p50.0);
-            row("capacity", &name, "p99_us", &it.p99.0);
+        if let Some(response) = step.response {
+            row("capacity", &name, "p50_us", &response.p50.0);
+            row("capacity", &name, "p99_us", &response.p99.0);
         }
     }
     for check in tables::checks(result, &Default::default()) {
@@ -76,7 +76,12 @@ pub fn csv_with_details(result: &RunResult, details: &Details) -> String {
             row("whole_run", name, field, &time);
         }
     }
-    for (name, count, example) in tables::errors(result) {
+    for tables::ErrorRow {
+        name,
+        count,
+        example,
+    } in tables::errors(result)
+    {
         row("error", &name, "count", &count);
         row("error", &name, "example", &example);
     }

@@ -15,6 +15,9 @@ use serde::Serialize;
 
 use crate::evidence;
 
+/// How many of the agents on which an operation did not succeed are named.
+const EXAMPLE_AGENTS_MAX: usize = 3;
+
 #[derive(Serialize)]
 pub(crate) struct Table {
     pub(crate) title: &'static str,
@@ -97,12 +100,12 @@ pub(crate) fn checks(result: &RunResult, details: &Details) -> Vec<Check> {
         (Verdict::Fail, Verdict::Overloaded) => Verdict::Overloaded,
         _ => verdict,
     };
-    let expected = details.failures.iter().filter_map(|it| {
-        let reason = it.expected.as_ref()?;
+    let expected = details.failures.iter().filter_map(|failure| {
+        let reason = failure.expected.as_ref()?;
         Some(Check {
             verdict: Verdict::Skipped,
-            name: format!("expected failure: {}", it.name),
-            detail: format!("{}; declared because: {reason}", it.message),
+            name: format!("expected failure: {}", failure.name),
+            detail: format!("{}; declared because: {reason}", failure.message),
         })
     });
     let violations = summary::violations(result).into_iter().map(|detail| Check {
@@ -110,17 +113,21 @@ pub(crate) fn checks(result: &RunResult, details: &Details) -> Vec<Check> {
         name: "protocol violation".to_owned(),
         detail,
     });
-    let expectations = result.expectations.iter().map(|it| Check {
-        verdict: unless_overloaded(it.verdict),
-        name: it.text.clone(),
+    let expectations = result.expectations.iter().map(|expectation| Check {
+        verdict: unless_overloaded(expectation.verdict),
+        name: expectation.text.clone(),
         detail: format!(
             "{}{} ({}){}",
-            it.violated_duty()
+            expectation
+                .violated_duty()
                 .map(|duty| format!("{duty}: "))
                 .unwrap_or_default(),
-            it.formatted_value().unwrap_or_else(|| "no data".to_owned()),
-            it.place,
-            it.violation()
+            expectation
+                .formatted_value()
+                .unwrap_or_else(|| "no data".to_owned()),
+            expectation.place,
+            expectation
+                .violation()
                 .map(|violation| format!(", violated {violation}"))
                 .unwrap_or_default()
         ),
@@ -129,20 +136,20 @@ pub(crate) fn checks(result: &RunResult, details: &Details) -> Vec<Check> {
         .referees
         .iter()
         .filter(|it| it.owed || it.judged + it.breaches > 0)
-        .map(|it| Check {
-            verdict: match (it.judged, it.breaches) {
+        .map(|checker| Check {
+            verdict: match (checker.judged, checker.breaches) {
                 (_, 1..) => unless_overloaded(Verdict::Fail),
                 (0, _) => Verdict::NoData,
                 _ => Verdict::Pass,
             },
-            name: format!("invariant {}", invariant::name(it.number)),
+            name: format!("invariant {}", invariant::name(checker.number)),
             detail: format!(
                 "{}, {}{}",
-                pluralize(it.judged, "check"),
-                pluralize(it.breaches, "violation"),
+                pluralize(checker.judged, "check"),
+                pluralize(checker.breaches, "violation"),
                 details
                     .content_violations
-                    .describe(it)
+                    .describe(checker)
                     .map(|example| format!(": {example}"))
                     .unwrap_or_default()
             ),
@@ -228,7 +235,7 @@ pub(crate) fn details(result: &RunResult, details: &Details) -> Vec<Table> {
     });
     let errors = errors(result)
         .into_iter()
-        .map(|(name, count, example)| [grouped(count), name, example]);
+        .map(|error| [grouped(error.count), error.name, error.example]);
     vec![
         endpoints(result),
         whole_run(result),
@@ -256,32 +263,35 @@ pub(crate) fn details(result: &RunResult, details: &Details) -> Vec<Table> {
 }
 
 fn request_log(title: &'static str, requests: &[LoggedRequest], details: &Details) -> Table {
-    let rows = requests.iter().map(|it| {
-        let status = it
+    let rows = requests.iter().map(|request| {
+        let status = request
             .trace
             .status
-            .map(|it| format!("HTTP {it} "))
+            .map(|status| format!("HTTP {status} "))
             .unwrap_or_default();
-        let id = it
+        let id = request
             .agent_id
             .as_ref()
-            .map(|it| format!(" {it}"))
+            .map(|id| format!(" {id}"))
             .unwrap_or_default();
-        let cluster = it.cluster.as_ref().map(|it| format!(" in {it}"));
-        let check = evidence::failed_check(details, &it.trace.request_id)
-            .map(|it| format!("; failed the check: {it}"));
+        let cluster = request
+            .cluster
+            .as_ref()
+            .map(|cluster| format!(" in {cluster}"));
+        let check = evidence::failed_check(details, &request.trace.request_id)
+            .map(|check| format!("; failed the check: {check}"));
         [
-            it.trace.at.to_string(),
-            format!("{}{}{id}", it.node, cluster.unwrap_or_default()),
+            request.trace.at.to_string(),
+            format!("{}{}{id}", request.node, cluster.unwrap_or_default()),
             format!(
                 "{}: {status}{}{}",
-                it.endpoint,
-                it.outcome,
+                request.endpoint,
+                request.outcome,
                 check.unwrap_or_default()
             ),
-            it.duration_us.to_string(),
-            it.trace.request_id.clone(),
-            or_dash(it.trace.portal_request_id.as_ref()),
+            request.duration_us.to_string(),
+            request.trace.request_id.clone(),
+            or_dash(request.trace.portal_request_id.as_ref()),
         ]
     });
     Table::new(
@@ -309,7 +319,10 @@ fn operations(result: &RunResult) -> Table {
     let kinds = fleet.operations.iter().filter(|(_, ends)| ends.total() > 0);
     let rows = kinds.map(|(kind, ends)| {
         let agents = fleet.unsuccessful[kind].values().flat_map(|it| it.names());
-        let agents: Vec<_> = agents.take(3).map(|it| it.to_string()).collect();
+        let agents: Vec<_> = agents
+            .take(EXAMPLE_AGENTS_MAX)
+            .map(|it| it.to_string())
+            .collect();
         let unfinished = grouped(ends[OperationEnd::Unfinished]);
         [
             format!("`{}`", kind.label()),
@@ -366,22 +379,17 @@ fn endpoints(result: &RunResult) -> Table {
             .filter(|(_, it)| it.ended > 0)
     };
     let has_errors: Vec<bool> = active().map(|(_, it)| it.error_share > Some(0.0)).collect();
-    let rows = active().map(|(endpoint, it)| {
-        let [p50, p95, p99, max] = [0, 1, 2, 3].map(|index| {
-            or_dash(
-                it.response
-                    .map(|it| [it.p50, it.p95, it.p99, it.max][index]),
-            )
-        });
+    let rows = active().map(|(endpoint, statistics)| {
+        let response = statistics.response;
         [
             endpoint.to_string(),
-            grouped(it.ended),
-            or_dash(it.successes_per_second.map(Quantity::PerSecond)),
-            or_dash(it.error_share.map(Quantity::Share)),
-            p50,
-            p95,
-            p99,
-            max,
+            grouped(statistics.ended),
+            or_dash(statistics.successes_per_second.map(Quantity::PerSecond)),
+            or_dash(statistics.error_share.map(Quantity::Share)),
+            or_dash(response.map(|times| times.p50)),
+            or_dash(response.map(|times| times.p95)),
+            or_dash(response.map(|times| times.p99)),
+            or_dash(response.map(|times| times.max)),
         ]
     });
     Table::new(
@@ -405,21 +413,21 @@ fn endpoints(result: &RunResult) -> Table {
 pub(crate) fn totals(result: &RunResult) -> Table {
     let rows = requests::whole_run(result);
     let has_errors: Vec<bool> = rows.iter().map(|it| it.errors > 0).collect();
-    let cells = rows.iter().map(|it| {
-        let [p50, p95, p99, _] = it.percentiles();
+    let cells = rows.iter().map(|row| {
+        let [p50, p95, p99, _] = row.percentiles();
         [
-            it.endpoint.to_string(),
-            grouped(it.requests),
-            grouped(it.errors),
+            row.endpoint.to_string(),
+            grouped(row.requests),
+            grouped(row.errors),
             p50,
             p95,
             p99,
         ]
     });
-    let title = if rows
+    let is_approximate = rows
         .iter()
-        .any(|it| it.is_approximate && it.response.is_some())
-    {
+        .any(|row| row.is_approximate && row.response.is_some());
+    let title = if is_approximate {
         "Whole run; times of successful requests (~ is approximate)"
     } else {
         "Whole run; times of successful requests"
@@ -437,13 +445,13 @@ fn whole_run(result: &RunResult) -> Table {
         [
             "Endpoint", "Requests", "Rate", "Errors", "p50", "p95", "p99", "Max",
         ],
-        rows.into_iter().flatten().map(|it| {
-            let [p50, p95, p99, max] = it.percentiles();
+        rows.into_iter().flatten().map(|row| {
+            let [p50, p95, p99, max] = row.percentiles();
             [
-                it.endpoint.to_string(),
-                grouped(it.requests),
-                Quantity::PerSecond(it.rate).to_string(),
-                grouped(it.errors),
+                row.endpoint.to_string(),
+                grouped(row.requests),
+                Quantity::PerSecond(row.rate).to_string(),
+                grouped(row.errors),
                 p50,
                 p95,
                 p99,
@@ -458,8 +466,15 @@ pub(crate) fn is_error(outcome: Outcome) -> bool {
     !outcome.is_success() && outcome != Outcome::Aborted
 }
 
-/// The name, count and example of each kind of error, the most frequent first.
-pub(crate) fn errors(result: &RunResult) -> Vec<(String, u64, String)> {
+pub(crate) struct ErrorRow {
+    pub(crate) name: String,
+    pub(crate) count: u64,
+    /// Empty if there is none.
+    pub(crate) example: String,
+}
+
+/// Each kind of error, the most frequent first.
+pub(crate) fn errors(result: &RunResult) -> Vec<ErrorRow> {
     let name = |kind: &ErrorKind| {
         format!(
             "{}: {}{}{}",
@@ -476,12 +491,10 @@ pub(crate) fn errors(result: &RunResult) -> Vec<(String, u64, String)> {
         .responses
         .errors
         .iter()
-        .map(|it| {
-            (
-                name(&it.kind),
-                it.occurrences.count,
-                it.occurrences.example.clone().unwrap_or_default(),
-            )
+        .map(|error| ErrorRow {
+            name: name(&error.kind),
+            count: error.occurrences.count,
+            example: error.occurrences.example.clone().unwrap_or_default(),
         })
         .collect();
     // Results of version 0.1.0 have only counts.
@@ -491,13 +504,15 @@ pub(crate) fn errors(result: &RunResult) -> Vec<(String, u64, String)> {
                 line.ended
                     .counted()
                     .filter(|(outcome, _)| is_error(*outcome))
-                    .map(|(outcome, count)| {
-                        (format!("{endpoint}: {outcome}"), count, String::new())
+                    .map(|(outcome, count)| ErrorRow {
+                        name: format!("{endpoint}: {outcome}"),
+                        count,
+                        example: String::new(),
                     }),
             );
         }
     }
-    errors.sort_by_key(|(_, count, _)| Reverse(*count));
+    errors.sort_by_key(|error| Reverse(error.count));
     errors
 }
 

@@ -52,6 +52,12 @@ const PASTE_END: &[u8] = b"\x1b[201~";
 
 /// An unterminated escape sequence is discarded once it exceeds this length.
 const SEQUENCE_MAX: usize = 32;
+/// The bytes that end a control sequence.
+const FINAL_BYTES: std::ops::RangeInclusive<u8> = 0x40..=0x7e;
+
+const BACKSPACE: u8 = 0x08;
+const ESCAPE: u8 = 0x1b;
+const DELETE: u8 = 0x7f;
 
 /// Decodes keys from input that may arrive in fragments. Pasted text is ignored, so that it cannot
 /// trigger commands.
@@ -83,13 +89,13 @@ impl KeyDecoder {
             let known = SEQUENCES
                 .iter()
                 .find_map(|(sequence, key)| Some((*key, bytes.strip_prefix(*sequence)?)));
-            let (key, remaining) = match (known, first) {
+            let (key, remaining) = match (known, *first) {
                 (Some((key, remaining)), _) => (Some(key), remaining),
                 (None, b'\t') => (Some(Key::Tab), rest),
                 (None, b'\r' | b'\n') => (Some(Key::Enter), rest),
-                (None, 0x08 | 0x7f) => (Some(Key::Backspace), rest),
-                (None, 0x1b) if rest.is_empty() => (Some(Key::Escape), rest),
-                (None, 0x1b) => (None, self.skip_unknown_sequence(bytes)),
+                (None, BACKSPACE | DELETE) => (Some(Key::Backspace), rest),
+                (None, ESCAPE) if rest.is_empty() => (Some(Key::Escape), rest),
+                (None, ESCAPE) => (None, self.skip_unknown_sequence(bytes)),
                 (None, b' '..=b'~') => (Some(Key::Char(char::from(*first))), rest),
                 (None, _) => (None, rest),
             };
@@ -120,7 +126,7 @@ impl KeyDecoder {
             Some(b'[' | b'O') => sequence
                 .iter()
                 .skip(2)
-                .position(|byte| (0x40..=0x7e).contains(byte))
+                .position(|byte| FINAL_BYTES.contains(byte))
                 .map(|at| at + 2),
             _ => Some(1),
         };

@@ -23,6 +23,9 @@ const MARGIN: usize = 10;
 /// The default colours, as in a dark terminal theme.
 const FOREGROUND: &str = "#d8dee9";
 const BACKGROUND: &str = "#1b1f27";
+const SHADED_BACKGROUND: &str = "#30303a";
+/// The code point of the Braille character without dots.
+const BRAILLE_BLANK: u32 = 0x2800;
 
 /// Renders `screen` at this size.
 pub fn svg(screen: &Screen, columns: u16, rows: u16) -> String {
@@ -175,7 +178,7 @@ fn strokes(cell: &Cell) -> Option<&'static [(usize, usize, usize, usize)]> {
 /// The bit pattern of a Braille character.
 fn dots(cell: &Cell) -> Option<u8> {
     let code = u32::from(cell.symbol().chars().next()?);
-    u8::try_from(code.checked_sub(0x2800)?).ok()
+    u8::try_from(code.checked_sub(BRAILLE_BLANK)?).ok()
 }
 
 fn draw_dots(svg: &mut String, run: &[Cell], left: usize, top: usize, foreground: &str) {
@@ -213,10 +216,12 @@ struct Style {
 
 fn style(cell: &Cell) -> Style {
     let foreground = color(cell.fg);
-    let (foreground, background) = match cell.modifier.contains(Modifier::REVERSED) {
-        true => (BACKGROUND, foreground),
-        false if cell.bg == SHADING => (foreground, "#30303a"),
-        false => (foreground, BACKGROUND),
+    let (foreground, background) = if cell.modifier.contains(Modifier::REVERSED) {
+        (BACKGROUND, foreground)
+    } else if cell.bg == SHADING {
+        (foreground, SHADED_BACKGROUND)
+    } else {
+        (foreground, BACKGROUND)
     };
     Style {
         foreground,

@@ -180,7 +180,9 @@ pub(crate) fn page(
     let first = scroll.clamp(total, height);
     let mut page: Vec<_> = lines.into_iter().skip(first).take(height).collect();
     let below = total.saturating_sub(first + height);
-    if let (Some(last), 1..) = (page.last_mut(), below) {
+    if below > 0
+        && let Some(last) = page.last_mut()
+    {
         let text = format!(" {} {} more lines: Down", theme.ellipsis(), below + 1);
         *last = line(theme, Tone::Heading, text);
     }

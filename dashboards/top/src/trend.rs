@@ -53,7 +53,11 @@ impl Interval {
 
     /// Requests per second with the selected errors.
     pub(crate) fn error_rate(&self, is_selected: impl Fn(RequestError) -> bool) -> f64 {
-        let selected = self.completed.errors.iter().filter(|it| is_selected(*it.0));
+        let selected = self
+            .completed
+            .errors
+            .iter()
+            .filter(|(error, _)| is_selected(**error));
         let count = selected.fold(0.0, |sum, (_, count)| sum + *count as f64);
         count / self.end.since(self.start).as_seconds()
     }

@@ -1224,7 +1224,8 @@ fn log_scrolls_by_line_and_page() {
 fn huge() -> Snapshot {
     let mut huge = snapshot_at(35);
     let most = Micros(u64::MAX);
-    (huge.at, huge.duration) = (most, most);
+    huge.at = most;
+    huge.duration = most;
     huge.agents = u64::MAX;
     for (_, count) in huge.gauges.iter_mut() {
         *count = u64::MAX;

@@ -1,4 +1,4 @@
-//! The two charts of the first screen: what became of all requests, and how long they waited.
+//! The two charts of the first screen: the outcomes of all requests, and how long they waited.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -9,13 +9,15 @@ use record::summary::finding_title;
 use record::{Label as _, Outcome};
 use serde_json::{Value, json};
 
-use super::{TimeCharts, micros};
+use super::{QUANTILES, TimeCharts, micros};
 use crate::marks::{self, Kind, Mark};
 use crate::palette::COLORS;
 use crate::plot::{Line, Unit};
 
 /// Rows of labels that leave room for both charts.
 const LANES_MAX: usize = 5;
+/// With more outcomes, the last line is the sum of the rare ones.
+const OUTCOME_LINES_MAX: usize = COLORS.len() - 2;
 
 impl TimeCharts<'_> {
     /// Empty for the results of 0.4.0 and earlier.
@@ -33,8 +35,8 @@ impl TimeCharts<'_> {
                 Reverse(counts.iter().sum::<u64>()),
             )
         });
-        if outcomes.len() > COLORS.len() - 2 {
-            let rare = outcomes.split_off(COLORS.len() - 3);
+        if outcomes.len() > OUTCOME_LINES_MAX {
+            let rare = outcomes.split_off(OUTCOME_LINES_MAX - 1);
             let sums =
                 (0..points.len()).map(|point| rare.iter().map(|(_, counts)| counts[point]).sum());
             outcomes.push(("other".to_owned(), sums.collect()));
@@ -50,14 +52,14 @@ impl TimeCharts<'_> {
                     .collect(),
             })
             .collect();
-        let times = [("p50", 0.5), ("p95", 0.95), ("p99", 0.99)].map(|(name, quantile)| Line {
+        let times = QUANTILES.map(|(name, quantile)| Line {
             name,
             values: points
                 .iter()
                 .map(|it| sent.quantile(*it, quantile).map(micros))
                 .collect(),
         });
-        let mut rates = self.plot_endings(
+        let mut rates = self.plot_outcomes(
             "Requests sent per second, by outcome".to_owned(),
             &points,
             rates,
@@ -78,11 +80,10 @@ impl TimeCharts<'_> {
 
     pub(super) fn overview_marks(&self, details: &Details) -> Vec<Mark> {
         let mut marks = self.marks.clone();
-        for (number, finding) in (1_usize..)
+        let incidents = (1_usize..)
             .zip(&details.findings)
-            .filter(|(_, it)| it.kind.is_incident())
-            .take(INCIDENTS_SHOWN)
-        {
+            .filter(|(_, finding)| finding.kind.is_incident());
+        for (number, finding) in incidents.take(INCIDENTS_SHOWN) {
             marks.push(self.mark(
                 Kind::Finding,
                 format!("{number}. {}", finding_title(finding)),

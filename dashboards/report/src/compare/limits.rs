@@ -113,10 +113,12 @@ impl Limits {
     fn is_regression(&self, row: &Difference) -> bool {
         let is_chosen =
             self.fail_on.is_empty() || self.fail_on.iter().any(|it| it.name() == row.statistic);
-        let is_small = matches!(
-            (row.baseline, row.candidate),
-            (Quantity::Micros(before), Quantity::Micros(after)) if after.since(before) < self.min_change
-        );
+        let is_small = match (row.baseline, row.candidate) {
+            (Quantity::Micros(before), Quantity::Micros(after)) => {
+                after.since(before) < self.min_change
+            }
+            _ => false,
+        };
         is_chosen && !is_small && row.is_regression(self.percent, self.error_points)
     }
 

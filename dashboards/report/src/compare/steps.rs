@@ -7,7 +7,7 @@ use record::internal::pluralize;
 use super::run::ComparedRun;
 use super::selection::Baseline;
 
-/// What became of the steps that every baseline completed.
+/// The candidate's outcome for the steps that every baseline completed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Steps {
     Completed,

@@ -1,5 +1,7 @@
 //! The Agents view: a filterable list, and the events of the followed agent.
 
+use std::ops::RangeInclusive;
+
 use ratatui::layout::Rect;
 use ratatui::text::Line;
 use record::agents::AgentName;
@@ -91,10 +93,8 @@ impl AgentBrowser {
                 Some(page) if self.is_current(page) => self.follow(page),
                 _ => self.follow_pending = true,
             },
-            (Key::Escape, false) => match self.followed.take() {
-                Some(_) => {}
-                None => *self = Self::default(),
-            },
+            (Key::Escape, false) if self.followed.is_some() => self.followed = None,
+            (Key::Escape, false) => *self = Self::default(),
             (Key::Up, _) => self.selected = self.selected.saturating_sub(1),
             (Key::Down, _) => self.selected = (self.selected + 1).min(last),
             (Key::PageUp, _) => self.selected = self.selected.saturating_sub(PAGE),
@@ -221,17 +221,31 @@ enum Column {
 struct Columns(Vec<(Column, usize)>);
 
 impl Column {
-    /// Each column with its minimum and maximum width.
-    const ALL: [(Column, usize, usize); 8] = [
-        (Column::Node, 11, 30),
-        (Column::State, 16, 18),
-        (Column::Version, 8, 12),
-        (Column::Synced, 9, 9),
-        (Column::Document, 4, 6),
-        (Column::Clock, 13, 13),
-        (Column::LastRequest, 15, 30),
-        (Column::Cluster, 20, 40),
+    /// The columns in order of importance.
+    const ALL: [Column; 8] = [
+        Column::Node,
+        Column::State,
+        Column::Version,
+        Column::Synced,
+        Column::Document,
+        Column::Clock,
+        Column::LastRequest,
+        Column::Cluster,
     ];
+
+    /// The minimum and the maximum width.
+    const fn widths(self) -> RangeInclusive<usize> {
+        match self {
+            Column::Node => 11..=30,
+            Column::State => 16..=18,
+            Column::Version => 8..=12,
+            Column::Synced => 9..=9,
+            Column::Document => 4..=6,
+            Column::Clock => 13..=13,
+            Column::LastRequest => 15..=30,
+            Column::Cluster => 20..=40,
+        }
+    }
 
     const fn name(self) -> &'static str {
         match self {
@@ -299,14 +313,16 @@ impl Columns {
         // Reserve space for the selection marker.
         let mut remaining = width.saturating_sub(3);
         let mut columns = Vec::new();
-        for (column, min, max) in Column::ALL {
+        for column in Column::ALL {
+            let min = *column.widths().start();
             if min > remaining && !columns.is_empty() {
                 break;
             }
             remaining = remaining.saturating_sub(min);
-            columns.push((column, min, max));
+            columns.push(column);
         }
-        let grown = columns.into_iter().map(|(column, min, max)| {
+        let grown = columns.into_iter().map(|column| {
+            let (min, max) = column.widths().into_inner();
             let extra = remaining.min(max - min);
             remaining -= extra;
             (column, min + extra)

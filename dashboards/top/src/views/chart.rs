@@ -108,7 +108,7 @@ impl TimeChart {
             .iter()
             .map(|series| self.by_column(series, time))
             .collect();
-        let values = columns.iter().flatten().flatten().map(|point| point.1);
+        let values = columns.iter().flatten().flatten().map(|(_, value)| *value);
         let scale = Scale::new(self.unit, values);
         let segments: Vec<_> = columns.iter().map(|it| segments(it)).collect();
         let mut datasets = Vec::new();
@@ -118,9 +118,9 @@ impl TimeChart {
             } else {
                 Marker::Braille
             };
-            datasets.extend(segments.iter().map(|it| {
+            datasets.extend(segments.iter().map(|segment| {
                 Dataset::default()
-                    .data(it)
+                    .data(segment)
                     .graph_type(GraphType::Line)
                     .marker(marker)
                     .style(scene.theme.style(series.tone))
@@ -138,14 +138,14 @@ impl TimeChart {
     fn by_column(&self, series: &Series, time: &TimeAxis) -> Vec<Option<(f64, f64)>> {
         let columns = series
             .points
-            .chunk_by(|a, b| time.column(a.0) == time.column(b.0));
+            .chunk_by(|(one, _), (other, _)| time.column(*one) == time.column(*other));
         let point = |points: &[(f64, Option<f64>)]| {
-            let values = points.iter().map(|point| point.1);
+            let values = points.iter().map(|(_, value)| *value);
             let value = match self.unit {
                 Unit::Latency => Aggregation::Max.of(values)?.max(1.0).log10(),
                 Unit::Count => Aggregation::Mean.of(values)?,
             };
-            let at = Aggregation::Mean.of(points.iter().map(|point| Some(point.0)))?;
+            let at = Aggregation::Mean.of(points.iter().map(|(at, _)| Some(*at)))?;
             Some((at.clamp(time.from, time.until), value))
         };
         columns.map(point).collect()

@@ -14,6 +14,12 @@ use crate::theme::Tone;
 /// The minimum width of the row labels.
 const LABEL_WIDTH_MIN: usize = 19;
 
+/// The counts of one endpoint, or of all.
+struct Column<'a> {
+    name: &'a str,
+    counters: &'a Counters,
+}
+
 /// The endpoints with at least one scheduled request.
 pub(super) fn active_endpoints(scene: &Scene<'_>) -> Vec<Endpoint> {
     let all = Endpoint::ALL.iter().copied();
@@ -46,18 +52,29 @@ pub(super) fn requests(scene: &Scene<'_>, width: u16) -> Vec<Line<'static>> {
         .map(|(outcome, _)| labels::outcome(outcome).len() + 1)
         .fold(LABEL_WIDTH_MIN, usize::max);
     // No count in a column exceeds its number of scheduled requests.
-    let column_width =
-        |(name, counters): &(&str, &Counters)| name.len().max(grouped(counters.planned).len()) + 2;
-    let cell = |text: &str, column: &(&str, &Counters)| {
+    let column_width = |column: &Column<'_>| {
+        column
+            .name
+            .len()
+            .max(grouped(column.counters.planned).len())
+            + 2
+    };
+    let cell = |text: &str, column: &Column<'_>| {
         let width = column_width(column);
         format!("{text:>width$}")
     };
     // Show only whole columns, and reserve space for the total first.
-    let all = ("all", &total);
+    let all = Column {
+        name: "all",
+        counters: &total,
+    };
     let mut remaining = usize::from(width).saturating_sub(label_width + column_width(&all));
-    let mut columns: Vec<(&str, &Counters)> = endpoints
+    let mut columns: Vec<Column<'_>> = endpoints
         .iter()
-        .map(|endpoint| (endpoint.label(), scene.now.account.endpoint(*endpoint)))
+        .map(|endpoint| Column {
+            name: endpoint.label(),
+            counters: scene.now.account.endpoint(*endpoint),
+        })
         .take_while(|column| {
             let fits = column_width(column) <= remaining;
             remaining = remaining.saturating_sub(column_width(column));
@@ -76,7 +93,7 @@ pub(super) fn requests(scene: &Scene<'_>, width: u16) -> Vec<Line<'static>> {
     let row = |name: &str, tone: Tone, value: &dyn Fn(&Counters) -> u64| {
         let cells: String = columns
             .iter()
-            .map(|column| match value(column.1) {
+            .map(|column| match value(column.counters) {
                 0 => cell("-", column),
                 count => cell(&grouped(count), column),
             })
@@ -89,7 +106,7 @@ pub(super) fn requests(scene: &Scene<'_>, width: u16) -> Vec<Line<'static>> {
     };
     let names: String = columns
         .iter()
-        .map(|column| cell(column.0, column))
+        .map(|column| cell(column.name, column))
         .collect();
 
     let mut lines = vec![

@@ -110,11 +110,11 @@ fn charts(scene: &Scene<'_>) -> [TimeChart; 4] {
         lateness(scene),
         chart(
             "Open files",
-            now.map(|it| {
+            now.map(|usage| {
                 format!(
                     "{} of {}, {connections} connected",
-                    grouped(it.files),
-                    format_limit(it.files_limit)
+                    grouped(usage.files),
+                    format_limit(usage.files_limit)
                 )
             }),
             |it| Some(it.generator?.files as f64),

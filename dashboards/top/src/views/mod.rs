@@ -143,14 +143,12 @@ pub(crate) fn draw(scene: &Scene<'_>, buffer: &mut Buffer, area: Rect) {
     };
     let waiting = Some(scene.details.waiting).filter(|it| !it.is_empty());
     let wrong = Some(scene.details.wrong_responses_at(scene.now.at)).filter(|it| !it.is_empty());
-    for warning in [
+    let warnings = [
         scene.details.generator.warning(),
         waiting.map(|it| it.to_string()),
         wrong.map(|it| format!("{it} so far")),
-    ]
-    .into_iter()
-    .flatten()
-    {
+    ];
+    for warning in warnings.into_iter().flatten() {
         let banner = line(scene.theme, Tone::Bad, format!(" {warning}"));
         draw_lines(scene.theme, buffer, Rect { height: 1, ..body }, &[banner]);
         body.y += 1;
@@ -205,9 +203,9 @@ fn time_growth(scene: &Scene<'_>) -> usize {
 /// shortened if that leaves `tabs_width` columns.
 fn right_title(scene: &Scene<'_>, width: usize, tabs_width: usize) -> String {
     let frozen = if scene.frozen { "FROZEN" } else { "" };
-    let paused = match scene.now.arrivals {
-        Arrivals::Held => ["RAMP-UP PAUSED", "PAUSED"],
-        Arrivals::GoOn | Arrivals::Over => ["", ""],
+    let (paused_long, paused_short) = match scene.now.arrivals {
+        Arrivals::Held => ("RAMP-UP PAUSED", "PAUSED"),
+        Arrivals::GoOn | Arrivals::Over => ("", ""),
     };
     let elapsed = scene.now.at.format_whole_seconds();
     let progress = format!("{elapsed} of {}", scene.now.duration.format_whole_seconds());
@@ -218,12 +216,12 @@ fn right_title(scene: &Scene<'_>, width: usize, tabs_width: usize) -> String {
             .collect();
         format!(" {} ", labels.join(" "))
     };
-    let long = join([frozen, paused[0], scene.status, &progress]);
-    let short = join([frozen, paused[1], scene.status, &progress]);
-    let shortest = join([frozen, paused[1], scene.status, &elapsed]);
+    let long = join([frozen, paused_long, scene.status, &progress]);
+    let short = join([frozen, paused_short, scene.status, &progress]);
+    let shortest = join([frozen, paused_short, scene.status, &elapsed]);
     let fits = |text: &&String| tabs_width + text.chars().count() <= width;
     // In a live run, `PAUSED` alone could mean the whole run.
-    let without_duration = join([frozen, paused[0], scene.status, &elapsed]);
+    let without_duration = join([frozen, paused_long, scene.status, &elapsed]);
     let variants = [&long, &without_duration, &short, &shortest];
     if let Some(text) = variants.into_iter().find(fits) {
         return text.clone();

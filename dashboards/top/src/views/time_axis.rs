@@ -91,7 +91,10 @@ impl TimeAxis {
                 })
                 .collect();
             let fits = |label: &str| (display_width(label) + LABEL_GAP) as f64 <= columns;
-            labels.iter().all(|it| fits(&it.1)).then_some(labels)
+            labels
+                .iter()
+                .all(|(_, label)| fits(label))
+                .then_some(labels)
         });
         let mut labels = labels.unwrap_or_default();
         let end = usize::from(self.x + self.width);

@@ -54,7 +54,11 @@ fn steps(scene: &Scene<'_>, width: u16) -> Vec<Line<'static>> {
         .filter_map(|fault| Some((fault.step?, fault)))
         .collect();
     for (index, step) in steps.iter().enumerate() {
-        let (tone, time, description) = describe_step(scene, step, faults.get(&index).copied());
+        let StepRow {
+            tone,
+            time,
+            description,
+        } = describe_step(scene, step, faults.get(&index).copied());
         let due = step.due.format_elapsed();
         let rows = if width >= WIDE {
             let text = format!(" {due:<DUE_WIDTH$}{time:<DONE_WIDTH$}{description}");
@@ -128,34 +132,41 @@ fn describe_fault(now: &Snapshot, fault: &Fault, execution: &StepOutcome) -> (To
     }
 }
 
-/// A step's tone, its actual or expected time, and its description.
-fn describe_step(scene: &Scene<'_>, step: &Step, fault: Option<&Fault>) -> (Tone, String, String) {
+/// A step as the view shows it.
+struct StepRow {
+    tone: Tone,
+    /// The actual or the expected time.
+    time: String,
+    description: String,
+}
+
+fn describe_step(scene: &Scene<'_>, step: &Step, fault: Option<&Fault>) -> StepRow {
     let now = scene.now.at;
-    let description = step.what.clone();
-    match (&step.became, step.outcome_at(now)) {
+    let mut description = step.what.clone();
+    let (tone, time) = match (&step.became, step.outcome_at(now)) {
         (_, Some(execution)) => {
             let (tone, state) = match (execution.refused, fault) {
                 (0, Some(fault)) => describe_fault(scene.now, fault, execution),
                 (0, None) => (Tone::Good, execution.to_string()),
                 _ => (Tone::Bad, execution.to_string()),
             };
-            (
-                tone,
-                format!("at {}", execution.at.format_elapsed()),
-                format!("{description}: {state}"),
-            )
+            description += &format!(": {state}");
+            (tone, format!("at {}", execution.at.format_elapsed()))
         }
-        (StepStatus::LeftOut, None) => (Tone::Pending, "skipped".to_owned(), description),
+        (StepStatus::LeftOut, None) => (Tone::Pending, "skipped".to_owned()),
         (StepStatus::ToCome | StepStatus::Done(_), None) if scene.now.end.is_some() => {
-            (Tone::Pending, "not reached".to_owned(), description)
+            (Tone::Pending, "not reached".to_owned())
         }
         (StepStatus::ToCome | StepStatus::Done(_), None) if step.due <= now => {
-            (Tone::Pending, "waiting".to_owned(), description)
+            (Tone::Pending, "waiting".to_owned())
         }
-        (StepStatus::ToCome | StepStatus::Done(_), None) => (
-            Tone::Muted,
-            format!("in {}", countdown(step.due, now)),
-            description,
-        ),
+        (StepStatus::ToCome | StepStatus::Done(_), None) => {
+            (Tone::Muted, format!("in {}", countdown(step.due, now)))
+        }
+    };
+    StepRow {
+        tone,
+        time,
+        description,
     }
 }

@@ -48,11 +48,11 @@ pub(super) fn lines(scene: &Scene<'_>, endpoints: &[Endpoint], width: u16) -> Ve
         ));
         for (endpoint, times) in measured() {
             let values = times.quantiles(QUANTILES.map(|(_, quantile)| quantile));
-            lines.extend(values.map(|it| {
+            lines.extend(values.map(|percentiles| {
                 row(
                     Tone::Plain,
                     endpoint.label(),
-                    &it.map(|time| or_none(Some(time))),
+                    &percentiles.map(|time| or_none(Some(time))),
                 )
             }));
         }
@@ -71,11 +71,11 @@ pub(super) fn lines(scene: &Scene<'_>, endpoints: &[Endpoint], width: u16) -> Ve
             "",
             &["sent", "received"].map(str::to_owned),
         ));
-        lines.extend(endpoints.iter().map(|&it| {
+        lines.extend(endpoints.iter().map(|&endpoint| {
             row(
                 Tone::Plain,
-                it.label(),
-                &[traffic.sent[it], traffic.received[it]].map(format_bytes),
+                endpoint.label(),
+                &[traffic.sent[endpoint], traffic.received[endpoint]].map(format_bytes),
             )
         }));
     }

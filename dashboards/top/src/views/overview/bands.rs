@@ -1,4 +1,4 @@
-//! What the scenario did, as bands below the time axis: one row for each effect of a fault, and for each other step.
+//! The scenario's faults and steps, as bands below the time axis: one row for each effect of a fault, and for each other step.
 //!
 //! Rules with the same effect share a row, because their names and selections say little about what agents saw.
 
@@ -25,11 +25,22 @@ pub(super) struct Band<'a> {
     active: Vec<&'a Fault>,
 }
 
+/// One period of a fault, or the instant of another step.
+struct Occurrence<'a> {
+    label: String,
+    period: Window,
+    fault: Option<&'a Fault>,
+}
+
 /// The bands within the charted time, in the order of their first start.
 pub(super) fn bands<'a>(scene: &Scene<'a>, time: &TimeAxis) -> Vec<Band<'a>> {
     let now = scene.now.at;
     let faults = scene.faults.iter();
-    let faults = faults.map(|fault| (fault.label().to_owned(), fault.window, Some(fault)));
+    let faults = faults.map(|fault| Occurrence {
+        label: fault.label().to_owned(),
+        period: fault.window,
+        fault: Some(fault),
+    });
     let steps = scene.outline.ordinary_steps.iter().filter_map(|index| {
         let step = scene.now.timeline.get(*index)?;
         let outcome = step.outcome_at(now).filter(|it| it.refused < it.meant)?;
@@ -37,15 +48,24 @@ pub(super) fn bands<'a>(scene: &Scene<'a>, time: &TimeAxis) -> Vec<Band<'a>> {
             from: outcome.at,
             until: outcome.at,
         };
-        Some((step.what.replace('`', ""), instant, None))
+        Some(Occurrence {
+            label: step.what.replace('`', ""),
+            period: instant,
+            fault: None,
+        })
     });
     let mut periods: Vec<_> = faults
         .chain(steps)
-        .filter(|(_, period, _)| time.columns(*period).is_some())
+        .filter(|occurrence| time.columns(occurrence.period).is_some())
         .collect();
-    periods.sort_by_key(|(_, period, _)| period.from);
+    periods.sort_by_key(|occurrence| occurrence.period.from);
     let mut bands: Vec<Band<'a>> = Vec::new();
-    for (label, period, fault) in periods {
+    for Occurrence {
+        label,
+        period,
+        fault,
+    } in periods
+    {
         let active = fault.filter(|it| it.is_active(now));
         match bands.iter_mut().find(|it| it.label == label) {
             Some(band) => {
@@ -71,7 +91,9 @@ impl Band<'_> {
         if let Some(last) = self.active.iter().max_by_key(|it| it.window.until) {
             let left = last.time_left(scene.now);
             // Several rules may select the same agents, so their counts cannot be added.
-            if let (1, Some(agents)) = (self.active.len(), last.agent_count()) {
+            if self.active.len() == 1
+                && let Some(agents) = last.agent_count()
+            {
                 wordings.push(format!("{label}: {left}, {agents}"));
             }
             wordings.push(format!("{label}: {left}"));

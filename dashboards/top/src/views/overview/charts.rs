@@ -98,7 +98,10 @@ pub(super) fn without_idle_periods(
         let neighbours = &points[index.saturating_sub(1)..points.len().min(index + 2)];
         (
             *at,
-            neighbours.iter().any(|it| it.1 > 0.0).then_some(*value),
+            neighbours
+                .iter()
+                .any(|(_, rate)| *rate > 0.0)
+                .then_some(*value),
         )
     };
     points.iter().enumerate().map(point).collect()

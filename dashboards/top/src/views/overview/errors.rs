@@ -70,11 +70,18 @@ fn limited(scene: &Scene<'_>, groups: Vec<Group>, limit: usize) -> Vec<Group> {
         name: format!("{} others (key 2)", rare.len()),
         total: rare
             .iter()
-            .map(|it| it.1.total)
+            .map(|(_, group)| group.total)
             .fold(0, u64::saturating_add),
-        errors: rare.into_iter().flat_map(|it| it.1.errors).collect(),
+        errors: rare
+            .into_iter()
+            .flat_map(|(_, group)| group.errors)
+            .collect(),
     };
-    ranked.into_iter().map(|it| it.1).chain([others]).collect()
+    ranked
+        .into_iter()
+        .map(|(_, group)| group)
+        .chain([others])
+        .collect()
 }
 
 /// At most `rows` lines. Each legend has the name, the total and the current rate, in at most `width` columns.
@@ -85,8 +92,9 @@ pub(super) fn chart(scene: &Scene<'_>, rows: usize, width: usize) -> TimeChart {
         [group.name.clone(), grouped(group.total), rate]
     };
     let cells: Vec<[String; 3]> = groups.iter().map(cells).collect();
-    let [name_width, total_width, rate_width] =
-        [0, 1, 2].map(|column| column_width(cells.iter().map(|row| &row[column])));
+    let name_width = column_width(cells.iter().map(|[name, _, _]| name));
+    let total_width = column_width(cells.iter().map(|[_, total, _]| total));
+    let rate_width = column_width(cells.iter().map(|[_, _, rate]| rate));
     let rate_width = rate_width.max(RATE_WIDTH);
     let name_width = name_width.min(width.saturating_sub(total_width + rate_width + 2));
     let series = |(index, (group, [name, total, rate])): (usize, (&Group, &[String; 3]))| {

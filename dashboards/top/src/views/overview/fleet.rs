@@ -85,8 +85,9 @@ impl Strip {
     fn bars(&self, scene: &Scene<'_>, time: &TimeAxis) -> String {
         let mut columns = vec![Vec::new(); usize::from(time.width)];
         for (interval, value) in scene.trend.intervals().zip(&self.values) {
-            let [start, end] = [interval.start, interval.end]
-                .map(|at| usize::from(time.column(at.as_seconds()) - time.x));
+            let offset = |at: Micros| usize::from(time.column(at.as_seconds()) - time.x);
+            let start = offset(interval.start);
+            let end = offset(interval.end);
             for column in &mut columns[end.min(start + 1)..=end] {
                 column.push(Some(*value));
             }

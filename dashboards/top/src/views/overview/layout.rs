@@ -53,7 +53,7 @@ impl Layout {
     pub(super) fn new(body: Rect, content: Content) -> Self {
         let mut heights = [0; SECTIONS];
         let mut remaining = body.height;
-        for (section, wanted) in wishes(content) {
+        for (section, wanted) in wanted_heights(content) {
             let height = &mut heights[section as usize];
             let wanted = u16::try_from(wanted).unwrap_or(u16::MAX);
             let extra = wanted.saturating_sub(*height).min(remaining);
@@ -77,7 +77,7 @@ impl Layout {
 }
 
 /// Total heights of sections, the most useful first.
-fn wishes(content: Content) -> impl IntoIterator<Item = (Section, usize)> {
+fn wanted_heights(content: Content) -> impl IntoIterator<Item = (Section, usize)> {
     use Section::{
         Activity, Errors, Expectations, Fleet, Latency, Log, NextStep, Requests, Rules, Timeline,
     };

@@ -35,7 +35,7 @@ const LEGEND_MARGINS: u16 = 8;
 
 pub(super) fn draw(scene: &Scene<'_>, buffer: &mut Buffer, body: Rect) {
     let theme = scene.theme;
-    let legend_width_max = (body.width / 5 * 3).saturating_sub(LEGEND_MARGINS);
+    let legend_width_max = names_width_max(body.width).saturating_sub(LEGEND_MARGINS);
     let all_errors = errors::chart(scene, usize::MAX, legend_width_max.into());
     let names_width = names_width(body.width, &all_errors);
     let time = TimeAxis::new(scene, body.x + names_width, body.width - names_width - 1);
@@ -96,7 +96,12 @@ fn names_width(screen_width: u16, errors: &TimeChart) -> u16 {
     let usual = (screen_width / 20 * 9).min(NAMES_WIDTH);
     let legends = errors.series.iter().map(|it| display_width(&it.legend));
     let needed = legends.max().unwrap_or(0) as u16 + LEGEND_MARGINS;
-    usual.max(needed).min(screen_width / 5 * 3)
+    usual.max(needed).min(names_width_max(screen_width))
+}
+
+/// The names leave at least two fifths of the screen to the plots.
+fn names_width_max(screen_width: u16) -> u16 {
+    screen_width / 5 * 3
 }
 
 /// `area` without its first rows.

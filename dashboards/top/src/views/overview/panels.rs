@@ -27,8 +27,9 @@ pub(super) fn rules(scene: &Scene<'_>) -> Vec<Line<'static>> {
         [fault.name.clone(), fault.time_left(now), agents]
     };
     let cells: Vec<[String; 3]> = active.iter().map(cells).collect();
-    let [name_width, time_width, agents_width] =
-        [0, 1, 2].map(|column| column_width(cells.iter().map(|row| &row[column])));
+    let name_width = column_width(cells.iter().map(|[name, _, _]| name));
+    let time_width = column_width(cells.iter().map(|[_, time, _]| time));
+    let agents_width = column_width(cells.iter().map(|[_, _, agents]| agents));
     let row = |(fault, [name, time, agents]): (&&Fault, &[String; 3])| {
         let details = format!("  {agents:>agents_width$}  {}", fault.effect);
         Line::from(vec![
