@@ -99,19 +99,12 @@ macro_rules! cases {
 use cases;
 
 pub fn agent_cases(protocol: Protocol) -> Vec<&'static AgentCase> {
-    static PBX: LazyLock<[Vec<AgentCase>; 3]> = LazyLock::new(|| {
-        [
-            secrets::cases(),
-            services::cases(),
-            catalog::cases(Protocol::Pbx),
-        ]
-    });
-    static CHECK_IN: LazyLock<[Vec<AgentCase>; 2]> = LazyLock::new(|| {
-        [
-            check_in::first_run_cases(),
-            catalog::cases(Protocol::CheckIn),
-        ]
-    });
+    static SECRETS: LazyLock<Vec<AgentCase>> = LazyLock::new(secrets::cases);
+    static SERVICES: LazyLock<Vec<AgentCase>> = LazyLock::new(services::cases);
+    static PBX_FAULTS: LazyLock<Vec<AgentCase>> = LazyLock::new(|| catalog::cases(Protocol::Pbx));
+    static FIRST_RUN: LazyLock<Vec<AgentCase>> = LazyLock::new(check_in::first_run_cases);
+    static CHECK_IN_FAULTS: LazyLock<Vec<AgentCase>> =
+        LazyLock::new(|| catalog::cases(Protocol::CheckIn));
 
     let groups: &[&[AgentCase]] = match protocol {
         Protocol::Pbx => &[
@@ -124,11 +117,11 @@ pub fn agent_cases(protocol: Protocol) -> Vec<&'static AgentCase> {
             endurance::CASES,
             stored::CASES,
             services::CASES,
-            &PBX[0],
-            &PBX[1],
-            &PBX[2],
+            &SECRETS,
+            &SERVICES,
+            &PBX_FAULTS,
         ],
-        Protocol::CheckIn => &[check_in::CASES, &CHECK_IN[0], &CHECK_IN[1]],
+        Protocol::CheckIn => &[check_in::CASES, &FIRST_RUN, &CHECK_IN_FAULTS],
     };
     let mut cases: Vec<_> = groups.iter().copied().flatten().collect();
     cases.sort_by_key(|case| case.basis == Basis::Project);
@@ -205,7 +198,10 @@ impl AgentSuite {
         let runner = Arc::new(Runner::new(build, options.clone(), sender));
         // The first benches show a wrong option before any agent starts. The others open no files before their turn.
         let benches = cases.chunks(per_agent).enumerate().map(|(index, cases)| {
-            let only_case = (cases.len() == 1).then(|| cases[0].1);
+            let only_case = match cases {
+                [(_, case)] => Some(*case),
+                _ => None,
+            };
             let bench = (index < options.jobs).then(|| runtime.block_on(runner.bench(only_case)));
             Ok((bench.transpose()?, cases.to_vec()))
         });

@@ -6,6 +6,6 @@
 pub use crate::agent::{
     AgentCase, AgentSuite, Probe, SuiteEvent, SuiteOptions, agent_cases, not_covered,
 };
-pub use crate::model::{Coverage, ModelOptions, Steps};
+pub use crate::model::{Coverage, InvalidSteps, ModelOptions, Steps};
 pub use crate::outcome::{CaseOutcome, Reproduction};
 pub use crate::session::MAX_LAG;

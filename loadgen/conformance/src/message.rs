@@ -46,7 +46,7 @@ impl Keys {
         });
         secrets
             .iter()
-            .filter_map(|it| it.1.as_deref())
+            .filter_map(|(_, text)| text.as_deref())
             .for_each(agent_drive::secrets::add);
         secrets
     }

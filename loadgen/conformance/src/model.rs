@@ -34,8 +34,8 @@ use tokio::time::Instant;
 
 use self::findings::{Found, Repeats};
 use self::progress::Progress;
-pub use self::step::Steps;
 use self::step::{ACTIONS, Action};
+pub use self::step::{InvalidSteps, Steps};
 use self::topic::Topic;
 pub(super) use self::topic::{ALIASES, CASES};
 use self::trial::{Context, Limits, Results};
@@ -138,7 +138,7 @@ fn check(portal: &mut Session, topic: Topic, case_id: &str) -> Check {
         .flatten();
     portal.differences = found.map(Found::into_report).collect();
     match portal.differences.first() {
-        Some((finding, ..)) => Err(finding.clone()),
+        Some(first) => Err(first.finding.clone()),
         None => outcome(topic).transpose().map(drop),
     }
 }
@@ -194,7 +194,7 @@ fn search(portal: &mut Session) {
     };
     let limits = Limits {
         focus: None,
-        is_patient: true,
+        allows_full_lag: true,
         deadline: options.time_limit.map(|it| Instant::now() + it),
     };
     let print = options.print_progress;
@@ -218,7 +218,12 @@ fn search(portal: &mut Session) {
     }
     let mut selected = portal.model.selected.clone();
     selected.retain(|it| is_testable(portal, *it).is_ok());
-    let differing: BTreeSet<_> = context.found.borrow().keys().map(|it| it.0).collect();
+    let differing: BTreeSet<_> = context
+        .found
+        .borrow()
+        .keys()
+        .map(|(topic, _)| *topic)
+        .collect();
     for topic in differing.difference(&selected) {
         print(&format!(
             "model: there is also a difference that --case {} shows",
@@ -243,7 +248,8 @@ fn search(portal: &mut Session) {
     };
     let outcomes = selected.iter().map(|it| (*it, outcome(*it))).collect();
     portal.trials = context.trials.get();
-    (portal.model.outcomes, portal.model.coverage) = (outcomes, coverage);
+    portal.model.outcomes = outcomes;
+    portal.model.coverage = coverage;
     // Steps have published older releases since.
     _ = publish_releases(portal);
 }
@@ -254,7 +260,7 @@ fn cover_plan(context: &Context<'_>, limits: Limits<'_>) -> (Vec<Results>, Cover
     let options = &portal.model.options;
     let available: BTreeSet<_> = ACTIONS
         .iter()
-        .map(|it| it.0)
+        .map(|(action, _)| *action)
         .filter(|it| supports(portal, *it))
         .collect();
     let mut sequences = plan::plan(options.seed, &available);
@@ -296,12 +302,14 @@ fn cover_plan(context: &Context<'_>, limits: Limits<'_>) -> (Vec<Results>, Cover
         (Action::Restart, "restarts"),
         (Action::Delete, "cluster deletion"),
     ];
-    let unavailable = optional.iter().filter(|it| !available.contains(&it.0));
+    let unavailable = optional
+        .iter()
+        .filter(|(action, _)| !available.contains(action));
     let coverage = Coverage {
         covered: context.covered.get(),
         goals,
         steps: context.steps.get(),
-        unavailable: unavailable.map(|it| it.1).collect(),
+        unavailable: unavailable.map(|(_, subject)| *subject).collect(),
     };
     (results, coverage)
 }
@@ -334,7 +342,7 @@ fn is_covered(topic: Topic, results: &[Results], context: &Context<'_>) -> Check
     if let Some((_, reason)) = results
         .iter()
         .flat_map(|it| &it.untested)
-        .find(|it| it.0 == topic)
+        .find(|(other, _)| *other == topic)
     {
         return Err(untested(reason));
     }
@@ -392,7 +400,9 @@ fn publish_releases(portal: &Session) -> (Vec<Manifest>, Check) {
             outcome = portal
                 .control(async |it| it.publish(&release).await)
                 .map(drop);
-            releases.extend(outcome.is_ok().then_some(release));
+            if outcome.is_ok() {
+                releases.push(release);
+            }
         }
     }
     (releases, outcome)

@@ -75,7 +75,13 @@ pub(super) fn sibling(portal: &mut Session, agent: &Agent) -> Check<Agent> {
 /// The start of a step, or with any other state the final event.
 pub(super) fn event(portal: &Session, id: &OperationId, sequence: u64, state: &str) -> Request {
     let step = (state == "started").then_some("list_bucket");
-    let event = json!({"sequence": sequence, "at": portal.now(), "step": step, "state": state, "message": "conformance check"});
+    let event = json!({
+        "sequence": sequence,
+        "at": portal.now(),
+        "step": step,
+        "state": state,
+        "message": "conformance check",
+    });
     Request::post(
         &format!("/operations/{id}/events"),
         json!({"events": [event]}),

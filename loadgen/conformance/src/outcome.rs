@@ -6,6 +6,8 @@ use record::internal::RecordedExchange;
 
 use super::Check;
 use super::model::Steps;
+use crate::Finding;
+use crate::exchanges::ExchangeLog;
 
 pub struct CaseOutcome {
     pub check: Check,
@@ -26,6 +28,13 @@ pub struct Reproduction {
     pub steps: Option<Steps>,
     /// Why the steps are missing or unreliable.
     pub note: Option<&'static str>,
+}
+
+/// A difference from the model, with its evidence before redaction.
+pub(crate) struct ModelFailure {
+    pub(crate) finding: Finding,
+    pub(crate) log: ExchangeLog,
+    pub(crate) reproduction: Reproduction,
 }
 
 impl From<Check> for CaseOutcome {

@@ -55,11 +55,11 @@ fn secret_owners(portal: &mut Session) -> Check {
     let second = precondition("enrollment", portal.enroll(second))?;
     let secret = ClearText::new(format!("canary-acme-key-of-{}", first.id));
     let documents = [
-        put_edited_document(portal, &first, 7, |it| {
-            it.addons[0]
+        put_edited_document(portal, &first, 7, |document| {
+            document.addons[0]
                 .secret_options
                 .values_mut()
-                .for_each(|it| it.clone_from(&secret));
+                .for_each(|option| option.clone_from(&secret));
         })?,
         put_edited_document(portal, &second, 7, |it| it.addons.clear())?,
     ];

@@ -169,11 +169,19 @@ impl Probe {
         })?;
         let response = Response::new(Endpoint::Sync, &raw);
         self.adopt(&response, response.fit(&self.session.dialect));
-        Ok(response.has_document(&self.session.dialect, agent.node.keys).and_then(|has_document| match is_set {
+        let has_document = response.has_document(&self.session.dialect, agent.node.keys);
+        Ok(has_document.and_then(|has_document| match is_set {
             _ if has_document => Ok(()),
-            Ok(Ok(_)) => Err(failed("the document that was set, in `desired` or a field that [fields.sync_response] names", "no document")),
+            Ok(Ok(_)) => Err(failed(
+                "the document that was set, in `desired` \
+                 or a field that [fields.sync_response] names",
+                "no document",
+            )),
             Ok(Err(finding)) => Err(finding),
-            Err(_) => Err(untested("the sync was accepted, but its response has no document; pass --control, or a token for a cluster that has one")),
+            Err(_) => Err(untested(
+                "the sync was accepted, but its response has no document; \
+                 pass --control, or a token for a cluster that has one",
+            )),
         }))
     }
 

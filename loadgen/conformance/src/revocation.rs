@@ -36,8 +36,9 @@ pub(super) const CASES: &[Case] = &[
         check: |portal| {
             portal.needs(Capability::Revoke)?;
             let (agent, id) = start_operation(portal)?;
+            let (_, manifest) = manifest_request(portal, &agent)?;
             let requests = [
-                manifest_request(portal, &agent)?.1,
+                manifest,
                 event(portal, &id, 1, "started"),
                 rotation(&agent, &agent.with_other_keys()),
             ];
@@ -67,8 +68,9 @@ fn revoked_agent(portal: &mut Session) -> Check<Agent> {
 }
 
 fn revoke(portal: &Session, agent: &Agent) -> Check {
-    portal.control(async |it| {
-        it.revoke(vec![agent.id.clone()])
+    portal.control(async |adapter| {
+        adapter
+            .revoke(vec![agent.id.clone()])
             .await
             .pop()
             .map_or(Ok(()), Err)

@@ -39,7 +39,9 @@ use super::exchanges::ExchangeLog;
 use super::locked::Locked;
 use super::message::{Keys, Request, Response, Sender};
 use super::model::{Coverage, ModelOptions, ModelState};
-use super::{Case, CaseOutcome, Check, Finding, Reproduction, failed, precondition, untested};
+use super::{Case, CaseOutcome, Check, Finding, failed, precondition, untested};
+use crate::outcome::ModelFailure;
+use crate::signatures::AcceptedSync;
 
 /// With three instances that are chosen at random, the chance to miss one is 1 in 5,600.
 const CONNECTIONS: usize = 24;
@@ -48,6 +50,9 @@ pub const MAX_LAG: Duration = Duration::from_secs(15);
 const IN_FLIGHT_MAX: usize = 8;
 /// How often a case runs if transient failures keep it from reaching a result.
 const CASE_ATTEMPTS: usize = 4;
+/// How much of a text from the portal is redacted, and how much of the result is quoted.
+const REDACTED_LENGTH_MAX: usize = 4_096;
+const QUOTED_CHARS_MAX: usize = 300;
 
 /// A portal under test.
 pub struct Session {
@@ -85,7 +90,7 @@ pub struct Session {
     /// The exchanges of the current case.
     pub(super) log: ExchangeLog,
     /// The differences of the current case, if the model has failed it.
-    pub(super) differences: Vec<(Finding, ExchangeLog, Reproduction)>,
+    pub(super) differences: Vec<ModelFailure>,
     request_ids: Option<RequestIds>,
     /// The node and cluster of each agent ID.
     names: Locked<BTreeMap<String, Sender>>,
@@ -96,8 +101,8 @@ pub struct Session {
     pub(super) declarations: Declarations,
     /// The declared shared secrets that several clusters have received.
     pub(super) shared_secrets: BTreeSet<String>,
-    /// An accepted request that waits for its late replay, and when it was signed.
-    pub(super) to_replay: Option<(Request, Instant)>,
+    /// An accepted request that waits for its late replay.
+    pub(super) to_replay: Option<AcceptedSync>,
     pub(super) wants_late_replay: bool,
     runtime: Runtime,
 }
@@ -263,8 +268,10 @@ impl Session {
         max_rate: Option<u32>,
         declarations: Declarations,
     ) {
-        (self.max_lag, self.pacer) = (max_lag, Pacer::new(max_rate));
-        (self.model, self.declarations) = (ModelState::new(model, cases), declarations);
+        self.max_lag = max_lag;
+        self.pacer = Pacer::new(max_rate);
+        self.model = ModelState::new(model, cases);
+        self.declarations = declarations;
         self.wants_late_replay = cases.iter().any(|it| it.id == "replay-late");
     }
 
@@ -273,9 +280,9 @@ impl Session {
     pub fn run_with_evidence(&mut self, case: &Case) -> CaseOutcome {
         let check = self.check(case);
         let differences = std::mem::take(&mut self.differences).into_iter();
-        let mut outcomes = differences.map(|(finding, log, reproduction)| CaseOutcome {
-            reproduction: Some(reproduction),
-            ..self.outcome(Err(finding), &log)
+        let mut outcomes = differences.map(|failure| CaseOutcome {
+            reproduction: Some(failure.reproduction),
+            ..self.outcome(Err(failure.finding), &failure.log)
         });
         let mut outcome = outcomes
             .next()
@@ -360,8 +367,8 @@ impl Session {
 
     /// Shortens text that came from the portal, and removes secrets from it.
     pub(super) fn redact(&self, text: &str) -> String {
-        let redacted = redact_start(text, 4_096, &SecretSet::default());
-        redacted.chars().take(300).collect()
+        let redacted = redact_start(text, REDACTED_LENGTH_MAX, &SecretSet::default());
+        redacted.chars().take(QUOTED_CHARS_MAX).collect()
     }
 
     pub(super) fn name_agent(&self, id: &AgentId, token: &TokenLine) {
@@ -468,12 +475,13 @@ impl Session {
                 tokens.get(self.used_tokens - 1).cloned()
             }
             None => self
-                .control(async |it| {
-                    it.make_tokens(
-                        &[(&self.scenario.populations[0], 2 * self.clusters + position)],
-                        &format!("{}{cluster_suffix}", self.run_id),
-                    )
-                    .await
+                .control(async |adapter| {
+                    adapter
+                        .make_tokens(
+                            &[(&self.scenario.populations[0], 2 * self.clusters + position)],
+                            &format!("{}{cluster_suffix}", self.run_id),
+                        )
+                        .await
                 })?
                 .pop(),
         };

@@ -16,6 +16,17 @@ use super::{Case, Check, Session, ensure, precondition, untested};
 /// The timestamp of the late replay is this far ahead, and so stays valid for 110 s.
 const LATE_SKEW: i64 = 50;
 const SKEW_PROBES_MAX: usize = 12;
+/// The age of a request at its late replay, and the age from which a prepared one is no longer used.
+const LATE_REPLAY_SECONDS: u64 = 62;
+const PREPARED_SECONDS_MAX: u64 = 100;
+/// The position of the last character before the padding of a signature in base64.
+const LAST_BASE64_DIGIT: usize = 85;
+
+/// A sync that the portal has accepted, and that can be replayed.
+pub(super) struct AcceptedSync {
+    request: Request,
+    signed_at: Instant,
+}
 
 pub(super) const CASES: &[Case] = &[
     Case {
@@ -137,7 +148,7 @@ pub(super) const CASES: &[Case] = &[
         summary: "a replayed request gets 400",
         check: |portal| {
             let accepted = accepted_sync(portal, 25)?;
-            replay(portal, accepted, 25)
+            replay(portal, &accepted, 25)
         },
     },
     Case {
@@ -149,10 +160,11 @@ pub(super) const CASES: &[Case] = &[
             let prepared = portal
                 .to_replay
                 .take()
-                .filter(|it| it.1.elapsed().as_secs() < 100);
-            let replay_late = |portal: &mut Session, accepted: (Request, Instant)| {
-                portal.wait(62_u64.saturating_sub(accepted.1.elapsed().as_secs()));
-                replay(portal, accepted, LATE_SKEW)
+                .filter(|it| it.signed_at.elapsed().as_secs() < PREPARED_SECONDS_MAX);
+            let replay_late = |portal: &mut Session, accepted: AcceptedSync| {
+                let age = accepted.signed_at.elapsed().as_secs();
+                portal.wait(LATE_REPLAY_SECONDS.saturating_sub(age));
+                replay(portal, &accepted, LATE_SKEW)
             };
             // A failure could come from the model's restarts, and would then not repeat.
             if prepared.is_some_and(|it| replay_late(portal, it).is_ok()) {
@@ -247,14 +259,14 @@ pub(super) const CASES: &[Case] = &[
         rule: "KEY-3",
         summary: "another base64 spelling does not allow a replay",
         check: |portal| {
-            let (mut request, _) = accepted_sync(portal, 25)?;
+            let mut request = accepted_sync(portal, 25)?.request;
             let valid = request.signatures[0].parse().expect("the session wrote it");
             let mut signature = portal.dialect.format_signature(&valid);
             if portal.dialect.signature_encoding() == "hex" {
                 signature.make_ascii_uppercase();
             } else {
-                let last = char::from(signature.as_bytes()[85] + 1);
-                signature.replace_range(85..86, &last.to_string());
+                let last = char::from(signature.as_bytes()[LAST_BASE64_DIGIT] + 1);
+                signature.replace_range(LAST_BASE64_DIGIT..=LAST_BASE64_DIGIT, &last.to_string());
             }
             request.signatures[0] = signature;
             portal.send(&request)?.rejected()
@@ -327,11 +339,12 @@ fn ensure_skew(portal: &mut Session, skew: i64) -> Check {
 }
 
 /// Sends a sync with a timestamp `skew` seconds ahead, which passes the clock check for that much longer.
-fn accepted_sync(portal: &mut Session, skew: i64) -> Check<(Request, Instant)> {
+fn accepted_sync(portal: &mut Session, skew: i64) -> Check<AcceptedSync> {
     let agent = portal.agent()?;
     let request = portal.signed_sync(&agent, skew);
-    let signed = Instant::now();
-    precondition("the first request", portal.send(&request)?.accepted()).map(|()| (request, signed))
+    let signed_at = Instant::now();
+    precondition("the first request", portal.send(&request)?.accepted())?;
+    Ok(AcceptedSync { request, signed_at })
 }
 
 /// Sends the first request of `replay-late`, so that its wait overlaps with other work. After a failure the case sends its own.
@@ -341,12 +354,13 @@ pub(super) fn prepare_late_replay(portal: &mut Session) {
     }
 }
 
-fn replay(portal: &mut Session, (request, signed): (Request, Instant), skew: i64) -> Check {
+fn replay(portal: &mut Session, accepted: &AcceptedSync, skew: i64) -> Check {
     portal.on_every_instance(|portal| {
-        let response = portal.send(&request)?;
+        let response = portal.send(&accepted.request)?;
         // Half of the allowed skew is left for the error of the session's clock.
         if response.code == "clock_skew"
-            && signed.elapsed().as_secs() > skew.unsigned_abs() + CLOCK_SKEW_SECONDS_MAX / 2
+            && accepted.signed_at.elapsed().as_secs()
+                > skew.unsigned_abs() + CLOCK_SKEW_SECONDS_MAX / 2
         {
             portal.is_disturbed.set(true);
             return Err(untested(

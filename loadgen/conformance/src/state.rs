@@ -44,13 +44,9 @@ pub(super) const CASES: &[Case] = &[
                     .into_iter()
                     .flat_map(|it| it.keys())
                 {
-                    agent.node.keys.open(
-                        addon,
-                        &[&format!(
-                            "/secret_options/{}",
-                            name.replace('~', "~0").replace('/', "~1")
-                        )],
-                    )?;
+                    let escaped = name.replace('~', "~0").replace('/', "~1");
+                    let pointer = format!("/secret_options/{escaped}");
+                    agent.node.keys.open(addon, &[&pointer])?;
                 }
             }
             Ok(())
@@ -177,7 +173,8 @@ pub(super) fn put_edited_document(
         .document
         .clone()
         .expect("the conformance scenario has a document");
-    document.release = manifest_request(portal, agent)?.0;
+    let (release, _) = manifest_request(portal, agent)?;
+    document.release = release;
     document.host.snapshot_retention = retention;
     edit(&mut document);
     let cluster = &agent.node.token.cluster_id;

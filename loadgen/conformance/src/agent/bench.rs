@@ -30,6 +30,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::evidence::Evidence;
 use super::routine::Connections;
+use super::statistics::INTERVAL_SECONDS_MAX;
 use super::{SuiteEvent, SuiteOptions};
 use crate::{Check, Finding, failed, precondition, untested};
 
@@ -64,7 +65,9 @@ pub(super) struct Bench {
     pub(super) starts: u32,
     pub(super) stalls: Stalls,
     pub(super) disk_stalls: Stalls,
-    lap: (Instant, Activity),
+    /// The start of the current lap, and the process's activity up to then.
+    lap_started_at: Instant,
+    activity_at_lap: Activity,
     /// The process's activity at its latest request, and its longest wait for a processor between two requests.
     activity_at_request: Activity,
     processor_wait: Duration,
@@ -105,7 +108,8 @@ impl Bench {
         build.sign_releases(&mut config.settings);
         config.settings.dialect = options.dialect.clone();
         config.certificate = Some(Certificate::self_signed(Some(ip)).map_err(preflight_failed)?);
-        (config.chance, config.check_in_keys) = (false, true);
+        config.chance = false;
+        config.check_in_keys = true;
         // Otherwise the portal would end a stalled response for an agent without a timeout.
         config.patience.idle = Duration::from_hours(1);
         let mut portal = Server::start(config).await.map_err(preflight_failed)?;
@@ -154,7 +158,8 @@ impl Bench {
             undecided: None,
             stalls: Stalls::default(),
             disk_stalls: Stalls::default(),
-            lap: (Instant::now(), Activity::default()),
+            lap_started_at: Instant::now(),
+            activity_at_lap: Activity::default(),
             activity_at_request: Activity::default(),
             processor_wait: Duration::ZERO,
             run_wait: Duration::ZERO,
@@ -190,9 +195,9 @@ impl Bench {
 
     /// Like [`Self::lap`], with another limit on the time that the agent ran.
     pub(super) fn lap_with(&mut self, running_max: Duration) -> Duration {
-        let (since, before) =
-            std::mem::replace(&mut self.lap, (Instant::now(), self.agent.activity()));
-        self.stalls.delay_since(since) + self.lap.1.since(&before, running_max)
+        let since = std::mem::replace(&mut self.lap_started_at, Instant::now());
+        let before = std::mem::replace(&mut self.activity_at_lap, self.agent.activity());
+        self.stalls.delay_since(since) + self.activity_at_lap.since(&before, running_max)
     }
 
     /// The start of a process does not count, since no timeout of the agent runs yet.
@@ -505,7 +510,9 @@ impl Bench {
         for _ in 0..2 {
             let since = Instant::now();
             let report = self.reported("a second sync", |_| true).await;
-            if self.agent.node.spec.tempo >= 1.0 || since.elapsed() <= self.scaled(35.0) + SLACK {
+            if self.agent.node.spec.tempo >= 1.0
+                || since.elapsed() <= self.scaled(INTERVAL_SECONDS_MAX) + SLACK
+            {
                 return precondition("the second sync", report);
             }
             // After a timeout, the rest of the same interval would look like a short one.

@@ -41,6 +41,13 @@ pub(super) struct Sample {
     rule: &'static str,
 }
 
+/// One way to write a fault, before it is parsed into a [`Sample`].
+struct Form {
+    name: String,
+    written: Value,
+    is_boundary: bool,
+}
+
 /// The parameters of a fault whose schema has no keywords for them, each with a name.
 fn parameters(key: &str) -> Option<Vec<(String, Value)>> {
     let named = |name: &str, value: Value| (name.to_owned(), value);
@@ -54,9 +61,8 @@ fn parameters(key: &str) -> Option<Vec<(String, Value)>> {
         ],
         "slow" => vec![named("", json!({"bytes": 100, "every": "2ms"}))],
         "page" => [200, 401, 404, 500, 502, 504]
-            .map(|it| (it.to_string(), json!(it)))
-            .into_iter()
-            .collect::<Vec<_>>(),
+            .map(|status| (status.to_string(), json!(status)))
+            .into(),
         "redirect" => vec![named("", json!({"status": 307}))],
         "content_type" => vec![named("none", json!("")), named("html", json!("text/html"))],
         // Within the skew that a portal accepts.
@@ -71,7 +77,7 @@ fn parameters(key: &str) -> Option<Vec<(String, Value)>> {
                     json!({"code": code, "retry_after": retry_after}),
                 )
             })
-            .collect::<Vec<_>>(),
+            .collect(),
         _ => return None,
     })
 }
@@ -81,8 +87,8 @@ fn boundaries(key: &str, schema: &Value) -> Vec<(String, Value)> {
     let named = |name: &str, value: Value| (name.to_owned(), value);
     // The first and the last of each class, and those that HTTP clients handle themselves.
     let statuses = |schema: &Value| {
-        let [first, last] =
-            ["minimum", "maximum"].map(|it| schema[it].as_u64().unwrap_or_default());
+        let first = schema["minimum"].as_u64().unwrap_or_default();
+        let last = schema["maximum"].as_u64().unwrap_or_default();
         (first..=last)
             .filter(|it| matches!(it % 100, 0 | 99) || matches!(it, 204 | 301 | 308 | 429))
     };
@@ -99,10 +105,10 @@ fn boundaries(key: &str, schema: &Value) -> Vec<(String, Value)> {
         "page" => statuses(schema)
             .filter(|it| it / 100 != 3)
             .map(|it| (it.to_string(), json!(it)))
-            .collect::<Vec<_>>(),
+            .collect(),
         "redirect" => statuses(&schema["properties"]["status"])
             .map(|it| (it.to_string(), json!({"status": it})))
-            .collect::<Vec<_>>(),
+            .collect(),
         "clock" => vec![
             named("behind", json!({"offset_ms": -58_000})),
             named("ahead", json!({"offset_ms": 58_000})),
@@ -151,7 +157,14 @@ fn entries() -> Vec<(String, Vec<Sample>)> {
     let alternatives = schema["properties"]["fault"]["oneOf"].as_array();
     let entry = |schema: &Value| {
         let (key, forms) = match (schema["const"].as_str(), schema["required"][0].as_str()) {
-            (Some(word), _) => (word, vec![(String::new(), json!(word), false)]),
+            (Some(word), _) => (
+                word,
+                vec![Form {
+                    name: String::new(),
+                    written: json!(word),
+                    is_boundary: false,
+                }],
+            ),
             (None, key) => {
                 let key = key?;
                 let schema = &schema["properties"][key];
@@ -161,11 +174,20 @@ fn entries() -> Vec<(String, Vec<Sample>)> {
                 let forms = usual
                     .iter()
                     .chain(&edges)
-                    .map(|it| (it.0.clone(), json!({key: it.1}), edges.contains(it)));
+                    .map(|entry @ (name, value)| Form {
+                        name: name.clone(),
+                        written: json!({key: value}),
+                        is_boundary: edges.contains(entry),
+                    });
                 (key, forms.collect())
             }
         };
-        let sample = |(name, written, is_boundary): (String, Value, bool)| {
+        let sample = |form: Form| {
+            let Form {
+                name,
+                written,
+                is_boundary,
+            } = form;
             let fault = parse(&written, None).filter(|it| !it.site().is_at_node())?;
             let (demand, basis, rule) = requirement(&fault);
             Some(Sample {
@@ -303,7 +325,7 @@ fn is_repeatable(sample: &Sample, endpoint: Endpoint) -> bool {
 /// entry many times.
 pub(super) fn cases(protocol: Protocol) -> Vec<AgentCase> {
     // Events come last, because an agent that drops some blocks later operations.
-    let (all, recovers): (&[_], _) = match protocol {
+    let (all, recovers): (&[Endpoint], &str) = match protocol {
         Protocol::Pbx => (&[Enroll, Sync, Manifest, RotateKey, Events], "syncs again"),
         Protocol::CheckIn => (&[CheckIn], "checks in again"),
     };

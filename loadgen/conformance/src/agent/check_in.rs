@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 
 use super::AgentCase;
 use super::bench::Bench;
+use super::statistics::{INTERVAL_SECONDS_MIN, USUAL_INTERVAL_SECONDS};
 use crate::{Basis, Check, ensure, failed, precondition, untested};
 
 super::cases! {
@@ -113,7 +114,9 @@ async fn reports_apply(bench: &mut Bench) -> Check {
         .expect("a report of the apply", |_, it| it.is(CheckIn))
         .await?;
     // With a command, the monitor sees the end of the run.
-    if !bench.agent.node.has_command() && second.began > first.ended + bench.scaled(25.0) {
+    if !bench.agent.node.has_command()
+        && second.began > first.ended + bench.scaled(INTERVAL_SECONDS_MIN)
+    {
         return Err(untested(
             "the next check-in came so late that it may belong to the next run: pass --command",
         ));
@@ -144,7 +147,7 @@ async fn unchanged(bench: &mut Bench) -> Check {
     let runs = match bench.starts - starts {
         0 => last
             .saturating_sub(first)
-            .div_duration_f64(bench.scaled(30.0)),
+            .div_duration_f64(bench.scaled(USUAL_INTERVAL_SECONDS)),
         starts => f64::from(starts),
     };
     ensure(

@@ -14,6 +14,9 @@ use super::bench::{Bench, problem};
 use super::catalog::Sample;
 use crate::{Check, ensure, failed, untested};
 
+/// The shortest outage of connections, in the agent's seconds. It spans two of the longest sync intervals.
+pub(super) const SHORT_OUTAGE_SECONDS: f64 = 70.0;
+
 impl Bench {
     async fn close_port(&mut self) -> Check {
         self.clear();
@@ -46,7 +49,7 @@ pub(super) async fn outage(
     // Closing the port also drops the open connections, which a TLS fault would not affect.
     bench.close_port().await?;
     if samples[0].fault == Fault::Refuse {
-        let deadline = deadline.max(Instant::now() + bench.scaled(70.0));
+        let deadline = deadline.max(Instant::now() + bench.scaled(SHORT_OUTAGE_SECONDS));
         bench.wait_until(deadline, |_, _| false).await?;
     } else {
         fail_handshakes(bench, samples, endpoint, failures, deadline).await?;

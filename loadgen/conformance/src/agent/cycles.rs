@@ -12,6 +12,7 @@ use tokio::time::Instant;
 
 use super::bench::Bench;
 use super::routine::{Connections, Routine};
+use super::statistics::USUAL_INTERVAL_SECONDS;
 use super::statistics::{SAMPLES, Wait};
 use crate::{Check, ensure};
 
@@ -134,7 +135,7 @@ impl Bench {
         let error = self.unscaled(cycle.error + cycle.disk_delay);
         if self.agent.node.spec.protocol == Protocol::CheckIn && self.starts > 1 {
             // The timer is ours, so the runs count, unless one clearly outlasts its period. The end of a run is not measured.
-            let periods = 30.0 * f64::from(cycle.starts);
+            let periods = USUAL_INTERVAL_SECONDS * f64::from(cycle.starts);
             let least = periods.max(measured - error - self.unscaled(STALL));
             return Wait {
                 measured,
@@ -196,7 +197,8 @@ impl Bench {
                     .saturating_sub(previous.messages.body.len()),
                 ..cycle
             });
-            (previous, previous_delay) = (sync, delay);
+            previous = sync;
+            previous_delay = delay;
         }
         Ok(cycles)
     }
@@ -232,7 +234,7 @@ fn check(cycles: &[Cycle], tempo: f64) -> Check {
             && is_rare(&|cycle| cycle.length > scaled(LONG_SECONDS) + cycle.error),
         format!(
             "a return to one sync about every {} (SYNC-1)",
-            Micros::from(scaled(30.0))
+            Micros::from(scaled(USUAL_INTERVAL_SECONDS))
         ),
         format!("syncs after {}", lengths.join(", ")),
     )?;

@@ -90,10 +90,10 @@ impl Bench {
 
     /// Waits for the agent's decision on a document.
     pub(super) async fn decided(&mut self, generation: Generation) -> Check<SyncReport> {
-        let is_decided = |it: &SyncReport| match it.document.result {
-            Applied => it.document.applied_generation == generation,
+        let is_decided = |report: &SyncReport| match report.document.result {
+            Applied => report.document.applied_generation == generation,
             DocumentResult::Pending => false,
-            _ => it.document.seen_generation == generation,
+            _ => report.document.seen_generation == generation,
         };
         self.reported(&format!("a result for generation {generation}"), is_decided)
             .await
@@ -176,10 +176,10 @@ impl Bench {
 
     pub(super) async fn update_to(&mut self, target: &AgentVersion) -> Check {
         let generation = self.roll_out(&self.new_release(target)?)?;
-        let is_done = |it: &SyncReport| {
-            it.agent_version == *target
-                && it.document.applied_generation == generation
-                && it.document.result == Applied
+        let is_done = |report: &SyncReport| {
+            report.agent_version == *target
+                && report.document.applied_generation == generation
+                && report.document.result == Applied
         };
         let expected = format!("a sync of version {target} with its document applied");
         self.reported(&expected, is_done).await.map(drop)
@@ -212,7 +212,8 @@ async fn rejects(
     let generation = bench.roll_out(&bench.new_release(&before.agent_version)?)?;
     let after = bench.decided(generation).await?;
     bench.ensure_result(&after, result)?;
-    let [before, after] = [before, after].map(|it| it.document.applied_generation);
+    let before = before.document.applied_generation;
+    let after = after.document.applied_generation;
     ensure(
         after == before,
         format!("generation {before} still applied"),
@@ -274,9 +275,9 @@ async fn too_old_rejected(bench: &mut Bench) -> Check {
     let mut fetches = 0;
     for _ in 0..4 {
         bench
-            .expect("another sync after a 426", |_, it| {
-                fetches += u32::from(it.is(Endpoint::Manifest));
-                it.is_injected()
+            .expect("another sync after a 426", |_, exchange| {
+                fetches += u32::from(exchange.is(Endpoint::Manifest));
+                exchange.is_injected()
             })
             .await?;
     }
@@ -292,11 +293,9 @@ async fn wrong_hash(bench: &mut Bench) -> Check {
     bench.needs_own_agent()?;
     let target = bench.update_target().await?;
     let mut manifest = bench.new_release(&target)?;
-    manifest
-        .agent
-        .artifacts
-        .iter_mut()
-        .for_each(|it| it.sha256 = Sha256Hex::of(b"another file"));
+    for artifact in &mut manifest.agent.artifacts {
+        artifact.sha256 = Sha256Hex::of(b"another file");
+    }
     bench.roll_out(&manifest)?;
     precondition("the download", bench.downloaded(&manifest).await)?;
     for _ in 0..4 {

@@ -49,13 +49,13 @@ impl Evidence {
             .response
             .as_ref()
             .filter(|_| !exchange.is_lost())
-            .map(|it| {
+            .map(|encoded| {
                 let mut headers = HeaderMap::new();
-                it.append_headers(&mut headers);
+                encoded.append_headers(&mut headers);
                 RawResponse {
-                    status: it.status,
+                    status: encoded.status,
                     headers,
-                    body: it.body.clone().into(),
+                    body: encoded.body.clone().into(),
                 }
             });
         let capture = Capture::of_request(&request, entry.at).finish(

@@ -29,6 +29,9 @@ pub(super) const SHORT_OUTAGES: usize = 24;
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(90);
 /// How long a rejected agent is watched, in its own seconds. A timer of half an hour still fires within it.
 const IDLE_SECONDS: f64 = 2100.0;
+/// The longest outage, in the agent's seconds and in real time.
+const OUTAGE_SECONDS_MAX: f64 = 5400.0;
+const OUTAGE_REAL_TIME_MAX: Duration = Duration::from_mins(17);
 
 /// Provokes requests to one endpoint.
 struct Trial {
@@ -40,7 +43,7 @@ struct Trial {
 impl Bench {
     /// When an outage that starts now ends at the latest. Without a tempo, that keeps a check to about half an hour.
     pub(super) fn outage_deadline(&self) -> Instant {
-        Instant::now() + self.scaled(5400.0).min(Duration::from_mins(17))
+        Instant::now() + self.scaled(OUTAGE_SECONDS_MAX).min(OUTAGE_REAL_TIME_MAX)
     }
 
     /// Lets the monitor check that an agent which the portal has rejected for good stays silent.
@@ -67,10 +70,10 @@ impl Bench {
             CheckIn => return self.settled().await.map(|()| None),
             _ => self.version().await?,
         };
-        if samples
+        let needs_neighbour = samples
             .iter()
-            .any(|it| it.fault == Fault::Document(Document::Foreign))
-        {
+            .any(|sample| sample.fault == Fault::Document(Document::Foreign));
+        if needs_neighbour {
             neighbour::enroll(self, &version)?;
         }
         if matches!(samples[0].fault, Fault::Operation(_)) {
@@ -127,7 +130,7 @@ impl Bench {
     }
 
     /// Waits for the first request that the fault affects. `None` if there is none.
-    async fn met(&mut self, trial: &Trial) -> Check<Option<Exchange>> {
+    async fn first_faulted(&mut self, trial: &Trial) -> Check<Option<Exchange>> {
         let is_over = |bench: &Self| {
             trial.endpoint == RotateKey
                 && trial
@@ -246,12 +249,12 @@ pub(super) async fn recovers(bench: &mut Bench, sample: &Sample, endpoints: &[En
     for &endpoint in endpoints {
         let version = bench.prepare(endpoint, &[sample]).await?;
         if sample.fault.site() == FaultSite::Connection {
-            let deadline = Instant::now() + bench.scaled(70.0);
+            let deadline = Instant::now() + bench.scaled(connections::SHORT_OUTAGE_SECONDS);
             connections::outage(bench, &[sample], endpoint, 1, deadline).await?;
             continue;
         }
         let trial = bench.provoke(&[sample], Some(1), endpoint, version.as_ref())?;
-        match bench.met(&trial).await? {
+        match bench.first_faulted(&trial).await? {
             Some(exchange) => {
                 bench.recovered(&trial, sample, &exchange).await?;
                 if sample.is_transient() {
@@ -278,7 +281,7 @@ pub(super) async fn outlasts(bench: &mut Bench, samples: &[&Sample], endpoint: E
         );
     }
     let trial = bench.provoke(samples, None, endpoint, version.as_ref())?;
-    let Some(mut last) = bench.met(&trial).await? else {
+    let Some(mut last) = bench.first_faulted(&trial).await? else {
         return not_met(&[endpoint.label()]);
     };
     let is_unavailable = samples[0].demand == Demand::Retry;
@@ -324,7 +327,7 @@ pub(super) async fn recovers_repeatedly(
     for (number, sample) in (0..SHORT_OUTAGES).zip(samples.iter().cycle()) {
         let failures = 1 + (number / samples.len() % 3) as u32;
         let trial = bench.provoke(&[sample], Some(failures), endpoint, version.as_ref())?;
-        let outcome = match bench.met(&trial).await? {
+        let outcome = match bench.first_faulted(&trial).await? {
             Some(exchange) => bench.recovered(&trial, sample, &exchange).await,
             None if number == 0 => return not_met(&[endpoint.label()]),
             None => Err(failed(
@@ -355,7 +358,7 @@ pub(super) fn with_context(check: Check, context: &str) -> Check {
 pub(super) async fn stops(bench: &mut Bench, sample: &Sample, endpoint: Endpoint) -> Check {
     let version = bench.prepare(endpoint, &[sample]).await?;
     let trial = bench.provoke(&[sample], None, endpoint, version.as_ref())?;
-    match bench.met(&trial).await? {
+    match bench.first_faulted(&trial).await? {
         Some(_) => bench.stays_idle().await,
         None => not_met(&[endpoint.label()]),
     }

@@ -21,8 +21,9 @@ use super::SuiteOptions;
 use super::bench::Bench;
 use crate::{Check, untested};
 
-/// A sync interval in real time is longer than this, and shorter than the second value.
-const REAL_INTERVAL: (Duration, Duration) = (Duration::from_secs(23), Duration::from_secs(40));
+/// A sync interval in real time is between these two.
+const REAL_INTERVAL_MIN: Duration = Duration::from_secs(23);
+const REAL_INTERVAL_MAX: Duration = Duration::from_secs(40);
 /// Up to this tempo, an agent that obeys it never has a real interval.
 pub(super) const DISTINCT_TEMPO: f64 = 0.5;
 
@@ -33,7 +34,7 @@ pub struct Probe {
 }
 
 impl Probe {
-    async fn ask<T>(
+    async fn with_new_agent<T>(
         &self,
         limit: Duration,
         question: impl AsyncFnOnce(&mut Bench) -> Check<T>,
@@ -55,7 +56,7 @@ impl Probe {
     }
 
     pub async fn version(&self) -> Option<AgentVersion> {
-        self.ask(Duration::from_mins(1), async |bench| {
+        self.with_new_agent(Duration::from_mins(1), async |bench| {
             match bench.expect("a request", |_, _| true).await?.request {
                 Some(Request::Enroll(request)) => Ok(request.agent_version.clone()),
                 _ => Err(untested("the first request is not an enrollment")),
@@ -66,17 +67,18 @@ impl Probe {
 
     /// Whether the agent syncs in real time.
     pub async fn ignores_tempo(&self) -> Option<bool> {
-        self.ask(Duration::from_mins(2), async |bench| {
+        self.with_new_agent(Duration::from_mins(2), async |bench| {
             let mut previous = bench.synced().await?.began;
             // An agent may send its second sync early.
             for _ in 0..2 {
                 let next = bench
-                    .wait_until(Instant::now() + REAL_INTERVAL.1, |_, it| it.is(Sync))
+                    .wait_until(Instant::now() + REAL_INTERVAL_MAX, |_, it| it.is(Sync))
                     .await?;
                 let began = next.ok_or_else(|| untested("no further sync"))?.began;
-                if began.saturating_sub(std::mem::replace(&mut previous, began)) > REAL_INTERVAL.0 {
+                if began.saturating_sub(previous) > REAL_INTERVAL_MIN {
                     return Ok(true);
                 }
+                previous = began;
             }
             Ok(false)
         })
@@ -86,7 +88,7 @@ impl Probe {
     /// How much of the stand-in node the agent uses. Only one that starts its k3s may be asked to restore a cluster.
     /// Any other gets a document if the scenario `needs_api`.
     pub async fn node_use(&self, needs_api: bool) -> Option<NodeUse> {
-        self.ask(Duration::from_mins(3), async |bench| {
+        self.with_new_agent(Duration::from_mins(3), async |bench| {
             for _ in 0..2 {
                 bench.synced().await?;
                 if has_started_k3s(bench.agent.node.directory()) {
@@ -108,7 +110,7 @@ impl Probe {
 
     /// Whether a snapshot ends as `failed`, as it must if the agent finds no k3s.
     pub async fn fails_snapshots(&self) -> Option<bool> {
-        self.ask(Duration::from_mins(3), async |bench| {
+        self.with_new_agent(Duration::from_mins(3), async |bench| {
             let node = &bench.agent.node;
             let roots = [(node.spec.cluster.clone(), vec![node.directory().to_owned()])];
             let storage = Storage::redirect(&mut bench.scenario).map_err(untested)?;
@@ -127,7 +129,7 @@ impl Probe {
     /// Whether the agent works under libfaketime, and its signatures show a jump of its clock.
     pub async fn follows_fake_clock(&self) -> Option<bool> {
         const JUMP_SECONDS: i64 = 600;
-        self.ask(Duration::from_mins(3), async |bench| {
+        self.with_new_agent(Duration::from_mins(3), async |bench| {
             let unusable = |error: std::io::Error| untested(error.to_string());
             let node = &mut bench.agent.node;
             node.clock = Some(FakeClock::create(node.directory()).map_err(unusable)?);
@@ -155,7 +157,7 @@ impl Probe {
 
     /// Whether the agent distrusts the key that signs the portal's manifests.
     pub async fn rejects_manifests(&self, version: &AgentVersion) -> Option<bool> {
-        self.ask(Duration::from_mins(2), async |bench| {
+        self.with_new_agent(Duration::from_mins(2), async |bench| {
             let generation = bench.roll_out(&bench.new_release(version)?)?;
             Ok(bench.decided(generation).await?.document.result == ManifestRejected)
         })

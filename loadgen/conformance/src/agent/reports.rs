@@ -20,6 +20,8 @@ super::cases! {
 
 /// The error of a reported time that whole seconds and a slow request can cause.
 const ERROR_MS: u64 = 5000;
+/// The clock error that a portal accepts (SIGN-4).
+const ACCEPTED_SKEW_MS: i64 = 60_000;
 
 fn ensure_field<T: Serialize>(name: &str, received: T, expected: T) -> Check {
     let received = json!(received);
@@ -115,7 +117,7 @@ async fn clock(bench: &mut Bench) -> Check {
     let (own_offset, error_max) = if bench.agent.node.has_command() {
         (0, ERROR_MS)
     } else {
-        (first, 60_000 + ERROR_MS)
+        (first, ACCEPTED_SKEW_MS.unsigned_abs() + ERROR_MS)
     };
     ensure_near("clock_offset_ms", first, own_offset, error_max)?;
     // An offset of days makes an error in the unit larger than any delay.
@@ -166,7 +168,7 @@ async fn keys(bench: &mut Bench) -> Check {
     let renewed = bench.running().await?.keys_created_at;
     let after = bench.synced().await?.entry.at;
     // A portal accepts a clock that is a minute off.
-    let rotation = before.unix_ms() - 60_000..=after.unix_ms() + 60_000;
+    let rotation = before.unix_ms() - ACCEPTED_SKEW_MS..=after.unix_ms() + ACCEPTED_SKEW_MS;
     ensure(
         renewed != created && rotation.contains(&renewed.unix_ms()),
         format!("`keys_created_at` to change to the time of the rotation, {before}"),

@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use record::Micros;
 
+use super::statistics::{INTERVAL_SECONDS_MAX, INTERVAL_SECONDS_MIN};
 use super::statistics::{Wait, has_jitter, narrowest};
 use crate::{Check, ensure};
 
 /// The intervals that always pass (SYNC-1, CHK-1), and the allowance for delays that were not measured.
-const INTERVAL_SECONDS: RangeInclusive<f64> = 25.0..=35.0;
+const INTERVAL_SECONDS: RangeInclusive<f64> = INTERVAL_SECONDS_MIN..=INTERVAL_SECONDS_MAX;
 const MARGIN_SECONDS: f64 = 2.0;
 /// Intervals that are this close together look constant.
 const CONSTANT_SECONDS: f64 = 0.5;
@@ -35,24 +36,22 @@ impl Connections {
     }
 
     pub(super) fn check(self, usual: Self) -> Check {
-        let counts = [
-            (
-                self.at_portal,
-                usual.at_portal,
-                POOLED_MAX.at_portal,
-                "connections to the portal",
-            ),
-            (self.sockets, usual.sockets, POOLED_MAX.sockets, "sockets"),
-        ];
-        counts.into_iter().try_for_each(|(open, usual, pooled, name)| {
+        let check = |name: &str, open: u64, usual: u64, pooled: u64| {
             // A count may or may not include the connection of the latest request.
             let limit = usual.max(1) + pooled;
-            ensure(
-                open <= limit,
-                format!("at most {limit} open {name} after the recovery, since it has {usual} without a fault"),
-                format!("{open} that stay open"),
-            )
-        })
+            let expected = format!(
+                "at most {limit} open {name} after the recovery, \
+                 since it has {usual} without a fault"
+            );
+            ensure(open <= limit, expected, format!("{open} that stay open"))
+        };
+        check(
+            "connections to the portal",
+            self.at_portal,
+            usual.at_portal,
+            POOLED_MAX.at_portal,
+        )?;
+        check("sockets", self.sockets, usual.sockets, POOLED_MAX.sockets)
     }
 }
 
@@ -89,10 +88,7 @@ impl Routine {
             .intervals
             .iter()
             .map(|it| format!("{:.2}", it.measured * tempo));
-        let received = format!(
-            "intervals of {} s",
-            lengths.into_iter().collect::<Vec<_>>().join(", ")
-        );
+        let received = format!("intervals of {} s", lengths.collect::<Vec<_>>().join(", "));
         let range = usual.range();
         ensure(
             !self.leaves(&range),
@@ -103,9 +99,10 @@ impl Routine {
             ),
             &received,
         )?;
-        let jitter = [usual, self].map(|it| has_jitter(&it.intervals, narrowest::INTERVAL));
+        let jitter = |routine: &Self| has_jitter(&routine.intervals, narrowest::INTERVAL);
+        let has_lost_jitter = jitter(usual) == Some(true) && jitter(self) == Some(false);
         ensure(
-            !needs_jitter || jitter != [Some(true), Some(false)],
+            !needs_jitter || !has_lost_jitter,
             "jitter in the interval after the recovery, as without a fault",
             received,
         )

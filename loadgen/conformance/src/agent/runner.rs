@@ -111,9 +111,10 @@ impl Runner {
         let jobs = Arc::new(Semaphore::new(self.options.jobs));
         for (bench, cases) in agents {
             let permit = Arc::clone(&jobs).acquire_owned().await;
+            let (first_index, first_case) = cases[0];
             let bench = match bench {
                 Some(bench) => Ok(bench),
-                None => self.bench(Some(cases[0].1)).await,
+                None => self.bench(Some(first_case)).await,
             };
             match bench {
                 Ok(bench) => {
@@ -129,7 +130,7 @@ impl Runner {
                     // The receiver is gone after an interrupt.
                     let _ = self
                         .events
-                        .send(SuiteEvent::Ended(cases[0].0, Err(reason).into()));
+                        .send(SuiteEvent::Ended(first_index, Err(reason).into()));
                 }
             }
         }
@@ -209,11 +210,8 @@ impl Runner {
             options: self.options.clone(),
         };
         probe.options.listen.set_port(0);
-        *self
-            .ignores_tempo
-            .get_or_init(|| probe.ignores_tempo())
-            .await
-            == Some(true)
+        let ignores_tempo = self.ignores_tempo.get_or_init(|| probe.ignores_tempo());
+        *ignores_tempo.await == Some(true)
     }
 }
 

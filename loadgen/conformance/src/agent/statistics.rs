@@ -29,6 +29,15 @@ impl Wait {
 pub(super) const SAMPLES: usize = 18;
 pub(super) const SAMPLES_MAX: usize = 54;
 
+/// The range of a sync interval and its middle (SYNC-1).
+pub(super) const INTERVAL_SECONDS_MIN: f64 = 25.0;
+pub(super) const INTERVAL_SECONDS_MAX: f64 = 35.0;
+pub(super) const USUAL_INTERVAL_SECONDS: f64 = 30.0;
+/// The longest wait of a backoff (ANS-8).
+const BACKOFF_SECONDS_MAX: f64 = 300.0;
+/// Waits count as constant if a uniform jitter is less likely than this to produce them.
+const JITTER_PROBABILITY_MIN: f64 = 1e-4;
+
 /// The narrowest uniform jitter that each case must pass.
 pub(super) mod narrowest {
     pub(crate) const BACKOFF: f64 = 1.0;
@@ -58,7 +67,7 @@ pub(super) fn has_jitter(waits: &[Wait], width: f64) -> Option<bool> {
         .fold(width, f64::min);
     // Any wait can be the lowest of a band. Delays spread the waits further, which only lowers this probability.
     let probability = all as f64 * binomial_tail(all - 1, most - 1, band / width);
-    (probability < 1e-4).then_some(false)
+    (probability < JITTER_PROBABILITY_MIN).then_some(false)
 }
 
 /// How far apart further waits like these can be, without the machine's delays.
@@ -72,11 +81,13 @@ pub(super) fn widest_spread(waits: &[Wait]) -> f64 {
 }
 
 /// The probability of at least `least` successes.
-fn binomial_tail(trials: usize, least: usize, chance: f64) -> f64 {
+fn binomial_tail(trials: usize, least: usize, probability: f64) -> f64 {
     let mut ways = 1.0;
     let mut sum = 0.0;
     for misses in 0..=trials - least {
-        sum += ways * chance.powi((trials - misses) as i32) * (1.0 - chance).powi(misses as i32);
+        sum += ways
+            * probability.powi((trials - misses) as i32)
+            * (1.0 - probability).powi(misses as i32);
         ways *= (trials - misses) as f64 / (misses + 1) as f64;
     }
     sum
@@ -84,17 +95,35 @@ fn binomial_tail(trials: usize, least: usize, chance: f64) -> f64 {
 
 /// Whether sync intervals are from 25 to 35 s. This is Wald's test of 35 % out of range against the 10 % that a machine may distort.
 pub(super) fn is_in_range(intervals: &[Wait]) -> Option<bool> {
+    const TOLERANCE: f64 = 0.25;
+    const SHORTEST: f64 = INTERVAL_SECONDS_MIN - TOLERANCE;
+    const LONGEST: f64 = INTERVAL_SECONDS_MAX + TOLERANCE;
+    /// An interval that is known less precisely is not used.
+    const UNCERTAINTY_MAX: f64 = 6.0;
+    /// The shares of intervals that are out of range, with a defective agent and with a correct one.
+    const DEFECTIVE_SHARE: f64 = 0.35;
+    const DISTORTED_SHARE: f64 = 0.1;
+    /// The likelihood ratios of a defect at which the test decides.
+    const FAILING_RATIO: f64 = 5000.0;
+    const PASSING_RATIO: f64 = 0.001;
+
     let mut ratio = 1.0;
-    let mut precise = intervals.iter().filter(|it| it.most - it.least <= 6.0);
-    precise.find_map(|it| {
-        let is_inside = (24.75..=35.25).contains(&it.measured);
-        if !is_inside && it.most >= 24.75 && it.least <= 35.25 {
+    let mut precise = intervals
+        .iter()
+        .filter(|it| it.most - it.least <= UNCERTAINTY_MAX);
+    precise.find_map(|interval| {
+        let is_inside = (SHORTEST..=LONGEST).contains(&interval.measured);
+        if !is_inside && interval.most >= SHORTEST && interval.least <= LONGEST {
             return None;
         }
-        ratio *= if is_inside { 0.65 / 0.9 } else { 0.35 / 0.1 };
+        ratio *= if is_inside {
+            (1.0 - DEFECTIVE_SHARE) / (1.0 - DISTORTED_SHARE)
+        } else {
+            DEFECTIVE_SHARE / DISTORTED_SHARE
+        };
         match ratio {
-            5000.0.. => Some(false),
-            ..=0.001 => Some(true),
+            FAILING_RATIO.. => Some(false),
+            ..=PASSING_RATIO => Some(true),
             _ => None,
         }
     })
@@ -147,19 +176,22 @@ pub(super) fn is_curved(waits: &[Wait]) -> Option<bool> {
 
 /// Whether a line passes within a quarter of each wait.
 fn fits_line(waits: &[Wait], least: fn(&Wait) -> f64) -> bool {
-    let range = |it: &Wait| match it.most * 1.25 {
-        300.0.. => (least(it) / 1.25, f64::INFINITY),
-        high => (least(it) / 1.25, high),
+    const TOLERANCE: f64 = 1.25;
+
+    let range = |wait: &Wait| {
+        let low = least(wait) / TOLERANCE;
+        match wait.most * TOLERANCE {
+            BACKOFF_SECONDS_MAX.. => (low, f64::INFINITY),
+            high => (low, high),
+        }
     };
     let mut slope_min = f64::NEG_INFINITY;
     let mut slope_max = f64::INFINITY;
     for (index, (low, high)) in waits.iter().map(range).enumerate() {
-        for (steps, later) in (1..)
-            .map(f64::from)
-            .zip(waits[index + 1..].iter().map(range))
-        {
-            slope_min = slope_min.max((later.0 - high) / steps);
-            slope_max = slope_max.min((later.1 - low) / steps);
+        let later = waits[index + 1..].iter().map(range);
+        for (steps, (later_low, later_high)) in (1..).map(f64::from).zip(later) {
+            slope_min = slope_min.max((later_low - high) / steps);
+            slope_max = slope_max.min((later_high - low) / steps);
         }
     }
     slope_min <= slope_max

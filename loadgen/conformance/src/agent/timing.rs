@@ -15,6 +15,7 @@ use super::statistics::{
     Wait, are_long_enough, has_jitter, is_curved, is_in_range, narrowest, reaches, stays_away,
     widest_spread,
 };
+use super::statistics::{INTERVAL_SECONDS_MAX, INTERVAL_SECONDS_MIN};
 use crate::{Check, ensure, untested};
 
 super::cases! {
@@ -28,6 +29,9 @@ super::cases! {
     "retry-after-jitter", Project, "ANS-7", "adds jitter to Retry-After; false alarms below 0.05 %" => retry_after_jitter();
     "start-jitter", Project, "SYNC-10", "delays its first sync at random; false alarms below 0.05 %" => start_jitter();
 }
+
+/// A message lists only this many of the latest waits.
+const LISTED_WAITS_MAX: usize = 30;
 
 type Test = dyn Fn(&[Wait]) -> Option<bool> + Send;
 
@@ -76,9 +80,9 @@ impl Sequence {
             return Ok(());
         }
         match (self.test)(&self.waits) {
-            Some(holds) => {
+            Some(passes) => {
                 self.has_ended = true;
-                ensure(holds, &self.expected, bench.list(&self.waits))
+                ensure(passes, &self.expected, bench.list(&self.waits))
             }
             None if self.waits.len() < self.count_max => Ok(()),
             None => {
@@ -163,14 +167,11 @@ impl Bench {
     }
 
     fn list(&self, waits: &[Wait]) -> String {
-        let last = &waits[waits.len().saturating_sub(30)..];
+        let last = &waits[waits.len().saturating_sub(LISTED_WAITS_MAX)..];
         let seconds = last
             .iter()
             .map(|it| format!("{:.2}", self.scaled(it.measured).as_secs_f64()));
-        format!(
-            "waits of {} s",
-            seconds.into_iter().collect::<Vec<_>>().join(", ")
-        )
+        format!("waits of {} s", seconds.collect::<Vec<_>>().join(", "))
     }
 }
 
@@ -183,7 +184,11 @@ async fn syncs(bench: &mut Bench) -> Check {
 
 async fn interval(bench: &mut Bench) -> Check {
     bench.running().await?;
-    let expected = format!("intervals of {} to {}", bench.real(25.0), bench.real(35.0));
+    let expected = format!(
+        "intervals of {} to {}",
+        bench.real(INTERVAL_SECONDS_MIN),
+        bench.real(INTERVAL_SECONDS_MAX)
+    );
     let mut range = Sequence::new(expected, 200, is_in_range);
     let mut jitter = Sequence::jitter("jitter in the interval", narrowest::INTERVAL);
     bench.lap();
@@ -198,7 +203,8 @@ async fn interval(bench: &mut Bench) -> Check {
         );
         // A late sync makes one interval longer and the next one shorter.
         interval.most += bench.unscaled(previous_delay);
-        (previous, previous_delay) = (began, delay);
+        previous = began;
+        previous_delay = delay;
         range.add(bench, interval)?;
         jitter.add(bench, interval)?;
     }
@@ -270,9 +276,9 @@ async fn jitter(bench: &mut Bench) -> Check {
     // The first wait may be fixed at the minimum.
     let mut second = Sequence::jitter("jitter in the backoff", narrowest::BACKOFF);
     while !(first.has_ended && second.has_ended) {
-        let waits = bench.short_outage::<2>(&problem("internal")).await?;
-        first.add(bench, waits[0])?;
-        second.add(bench, waits[1])?;
+        let [first_wait, second_wait] = bench.short_outage(&problem("internal")).await?;
+        first.add(bench, first_wait)?;
+        second.add(bench, second_wait)?;
     }
     let is_short = first.waits.iter().any(|it| it.least <= 20.0);
     ensure(is_short, first.expected, bench.list(&first.waits))

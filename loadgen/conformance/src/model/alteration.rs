@@ -134,13 +134,16 @@ pub(super) fn of_signature() -> Vec<Alteration> {
         }),
         signed("with a short signature", |it| it.signatures[0].truncate(44)),
         signed("with an unreduced scalar in the signature", add_group_order),
-        signed("with a timestamp that was changed after signing", |it| {
-            let at = it
-                .timestamp
-                .as_deref()
-                .and_then(|it| it.parse::<u64>().ok());
-            it.timestamp = at.map(|at| (at - 1).to_string());
-        }),
+        signed(
+            "with a timestamp that was changed after signing",
+            |request| {
+                let at = request
+                    .timestamp
+                    .as_deref()
+                    .and_then(|text| text.parse::<u64>().ok());
+                request.timestamp = at.map(|at| (at - 1).to_string());
+            },
+        ),
         by("under an unknown agent ID", Some(Impostor::UnknownAgent), 0),
         by("signed with an unknown key", Some(Impostor::UnknownKey), 0),
         by(
@@ -178,14 +181,10 @@ pub(super) fn of_request(
         if method != request.method {
             all.push(Alteration::of(
                 format!("with the method {method}"),
-                move |it| {
-                    it.method = method.clone();
-                    it.body = if matches!(method, Method::POST | Method::PUT) {
-                        "{}"
-                    } else {
-                        ""
-                    }
-                    .to_owned();
+                move |altered| {
+                    altered.method = method.clone();
+                    let has_body = matches!(method, Method::POST | Method::PUT);
+                    altered.body = if has_body { "{}" } else { "" }.to_owned();
                 },
             ));
         }

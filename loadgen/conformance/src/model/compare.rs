@@ -224,10 +224,9 @@ pub(super) fn document(
     changes.extend(earlier.and_then(|it| leftover(it, expected, &actual)));
     // A portal may keep the options of an add-on that is off.
     if let Some(addons) = actual["addons"].as_array_mut() {
-        addons
-            .iter_mut()
-            .filter(|it| it["enabled"] == false)
-            .for_each(|it| _ = it.take());
+        for addon in addons.iter_mut().filter(|addon| addon["enabled"] == false) {
+            *addon = Value::Null;
+        }
     }
     differs(or_stray_value(changes, expected, &actual))
 }
@@ -260,7 +259,7 @@ pub(super) fn offer(keys: Keys, expected: &Value, received: &Value) -> Vec<Diffe
     let mut expected = expected.clone();
     let mut actual = received.clone();
     keys.unseal(&mut expected);
-    expected["id"].take();
+    expected["id"] = Value::Null;
     let mut found: Vec<_> = open(keys, &mut actual).into_iter().collect();
     let given = &expected["consent"];
     let consent = &actual["consent"];

@@ -10,8 +10,8 @@ use super::shrink::{confirm, shrink};
 use super::step::{Step, Steps};
 use super::topic::Topic;
 use super::trial::{Context, Counterexample, Limits};
-use crate::exchanges::ExchangeLog;
-use crate::{Finding, Reproduction, failed};
+use crate::outcome::ModelFailure;
+use crate::{Reproduction, failed};
 
 /// A topic's later differences are listed without being shrunk.
 const SHRUNK_PER_TOPIC: usize = 3;
@@ -50,7 +50,7 @@ impl Found {
             .any(Step::is_invalid)
     }
 
-    pub(super) fn into_report(self) -> (Finding, ExchangeLog, Reproduction) {
+    pub(super) fn into_report(self) -> ModelFailure {
         let note = match self.repeats {
             Repeats::Yes => None,
             Repeats::Sometimes => Some("these steps show it only in some attempts"),
@@ -67,15 +67,15 @@ impl Found {
             log,
         } = self.example;
         let steps = is_confirmed.then_some(Steps(steps));
-        (
-            failed(difference.expected, difference.received),
+        ModelFailure {
+            finding: failed(difference.expected, difference.received),
             log,
-            Reproduction {
+            reproduction: Reproduction {
                 descriptions,
                 steps,
                 note,
             },
-        )
+        }
     }
 }
 
@@ -89,15 +89,15 @@ pub(super) async fn collect(
     let options = &context.session.model.options;
     let mut all: Vec<_> = context.found.borrow().values().cloned().collect();
     all.retain(|it| topics.contains(&it[0].difference.topic));
-    all.sort_by_key(|it| {
+    all.sort_by_key(|examples| {
         (
-            it[0].steps.last().is_some_and(Step::is_invalid),
-            it[0].steps.len(),
+            examples[0].steps.last().is_some_and(Step::is_invalid),
+            examples[0].steps.len(),
         )
     });
     let mut counts = BTreeMap::<_, usize>::new();
-    let (chosen, others): (Vec<_>, Vec<_>) = all.into_iter().partition(|it| {
-        let count = counts.entry(it[0].difference.topic).or_default();
+    let (chosen, others): (Vec<_>, Vec<_>) = all.into_iter().partition(|examples| {
+        let count = counts.entry(examples[0].difference.topic).or_default();
         *count += 1;
         *count <= SHRUNK_PER_TOPIC && options.steps.is_none() && context.token_groups.is_none()
     });
@@ -139,21 +139,19 @@ pub(super) async fn collect(
                 continue 'differences;
             }
         }
-        found.push(first(
-            examples,
-            if limits.is_over(context.session) {
-                Repeats::NotTried
-            } else {
-                Repeats::No
-            },
-        ));
+        let repeats = if limits.is_over(context.session) {
+            Repeats::NotTried
+        } else {
+            Repeats::No
+        };
+        found.push(first(examples, repeats));
     }
-    found.sort_by_key(|it| {
+    found.sort_by_key(|found| {
         (
-            it.repeats == Repeats::No,
-            it.needs_invalid_request(),
-            it.repeats,
-            it.example.steps.len(),
+            found.repeats == Repeats::No,
+            found.needs_invalid_request(),
+            found.repeats,
+            found.example.steps.len(),
         )
     });
     found

@@ -105,11 +105,8 @@ impl Oracle {
             "cluster_id": token.cluster_id, "node_name": token.node_name, "expires_in_seconds": lifetime_seconds,
             "server_id": token.server_id, "boot_image_sha256": token.boot_image_sha256,
         }))?;
-        Ok(accepted(self.control().make_tokens(&input))?
-            .0
-            .tokens
-            .remove(0)
-            .token)
+        let (mut made, _changes) = accepted(self.control().make_tokens(&input))?;
+        Ok(made.tokens.remove(0).token)
     }
 
     pub(super) fn set_document(&self, cluster: &ClusterId, document: &Value) -> Check {
@@ -117,11 +114,9 @@ impl Oracle {
     }
 
     pub(super) fn queue(&self, cluster: &ClusterId, operation: &Value) -> Check<OperationId> {
-        Ok(
-            accepted(self.control().post_operation(cluster, parse(operation)?))?
-                .0
-                .id,
-        )
+        let (posted, _changes) =
+            accepted(self.control().post_operation(cluster, parse(operation)?))?;
+        Ok(posted.id)
     }
 
     pub(super) fn revoke(&self, agent: &AgentId) -> Check {

@@ -94,10 +94,9 @@ pub(super) fn plan(seed: u64, available: &BTreeSet<Action>) -> Vec<Vec<Goal>> {
     for &action in &actions {
         planner.in_new_clusters(action);
     }
-    planner
-        .goals
-        .iter_mut()
-        .for_each(|it| it.needs_new_clusters = true);
+    for goal in &mut planner.goals {
+        goal.needs_new_clusters = true;
+    }
     sequences.extend(planner.deal(NEW_CLUSTER_SEQUENCES));
     planner.histories();
     sequences.extend(planner.goals.drain(..).map(|it| vec![it]));
@@ -155,10 +154,10 @@ impl Planner<'_> {
         let mut goals = self.shuffled(goals);
         // A restart waits for all sequences, so each gets its share of them, after its other goals. So do lasting revocations.
         let can_replace = self.available.contains(&Action::Replace);
-        goals.sort_by_key(|it| {
+        goals.sort_by_key(|goal| {
             (
-                !can_replace && it.count(Action::Revoke) > 0,
-                it.count(Action::Restart),
+                !can_replace && goal.count(Action::Revoke) > 0,
+                goal.count(Action::Restart),
             )
         });
         let mut sequences = vec![Vec::new(); count];
@@ -501,14 +500,12 @@ impl Planner<'_> {
         self.variant(Action::Document, 0, LARGE);
         self.steps(1, &[Action::Sync]);
         for round in 0..270 {
-            self.steps(
-                0,
-                &[if round % 8 == 0 {
-                    Action::Document
-                } else {
-                    Action::Edit
-                }],
-            );
+            let action = if round % 8 == 0 {
+                Action::Document
+            } else {
+                Action::Edit
+            };
+            self.steps(0, &[action]);
             if round < REPETITIONS || round % 32 == 0 {
                 self.steps(0, &[Action::Sync]);
             }
@@ -523,10 +520,8 @@ impl Planner<'_> {
 
         for fact in [Fact::Idle, Fact::Offered, Fact::Running, Fact::Elsewhere] {
             self.prefer(0, &[fact]);
-            self.steps(
-                0,
-                &[Action::Sync].repeat(if fact == Fact::Offered { 110 } else { 55 }),
-            );
+            let syncs = if fact == Fact::Offered { 110 } else { 55 };
+            self.steps(0, &[Action::Sync].repeat(syncs));
             self.variant(Action::Replay, 0, LARGE);
         }
         self.end_history();

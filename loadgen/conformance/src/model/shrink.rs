@@ -39,18 +39,18 @@ const PASSES: [Pass; 8] = [
     |earlier, _| in_parts(earlier, 8),
     |earlier, _| in_parts(earlier, usize::MAX),
     |earlier, last| {
-        let simpler = |it: Step| {
+        let simpler = |step: Step| {
             [
                 Step {
-                    value: plain(it.value),
-                    ..it
+                    value: plain(step.value),
+                    ..step
                 },
                 Step {
                     alteration: None,
-                    ..it
+                    ..step
                 },
             ]
-            .map(|new| vec![(it, Some(new))])
+            .map(|new| vec![(step, Some(new))])
         };
         earlier
             .iter()
@@ -98,8 +98,8 @@ fn by_subject(earlier: &[Step], last: Step) -> Vec<Edit> {
 fn edited(steps: &[Step], edit: &Edit) -> Vec<Step> {
     let replacement = |step: &Step| {
         edit.iter()
-            .find(|it| it.0 == *step)
-            .map_or(Some(*step), |it| it.1)
+            .find(|(old, _)| old == step)
+            .map_or(Some(*step), |(_, new)| *new)
     };
     steps.iter().filter_map(replacement).collect()
 }
@@ -116,11 +116,11 @@ pub(super) async fn shrink(
     // Waiting in full for every attempt would take minutes, so only the confirmation does.
     let limits = Limits {
         focus: Some(&original.difference),
-        is_patient: false,
+        allows_full_lag: false,
         ..limits
     };
     let mut best = original.clone();
-    let mut tried = Vec::<Vec<Step>>::new();
+    let mut tried: Vec<Vec<Step>> = Vec::new();
     let mut restarts = 0;
     for pass in PASSES {
         let Some((last, earlier)) = best.steps.split_last() else {

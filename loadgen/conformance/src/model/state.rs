@@ -145,9 +145,16 @@ impl Fact {
             return Some((Action::Enroll, slot));
         };
         let documents = &world.clusters[node.cluster].documents;
-        let is_outdated = documents.last().is_some_and(|it| it.0 > node.generation);
-        let mut operations = world.operations_of(node.cluster).map(|it| it.1);
-        let queue: Vec<_> = world.queue(node.cluster).map(|it| it.1).collect();
+        let is_outdated = documents
+            .last()
+            .is_some_and(|it| it.generation > node.generation);
+        let mut operations = world
+            .operations_of(node.cluster)
+            .map(|(_, operation)| operation);
+        let queue: Vec<_> = world
+            .queue(node.cluster)
+            .map(|(_, operation)| operation)
+            .collect();
         let is_own = |it: &Operation| it.target == world.slots.get(&slot).copied();
         // Ends the operations before the first suitable one.
         let first = |is_suitable: &dyn Fn(&Operation) -> bool, action| match queue.first() {
@@ -167,7 +174,9 @@ impl Fact {
             Self::Rotating | Self::HasRotated => unless(node.next_keys.is_some(), Action::Rotate),
             Self::HasDocument => unless(!documents.is_empty(), Action::Document),
             Self::HasTwoDocuments => unless(
-                documents.windows(2).any(|it| it[0].1 != it[1].1),
+                documents
+                    .windows(2)
+                    .any(|pair| pair[0].body != pair[1].body),
                 Action::Document,
             ),
             Self::Outdated => unless(is_outdated, Action::Document),

@@ -124,7 +124,7 @@ impl fmt::Display for Steps {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (index, step) in self.0.iter().enumerate() {
             let separator = if index == 0 { "" } else { "," };
-            let name = ACTIONS[step.action as usize].1;
+            let (_, name) = ACTIONS[step.action as usize];
             let node = node_label(step.node);
             write!(f, "{separator}{name}.{node}.{}", step.value)?;
             if let Some(alteration) = step.alteration {
@@ -135,20 +135,27 @@ impl fmt::Display for Steps {
     }
 }
 
-impl FromStr for Steps {
-    type Err = String;
+/// Why a text is not a sequence of steps.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum InvalidSteps {
+    #[error("the limit is {} steps", REPLAYED_STEPS_MAX)]
+    TooMany,
+    #[error(
+        "step {number} is not of the form sync.a1.7; copy the steps from a failure's repeat command"
+    )]
+    Malformed { number: usize },
+}
 
-    fn from_str(text: &str) -> Result<Self, String> {
+impl FromStr for Steps {
+    type Err = InvalidSteps;
+
+    fn from_str(text: &str) -> Result<Self, InvalidSteps> {
         if text.split(',').count() > REPLAYED_STEPS_MAX {
-            return Err(format!("the limit is {REPLAYED_STEPS_MAX} steps"));
+            return Err(InvalidSteps::TooMany);
         }
         let steps = text.split(',').enumerate().map(|(index, step)| {
-            parse_step(step.trim()).ok_or_else(|| {
-                format!(
-                    "step {} is not of the form sync.a1.7; copy the steps from a failure's repeat command",
-                    index + 1
-                )
-            })
+            parse_step(step.trim()).ok_or(InvalidSteps::Malformed { number: index + 1 })
         });
         steps.collect::<Result<_, _>>().map(Self)
     }
@@ -161,8 +168,9 @@ fn parse_step(text: &str) -> Option<Step> {
         [name, node, value, alteration] => (name, node, value, Some(alteration.parse().ok()?)),
         _ => return None,
     };
+    let &(action, _) = ACTIONS.iter().find(|(_, known)| *known == name)?;
     Some(Step {
-        action: ACTIONS.iter().find(|it| it.1 == name)?.0,
+        action,
         node: (0..CLUSTERS * NODES_PER_CLUSTER).find(|it| node_label(*it) == node)?,
         value: value.parse().ok()?,
         alteration,
@@ -199,7 +207,7 @@ mod tests {
             "sync.a1.1.2.3",
         ] {
             let error = format!("sync.a1.0,{step}").parse::<Steps>().unwrap_err();
-            assert!(error.starts_with("step 2 "), "{step}: {error}");
+            assert!(error.to_string().starts_with("step 2 "), "{step}: {error}");
         }
     }
 }

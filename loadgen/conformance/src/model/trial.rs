@@ -65,7 +65,7 @@ pub(super) struct Limits<'a> {
     /// Looks only for this difference, and ends the sequence at it.
     pub(super) focus: Option<&'a Difference>,
     /// Whether a write gets all of `--max-lag` to appear, instead of twice the longest lag so far.
-    pub(super) is_patient: bool,
+    pub(super) allows_full_lag: bool,
     pub(super) deadline: Option<Instant>,
 }
 
@@ -93,8 +93,19 @@ pub(super) struct Results {
     pub(super) untested: Vec<(Topic, String)>,
     /// Why steps were left out that no topic depends on alone.
     pub(super) omissions: Vec<String>,
-    /// Why the sequence ended before its last step or goal.
-    pub(super) incomplete: Option<String>,
+    /// Set if the sequence ended early.
+    pub(super) incomplete: Option<Incomplete>,
+}
+
+/// Why a sequence ended before its last step or goal.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Incomplete {
+    /// The portal's clusters may differ from the model's.
+    #[error("{reason}")]
+    Diverged { reason: String },
+    /// The portal did not respond, or the search is over.
+    #[error("{reason}")]
+    Untested { reason: String },
 }
 
 /// Why a step ended early.
@@ -142,10 +153,13 @@ pub(super) async fn run(context: &Context<'_>, steps: &[Step], limits: Limits<'_
     let mut trial = Trial::new(context, &log, limits);
     trial.running = Some(context.restarts.read().await);
     for step in steps {
-        if let Err(Stop::Diverged(reason) | Stop::Untested(reason)) = trial.perform(*step).await {
-            trial.results.incomplete = Some(reason);
-            break;
-        }
+        let incomplete = match trial.perform(*step).await {
+            Ok(()) | Err(Stop::Skipped) => continue,
+            Err(Stop::Diverged(reason)) => Incomplete::Diverged { reason },
+            Err(Stop::Untested(reason)) => Incomplete::Untested { reason },
+        };
+        trial.results.incomplete = Some(incomplete);
+        break;
     }
     trial.results
 }
@@ -194,15 +208,12 @@ impl<'a> Trial<'a> {
     async fn perform(&mut self, step: Step) -> Flow {
         self.ensure_running()?;
         if !super::supports(self.session, step.action) {
-            self.results.untested.extend(Topic::ALL.iter().map(|it| {
-                (
-                    *it,
-                    format!(
-                        "the adapter or the options do not allow the step {}",
-                        super::Steps(vec![step])
-                    ),
-                )
-            }));
+            let reason = format!(
+                "the adapter or the options do not allow the step {}",
+                super::Steps(vec![step])
+            );
+            let topics = Topic::ALL.iter().map(|topic| (*topic, reason.clone()));
+            self.results.untested.extend(topics);
             return Err(Stop::Skipped);
         }
         if self.steps.len().is_multiple_of(STEPS_PER_CONNECTION) {
@@ -364,7 +375,7 @@ impl<'a> Trial<'a> {
 
     /// Whether it is worth waiting in full for this difference to go away.
     fn is_awaited(&self, difference: &Difference) -> bool {
-        self.limits.is_patient
+        self.limits.allows_full_lag
             && match self.limits.focus {
                 Some(focus) if focus.key() == difference.key() => true,
                 _ => !self.context.found.borrow().contains_key(&difference.key()),
@@ -398,12 +409,12 @@ impl<'a> Trial<'a> {
                 waited >= (self.context.longest_lag.get() * 2).min(self.session.max_lag)
             };
             if is_overdue {
-                return self.record(late.into_iter().map(|it| Difference {
+                return self.record(late.into_iter().map(|difference| Difference {
                     received: match waited.as_secs() {
-                        0 => it.received,
-                        seconds => format!("{}, even after {seconds} s", it.received),
+                        0 => difference.received,
+                        seconds => format!("{}, even after {seconds} s", difference.received),
                     },
-                    ..it
+                    ..difference
                 }));
             }
             self.session.pause(delay).await;

@@ -16,6 +16,8 @@ use crate::message::Keys;
 
 const TAG_PREFIX: &str = "zq7";
 const TAG_DIGITS: usize = 9;
+/// The add-ons that the [`LARGE`] variant adds to a document.
+const EXTRA_ADDONS: usize = 30;
 /// The start of every generated secret.
 pub(super) const SECRET_PREFIX: &str = "canary-zq7";
 const NUL: &str = "\0";
@@ -244,7 +246,14 @@ impl Values {
         };
         let mut addons: Vec<_> = names.into_iter().map(addon).collect();
         if self.variant == LARGE {
-            addons.extend((0..30).map(|it| json!({"name": format!("extra-{it}"), "enabled": true, "options": {}, "secret_options": {}})));
+            for number in 0..EXTRA_ADDONS {
+                addons.push(json!({
+                    "name": format!("extra-{number}"),
+                    "enabled": true,
+                    "options": {},
+                    "secret_options": {},
+                }));
+            }
         }
         let mut days = self.some(&["mon", "tue", "wed", "thu", "fri", "sat", "sun"]);
         if days.is_empty() {
@@ -330,9 +339,13 @@ impl Values {
     ) -> Option<Value> {
         let step = kind.steps().get(self.below(kind.steps().len()))?;
         let state = self.pick(&["started", "started", "succeeded", "failed"]);
-        Some(
-            json!({"sequence": sequence, "at": self.event_time(at), "step": step, "state": state, "message": self.message()}),
-        )
+        Some(json!({
+            "sequence": sequence,
+            "at": self.event_time(at),
+            "step": step,
+            "state": state,
+            "message": self.message(),
+        }))
     }
 
     /// `operation` is the body that queued it.
@@ -343,7 +356,13 @@ impl Values {
         sequence: usize,
         at: Timestamp,
     ) -> Value {
-        let mut event = json!({"sequence": sequence, "at": self.event_time(at), "step": null, "state": state, "message": self.message()});
+        let mut event = json!({
+            "sequence": sequence,
+            "at": self.event_time(at),
+            "step": null,
+            "state": state,
+            "message": self.message(),
+        });
         match state {
             "succeeded" => event["result"] = self.result(operation, at),
             "refused" => event["reason"] = json!("api_down"),

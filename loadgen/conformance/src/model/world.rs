@@ -61,15 +61,27 @@ pub(super) struct Node {
     /// False after the portal accepted a report that the model rejects.
     pub(super) is_report_known: bool,
     /// Accepted requests, with their signatures.
-    pub(super) accepted: Vec<(Instant, Both<Request>)>,
+    pub(super) accepted: Vec<SignedRequest>,
+}
+
+#[derive(Clone)]
+pub(super) struct SignedRequest {
+    pub(super) signed_at: Instant,
+    pub(super) request: Both<Request>,
+}
+
+pub(super) struct Document {
+    /// The generation that the portal gave it.
+    pub(super) generation: u64,
+    pub(super) body: Value,
 }
 
 pub(super) struct Cluster {
     /// The model cannot delete a cluster, so it has another ID for one that was created again.
     pub(super) id: Both<ClusterId>,
     pub(super) label: char,
-    /// Each document that was set, with the portal's generation.
-    pub(super) documents: Vec<(u64, Value)>,
+    /// Each document that was set, oldest first.
+    pub(super) documents: Vec<Document>,
     pub(super) leader: Option<usize>,
     /// The protocol leaves open what happens to a queue that waits for a revoked node.
     pub(super) is_queue_undefined: bool,

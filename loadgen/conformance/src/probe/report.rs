@@ -67,13 +67,12 @@ impl Report {
         };
         let failed = names(Status::Fail);
         let untested = names(Status::Untested);
-        let exit = match (
-            self.proposal.is_none() && failed.is_empty(),
-            untested.is_empty(),
-        ) {
-            (false, _) => Exit::NotHeld,
-            (true, false) => Exit::NothingToJudge,
-            (true, true) => Exit::Held,
+        let exit = if self.proposal.is_some() || !failed.is_empty() {
+            Exit::NotHeld
+        } else if untested.is_empty() {
+            Exit::Held
+        } else {
+            Exit::NothingToJudge
         };
         let groups = [
             (names(Status::Pass), "passed"),

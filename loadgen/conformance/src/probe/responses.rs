@@ -41,6 +41,9 @@ const SEALED_LABELS: [&str; 8] = [
 
 /// The number of unmapped fields that are named for one message.
 const UNMAPPED_MAX: usize = 20;
+/// The longest prefix of a sealed box, and the longest name of a wrapper object, that a proposal can contain.
+const SEALED_PREFIX_BYTES_MAX: usize = 16;
+const WRAPPER_NAME_BYTES_MAX: usize = 20;
 
 /// A response with a 2xx status.
 pub(super) struct Response<'a> {
@@ -87,8 +90,8 @@ impl<'a> Response<'a> {
             (fitted.changes(&base).len(), fitted)
         });
         let mut settings = fitted
-            .min_by_key(|it| it.0)
-            .map_or_else(|| configured.clone(), |it| it.1);
+            .min_by_key(|(renames, _)| *renames)
+            .map_or_else(|| configured.clone(), |(_, settings)| settings);
 
         let field =
             |settings: &Settings, path| lookup(&self.json, &settings.wire_path(self.message, path));
@@ -126,9 +129,9 @@ impl<'a> Response<'a> {
         let detected = [settings.clone()]
             .into_iter()
             .chain(encoded)
-            .find_map(|it| {
-                let (_, payload) = self.envelope(&it.dialect()).ok()?;
-                Some(fit_names(it, Message::Manifest, &payload))
+            .find_map(|candidate| {
+                let (_, payload) = self.envelope(&candidate.dialect()).ok()?;
+                Some(fit_names(candidate, Message::Manifest, &payload))
             });
         detected.unwrap_or(settings).dialect()
     }
@@ -208,7 +211,7 @@ fn sealed_form(value: &Value) -> Option<Value> {
         let text = value.as_str()?;
         let prefix = text
             .rfind(':')
-            .filter(|at| *at < 16)
+            .filter(|at| *at < SEALED_PREFIX_BYTES_MAX)
             .map_or("", |at| &text[..=at]);
         return Some(json!(format!("{prefix}{{box}}")));
     };
@@ -237,8 +240,8 @@ fn find_field<'a>(object: &'a Map<String, Value>, path: &str) -> Option<&'a str>
     let name = normalize(path.rsplit('.').next()?);
     let synonyms = SYNONYMS
         .iter()
-        .find(|it| it.0 == path)
-        .map_or(&[][..], |it| it.1);
+        .find(|(canonical, _)| *canonical == path)
+        .map_or(&[][..], |(_, synonyms)| *synonyms);
     [&[name.as_str()], synonyms].into_iter().find_map(|names| {
         let mut candidates = object
             .keys()
@@ -269,7 +272,7 @@ fn fit_names(mut settings: Settings, message: Message, body: &Value) -> Settings
         value.as_object().map_or(0, count)
     };
     let is_plain = |name: &str| {
-        name.len() <= 20
+        name.len() <= WRAPPER_NAME_BYTES_MAX
             && name
                 .bytes()
                 .all(|it| it.is_ascii_alphabetic() || it == b'_')

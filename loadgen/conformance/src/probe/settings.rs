@@ -13,6 +13,13 @@ pub(super) const ROOT: &str = ".";
 #[derive(Clone)]
 pub(super) struct Settings(Value);
 
+struct ChangedSetting<'a> {
+    /// The names of the enclosing tables, and then that of the setting.
+    key: Vec<&'a str>,
+    value: &'a Value,
+    old: Option<&'a Value>,
+}
+
 impl Settings {
     pub(super) fn of(dialect: &Dialect) -> Self {
         Self(json!(dialect))
@@ -81,30 +88,28 @@ impl Settings {
         all
     }
 
-    /// The key, the new value and the old value of each setting that differs from `before`.
-    fn changed<'a>(
-        &'a self,
-        before: &'a Self,
-    ) -> Vec<(Vec<&'a str>, &'a Value, Option<&'a Value>)> {
+    /// Each setting that differs from `before`.
+    fn changed<'a>(&'a self, before: &'a Self) -> Vec<ChangedSetting<'a>> {
         let old = before.flat();
         let all = self.flat().into_iter().map(|(key, value)| {
             let old = old.get(&key).copied();
-            (key, value, old)
+            ChangedSetting { key, value, old }
         });
-        all.filter(|(_, value, old)| Some(*value) != *old).collect()
+        all.filter(|setting| Some(setting.value) != setting.old)
+            .collect()
     }
 
     /// `key = value` for each setting that differs from `before`.
     pub(super) fn changes(&self, before: &Self) -> Vec<String> {
         let changed = self.changed(before).into_iter();
         changed
-            .map(|(key, value, _)| format!("{} = {value}", dotted(&key)))
+            .map(|setting| format!("{} = {}", dotted(&setting.key), setting.value))
             .collect()
     }
 
     /// Like [`Self::changes`], but also shows the old values.
     pub(super) fn differences(&self, before: &Self) -> Vec<String> {
-        let describe = |(key, value, old): (Vec<&str>, &Value, Option<&Value>)| {
+        let describe = |ChangedSetting { key, value, old }: ChangedSetting<'_>| {
             let old = old.map(|it| format!(", not {it}")).unwrap_or_default();
             format!("{} is {value}{old}", dotted(&key))
         };
@@ -115,7 +120,7 @@ impl Settings {
     pub(super) fn to_toml(&self) -> String {
         let default = Self::of(&Dialect::default());
         let mut file = Value::Object(Map::new());
-        for (key, value, _) in self.changed(&default) {
+        for ChangedSetting { key, value, .. } in self.changed(&default) {
             *key.iter().fold(&mut file, |table, name| &mut table[*name]) = value.clone();
         }
         toml::to_string(&file).expect("settings are strings, lists and tables")
@@ -140,11 +145,11 @@ pub(super) fn camel_case(name: &str) -> String {
 }
 
 pub(super) fn dotted(key: &[&str]) -> String {
-    let quoted = key.iter().map(|it| {
-        if it.contains(|it: char| !it.is_ascii_alphanumeric() && !"_-".contains(it)) {
-            format!("{it:?}")
+    let quoted = key.iter().map(|name| {
+        if name.contains(|it: char| !it.is_ascii_alphanumeric() && !"_-".contains(it)) {
+            format!("{name:?}")
         } else {
-            (*it).to_owned()
+            (*name).to_owned()
         }
     });
     quoted.collect::<Vec<_>>().join(".")

@@ -70,6 +70,9 @@ fn combine(
     dialects
 }
 
+/// How much of a portal's error code is quoted.
+const CODE_CHARS_MAX: usize = 80;
+
 /// An error response to one variant.
 pub(super) struct Rejection {
     status: u16,
@@ -90,7 +93,7 @@ impl Rejection {
                 .as_str()
                 .unwrap_or_default()
                 .chars()
-                .take(80)
+                .take(CODE_CHARS_MAX)
                 .collect(),
             changes,
         }
@@ -115,16 +118,18 @@ impl Rejection {
 /// The finding for a request whose variants were all rejected. `has_advice` is whether the report has lines for the dialect.
 pub(super) fn explain(endpoint: Endpoint, rejections: &[Rejection], has_advice: bool) -> Finding {
     // A response that differs from the others may mean that its variant got further.
-    let mut kinds = Vec::<&Rejection>::new();
+    let mut kinds: Vec<&Rejection> = Vec::new();
     for rejection in rejections {
         if kinds.iter().all(|it| it.response() != rejection.response()) {
             kinds.push(rejection);
         }
     }
-    let responses = kinds.iter().map(|it| match it.changes.as_str() {
-        "" => it.response(),
-        changes => format!("{} with {changes}", it.response()),
-    });
+    let responses = kinds
+        .iter()
+        .map(|rejection| match rejection.changes.as_str() {
+            "" => rejection.response(),
+            changes => format!("{} with {changes}", rejection.response()),
+        });
     let responses = responses.collect::<Vec<_>>().join(", then ");
     let last = rejections.last().map(|it| (it.status, it.code.as_str()));
     let remedy = match (last.unwrap_or_default(), endpoint) {

@@ -5,6 +5,7 @@ use std::time::Duration;
 use agent_core::port::Clock as _;
 use agent_drive::{Connection, Exchange, Failure, RawResponse, TimeoutMode};
 use fleet_base::evidence::Capture;
+use fleet_base::targets::control::ControlError;
 use futures_util::future::join_all;
 use http::header::{CONTENT_TYPE, RETRY_AFTER};
 use http::{HeaderMap, HeaderName, HeaderValue, Method};
@@ -30,8 +31,8 @@ const SHED_ATTEMPTS: usize = 3;
 const QUICK_RETRIES: usize = 3;
 const RETRY_AFTER_SECONDS_MAX: u64 = 10;
 /// How long a request waits for a rate limit to admit it, or for a restart to end.
-const PATIENCE: Duration = Duration::from_secs(120);
-const PATIENT_DELAY: Duration = Duration::from_millis(500);
+const WAIT_MAX: Duration = Duration::from_secs(120);
+const WAIT_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// After this time, a `clock_skew` for a request that was signed in advance may be right.
 const SIGNATURE_AGE_MAX: Duration = Duration::from_secs(30);
 
@@ -59,6 +60,15 @@ pub(crate) struct Delivered {
     pub(crate) request: Request,
     pub(crate) response: Response,
     pub(crate) was_retried: bool,
+}
+
+/// Why a call to the control adapter has no response.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum AdapterError {
+    #[error("needs --control")]
+    Missing,
+    #[error(transparent)]
+    Failed(#[from] ControlError),
 }
 
 enum NoResponse {
@@ -141,7 +151,7 @@ impl Session {
             adapter.restart().await.map_err(untested)?;
             self.restarted_at.set(Some(Instant::now()));
             while self.may_be_restarting() {
-                pause(PATIENT_DELAY).await;
+                pause(WAIT_POLL_INTERVAL).await;
                 if self.serves_other_requests(false, false).await
                     && adapter
                         .request("GET", "/capabilities", Value::Null)
@@ -153,7 +163,7 @@ impl Session {
             }
             Err(untested(format!(
                 "the portal did not respond within {} s of POST /restart; check its logs, or pass --no-restart",
-                PATIENCE.as_secs()
+                WAIT_MAX.as_secs()
             )))
         };
         self.unless_interrupted(restart).await?
@@ -163,7 +173,7 @@ impl Session {
     fn may_be_restarting(&self) -> bool {
         self.restarted_at
             .get()
-            .is_some_and(|it| it.elapsed() < PATIENCE)
+            .is_some_and(|it| it.elapsed() < WAIT_MAX)
     }
 
     /// Gives the next request all its retries again.
@@ -203,9 +213,9 @@ impl Session {
         let raw = self.block_on(async {
             // Any response will do. A portal may close the connection after an error, so this is only an attempt.
             let opener = Request::get("/");
-            join_all(channels.iter_mut().map(async |it| {
+            join_all(channels.iter_mut().map(async |channel| {
                 let _turn = self.turn().await;
-                self.exchange(it, &opener).await
+                self.exchange(channel, &opener).await
             }))
             .await;
             // A rate limiter must have room for the burst.
@@ -266,10 +276,10 @@ impl Session {
         build: impl Fn() -> Request,
     ) -> Check<Delivered> {
         let availability = self.availability.get();
-        let is_patient = availability != Availability::Unavailable;
+        let may_wait = availability != Availability::Unavailable;
         // Whether every attempt got a server error, and how often another request was served in between.
-        let mut is_defect = is_patient;
-        let mut witnesses = 0;
+        let mut is_defect = may_wait;
+        let mut others_served = 0;
         let started = Instant::now();
         let mut attempts = 0;
         let mut was_retried = false;
@@ -308,25 +318,25 @@ impl Session {
             };
             was_retried = true;
             let is_soon = retry_after.as_secs() <= RETRY_AFTER_SECONDS_MAX;
-            let is_in_time = started.elapsed().saturating_add(retry_after) < PATIENCE;
+            let is_in_time = started.elapsed().saturating_add(retry_after) < WAIT_MAX;
             let is_expected = match status {
                 429 => is_in_time,
                 503 if !is_soon => is_in_time,
                 _ => {
-                    retry_after < PATIENCE
+                    retry_after < WAIT_MAX
                         && self.may_be_restarting()
                         && !self.serves_other_requests(false, is_alone).await
                 }
             };
-            if is_patient && is_expected {
+            if may_wait && is_expected {
                 exclusive = None;
-                pause(retry_after.max(PATIENT_DELAY)).await;
+                pause(retry_after.max(WAIT_POLL_INTERVAL)).await;
                 continue;
             }
             attempts += 1;
             is_defect &= status >= 500;
             if is_defect && attempts > 1 {
-                witnesses += u32::from(
+                others_served += u32::from(
                     self.serves_other_requests(matches!(status, 503 | 504), is_alone)
                         .await,
                 );
@@ -337,15 +347,15 @@ impl Session {
                 exclusive = self.exclusive_turn().await;
             }
             // Another request may have used all its retries in the meantime.
-            let is_first_failure =
-                [availability, self.availability.get()] == [Availability::Available; 2];
+            let is_first_failure = availability == Availability::Available
+                && self.availability.get() == Availability::Available;
             let may_retry = is_soon && (is_first_failure || attempts <= QUICK_RETRIES);
             if let Some(delay) = RETRY_DELAYS_MS.get(attempts - 1).filter(|_| may_retry) {
                 pause(retry_after.max(Duration::from_millis(*delay))).await;
                 continue;
             }
             let target = self.describe(&request);
-            if is_defect && attempts > QUICK_RETRIES && witnesses as usize + 2 >= attempts {
+            if is_defect && attempts > QUICK_RETRIES && others_served as usize + 2 >= attempts {
                 self.availability.set(Availability::Defective);
                 channel.has_server_error = true;
                 self.needs_confirmation.set(matches!(status, 503 | 504));
@@ -463,19 +473,16 @@ impl Session {
         method: &'static str,
         path: &str,
         body: Value,
-    ) -> Result<(u16, Value), String> {
-        let adapter = self.control.as_ref().ok_or("needs --control")?;
+    ) -> Result<(u16, Value), AdapterError> {
+        let adapter = self.control.as_ref().ok_or(AdapterError::Missing)?;
         let _turn = self.turn().await;
         let at = self.clock.now().wall.corrected(0);
         let started = Instant::now();
-        let result = adapter
-            .request(method, path, body.clone())
-            .await
-            .map_err(|it| it.to_string());
+        let result = adapter.request(method, path, body.clone()).await;
         let response = result
             .as_ref()
             .map(|(status, body)| (*status, body))
-            .map_err(String::clone);
+            .map_err(ToString::to_string);
         let capture = Capture::of_control_call(
             (method, path, &body),
             at,
@@ -483,7 +490,7 @@ impl Session {
             response,
         );
         log.push("control adapter".to_owned(), capture);
-        result
+        Ok(result?)
     }
 
     /// The node that a request claims to come from.

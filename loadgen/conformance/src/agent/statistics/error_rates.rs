@@ -9,6 +9,10 @@ use super::*;
 /// An agent's next wait, from its number in the series, the previous wait and a random number from 0 to 1.
 type Agent = fn(i32, f64, f64) -> f64;
 
+/// The longest delay that a quiet and a busy machine add to a wait.
+const QUIET_DELAY: f64 = 0.05;
+const BUSY_DELAY: f64 = 2.0;
+
 fn doubled(number: i32) -> f64 {
     (5.0 * 2_f64.powi(number)).min(300.0)
 }
@@ -73,7 +77,8 @@ impl Series<'_> {
             let mut number = 0;
             while time < closure {
                 wait = (self.agent)(number, wait, self.rng.f64());
-                (time, number) = (time + wait, number + 1);
+                time += wait;
+                number += 1;
             }
             self.measure(time - closure)
         });
@@ -95,9 +100,10 @@ struct Test {
 const TESTS: &[Test] = &[
     Test {
         name: "Every outage",
-        run: |it| {
-            let test = |it: &[Wait]| (total(it) < least_total(it.len() as u32)).then_some(false);
-            it.decide(20, test).or(Some(true))
+        run: |series| {
+            let test =
+                |waits: &[Wait]| (total(waits) < least_total(waits.len() as u32)).then_some(false);
+            series.decide(20, test).or(Some(true))
         },
         legal: BACKOFFS,
         defective: &[|_, _, _| 5.0],
@@ -167,20 +173,26 @@ const TESTS: &[Test] = &[
     },
 ];
 
+#[derive(Default)]
+struct Errors {
+    wrong: usize,
+    undecided: usize,
+}
+
 impl Test {
     /// The numbers of wrong and of undecided results, each for the agent with the most.
-    fn errors(&self, is_legal: bool, delay: f64, series: usize) -> (usize, usize) {
+    fn errors(&self, is_legal: bool, delay: f64, series: usize) -> Errors {
         let agents = if is_legal { self.legal } else { self.defective };
-        agents.iter().fold((0, 0), |(wrong, undecided), &agent| {
+        agents.iter().fold(Errors::default(), |most, &agent| {
             let rng = &mut Rng::with_seed(1);
             let results: Vec<_> = (0..series)
                 .map(|_| (self.run)(&mut Series { agent, rng, delay }))
                 .collect();
             let count = |result| results.iter().filter(|it| **it == result).count();
-            (
-                wrong.max(count(Some(!is_legal))),
-                undecided.max(count(None)),
-            )
+            Errors {
+                wrong: most.wrong.max(count(Some(!is_legal))),
+                undecided: most.undecided.max(count(None)),
+            }
         })
     }
 }
@@ -191,16 +203,17 @@ fn errors_are_rare_on_quiet_and_busy_machines() {
     let series = std::env::var("SERIES").map_or(1000, |it| it.parse().unwrap());
     let mut inaccurate = Vec::new();
     for test in TESTS {
-        let [legal, busy_legal, defective, busy_defective] =
-            [(true, 0.05), (true, 2.0), (false, 0.05), (false, 2.0)]
-                .map(|(is_legal, delay)| test.errors(is_legal, delay, series));
-        let alarms = legal.0.max(busy_legal.0);
-        let misses = defective.0.max(busy_defective.0);
-        let undecided = legal.1.max(defective.1);
+        let legal = test.errors(true, QUIET_DELAY, series);
+        let busy_legal = test.errors(true, BUSY_DELAY, series);
+        let defective = test.errors(false, QUIET_DELAY, series);
+        let busy_defective = test.errors(false, BUSY_DELAY, series);
+        let alarms = legal.wrong.max(busy_legal.wrong);
+        let misses = defective.wrong.max(busy_defective.wrong);
+        let undecided = legal.undecided.max(defective.undecided);
         eprintln!(
             "| {} | {alarms} | {misses} | {undecided} | {} |",
             test.name,
-            busy_legal.1.max(busy_defective.1)
+            busy_legal.undecided.max(busy_defective.undecided)
         );
         if alarms.max(misses).max(undecided) > 1 + series / 2000 {
             inaccurate.push(test.name);
@@ -211,7 +224,8 @@ fn errors_are_rare_on_quiet_and_busy_machines() {
 
 #[test]
 fn a_start_that_varies_is_no_jitter() {
-    let (agent, rng): (Agent, _) = (|_, _, _| 0.0, &mut Rng::with_seed(1));
+    let agent: Agent = |_, _, _| 0.0;
+    let rng = &mut Rng::with_seed(1);
     for (start_up, delay) in [(10.0, 0.05), (10.0, 8.0), (40.0, 0.05), (40.0, 8.0)] {
         let results = (0..2000).map(|_| Series { agent, rng, delay }.start_jitter(start_up));
         let passes = results.filter(|it| *it == Some(true)).count();
@@ -222,10 +236,7 @@ fn a_start_that_varies_is_no_jitter() {
 #[test]
 fn a_few_unmeasured_stalls_are_no_jitter() {
     let waits = (0..18).map(|it| Wait::new(10.0 + f64::from(it % 3 / 2 * it), 0.0));
-    assert_eq!(
-        has_jitter(&waits.into_iter().collect::<Vec<_>>(), 1.0),
-        Some(false)
-    );
+    assert_eq!(has_jitter(&waits.collect::<Vec<_>>(), 1.0), Some(false));
 }
 
 #[test]

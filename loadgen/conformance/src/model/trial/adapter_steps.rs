@@ -9,35 +9,72 @@ use crate::model::compare::Effect;
 use crate::model::step::{Action, NEIGHBOUR};
 use crate::model::topic::Topic;
 use crate::model::values::{Values, field_pointers, plain};
-use crate::model::world::{Both, Operation};
+use crate::model::world::{Both, Document, Operation};
+use crate::session::delivery::AdapterError;
 use crate::untested;
 
+/// Why a call to the control adapter did not succeed.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum CallError {
+    #[error("the adapter's {method} {path} got status {status}{detail}")]
+    Status {
+        method: &'static str,
+        path: String,
+        status: u16,
+        /// The response's `detail` after a colon, or nothing.
+        detail: String,
+    },
+    #[error(transparent)]
+    NoResponse(#[from] AdapterError),
+}
+
+impl CallError {
+    fn status(&self) -> Option<u16> {
+        match self {
+            Self::Status { status, .. } => Some(*status),
+            Self::NoResponse(_) => None,
+        }
+    }
+
+    pub(super) fn has_status(&self, status: u16) -> bool {
+        self.status() == Some(status)
+    }
+
+    /// Whether the status is 4xx, so that the call changed nothing.
+    pub(super) fn is_rejection(&self) -> bool {
+        matches!(self.status(), Some(400..500))
+    }
+
+    fn is_rejection_or_server_error(&self) -> bool {
+        matches!(self.status(), Some(400..))
+    }
+}
+
 impl Trial<'_> {
-    /// The body of a success, or else the status and a description.
+    /// Calls the control adapter, and returns the body of a successful response.
     pub(super) async fn call(
         &self,
         method: &'static str,
         path: &str,
         body: Value,
-    ) -> Result<Value, (u16, String)> {
-        match self
+    ) -> Result<Value, CallError> {
+        let (status, body) = self
             .session
             .call_adapter(self.channel.log, method, path, body)
-            .await
-        {
-            Ok((200..300, body)) => Ok(body),
-            Ok((status, body)) => {
-                let detail = body["detail"]
-                    .as_str()
-                    .map(|it| format!(": {it}"))
-                    .unwrap_or_default();
-                Err((
-                    status,
-                    format!("the adapter's {method} {path} got status {status}{detail}"),
-                ))
-            }
-            Err(reason) => Err((0, reason)),
+            .await?;
+        if (200..300).contains(&status) {
+            return Ok(body);
         }
+        let detail = body["detail"]
+            .as_str()
+            .map(|detail| format!(": {detail}"))
+            .unwrap_or_default();
+        Err(CallError::Status {
+            method,
+            path: path.to_owned(),
+            status,
+            detail,
+        })
     }
 
     /// A release that documents and upgrades can name.
@@ -56,7 +93,11 @@ impl Trial<'_> {
         let values = &mut self.values(value);
         let release = self.release(node, values).await?;
         let cluster = &self.world.clusters[index];
-        let mut earlier = cluster.documents.iter().rev().map(|it| &it.1);
+        let mut earlier = cluster
+            .documents
+            .iter()
+            .rev()
+            .map(|document| &document.body);
         let (subject, document) = match (action, earlier.next()) {
             (Action::Edit | Action::EditAddon, Some(current)) => {
                 edited(current, action, &release, values)
@@ -73,28 +114,22 @@ impl Trial<'_> {
                     .and_then(|it| self.world.clusters[it.cluster].documents.last());
                 (
                     "a copy of cluster b's as the document".to_owned(),
-                    other.ok_or(Stop::Skipped)?.1.clone(),
+                    other.ok_or(Stop::Skipped)?.body.clone(),
                 )
             }
             _ => ("the document".to_owned(), values.document(&release)),
         };
         let id = cluster.id.clone();
         let label = cluster.label;
-        let response = match self
-            .call(
-                "PUT",
-                &format!("/clusters/{}/desired", id.portal),
-                document.clone(),
-            )
-            .await
-        {
+        let path = format!("/clusters/{}/desired", id.portal);
+        let response = match self.call("PUT", &path, document.clone()).await {
             Ok(response) => response,
-            Err((400.., reason)) if value != plain(value) => {
-                self.results.omissions.push(reason);
+            Err(error) if error.is_rejection_or_server_error() && value != plain(value) => {
+                self.results.omissions.push(error.to_string());
                 return Box::pin(self.set_document(node, action, plain(value))).await;
             }
-            Err((400..500, reason)) => return Err(self.omit(reason)),
-            Err((_, reason)) => return Err(self.end(Topic::Documents, untested(reason))),
+            Err(error) if error.is_rejection() => return Err(self.omit(error.to_string())),
+            Err(error) => return Err(self.end(Topic::Documents, untested(error))),
         };
         self.describe(format!("set {subject} of cluster {label}{}", values.note()));
         let generation = response["generation"]
@@ -109,8 +144,11 @@ impl Trial<'_> {
         // An unchanged document may keep its generation.
         let lowest = documents
             .last()
-            .map_or(1, |(last, it)| last + u64::from(*it != document));
-        documents.push((generation, document));
+            .map_or(1, |last| last.generation + u64::from(last.body != document));
+        documents.push(Document {
+            generation,
+            body: document,
+        });
         let expected = format!("a generation of at least {lowest}");
         self.record(
             (generation < lowest)
@@ -134,38 +172,33 @@ impl Trial<'_> {
                 .operations_of(cluster)
                 .last()
                 .ok_or(Stop::Skipped)?;
-            (body, note) = (
-                last.body.clone(),
-                ", with the parameters of the last one".to_owned(),
-            );
+            body = last.body.clone();
+            note = ", with the parameters of the last one".to_owned();
         }
         let target = (action != Action::QueueForLeader).then_some(node);
         body["target"] = json!(target.map(|_| name));
         let id = self.world.clusters[cluster].id.clone();
-        let response = match self
-            .call(
-                "POST",
-                &format!("/clusters/{}/operations", id.portal),
-                body.clone(),
-            )
-            .await
-        {
+        let path = format!("/clusters/{}/operations", id.portal);
+        let response = match self.call("POST", &path, body.clone()).await {
             Ok(response) => response,
             // A portal need not know a node before it has enrolled.
-            Err((400.., _)) if self.world.nodes[node].agent.is_none() => {
+            Err(error)
+                if error.is_rejection_or_server_error()
+                    && self.world.nodes[node].agent.is_none() =>
+            {
                 self.ensure_enrolled(node).await?;
                 return Box::pin(self.queue(node, action, value)).await;
             }
-            Err((status, reason)) => {
-                self.results.omissions.push(reason.clone());
-                return match status {
-                    400..500 if value != plain(value) => {
-                        Box::pin(self.queue(node, action, plain(value))).await
-                    }
-                    400..500 => Err(Stop::Skipped),
+            Err(error) => {
+                self.results.omissions.push(error.to_string());
+                if !error.is_rejection() {
                     // It may have been queued.
-                    _ => Err(Stop::Diverged(reason)),
-                };
+                    return Err(Stop::Diverged(error.to_string()));
+                }
+                if value == plain(value) {
+                    return Err(Stop::Skipped);
+                }
+                return Box::pin(self.queue(node, action, plain(value))).await;
             }
         };
         let portal = OperationId::deserialize(&response["id"])
@@ -213,12 +246,8 @@ impl Trial<'_> {
 fn edited(current: &Value, action: Action, release: &str, values: &mut Values) -> (String, Value) {
     let mut pointers = Vec::new();
     if action == Action::EditAddon {
-        for (index, addon) in current["addons"]
-            .as_array()
-            .into_iter()
-            .flatten()
-            .enumerate()
-        {
+        let addons = current["addons"].as_array().into_iter().flatten();
+        for (index, addon) in addons.enumerate() {
             let own = field_pointers(addon)
                 .into_iter()
                 .filter(|it| it == "/enabled" || it.matches('/').count() == 2);

@@ -19,7 +19,7 @@ use crate::model::compare::{self, Effect};
 use crate::model::step::Action;
 use crate::model::topic::Topic;
 use crate::model::values::{LARGE, Values};
-use crate::model::world::Both;
+use crate::model::world::{Both, SignedRequest};
 
 /// An older request may have expired when its replay arrives.
 const REPLAY_AGE_MAX: Duration = Duration::from_secs(45);
@@ -79,7 +79,7 @@ impl Trial<'_> {
             }
             (2, Some(operation)) => {
                 let events = self.world.operations[operation].events[..1].to_vec();
-                self.send_events((operation, action), &events, values, None)
+                self.send_events(operation, action, &events, values, None)
                     .await
             }
             _ => self.sync(node, action, values, None).await,
@@ -104,14 +104,14 @@ impl Trial<'_> {
         };
         let specific = self.enrollment_alterations(node, &body, values);
         let again = if sender.agent.is_some() { " again" } else { "" };
-        let alteration = self.alteration(node, &request.portal, (alteration, values), specific)?;
+        let alteration = self.alteration(node, &request.portal, alteration, values, specific)?;
         self.describe(format!(
             "{} enrolls{again} {}",
             self.world.label(node),
             alteration.description
         ));
         match self
-            .request((node, keys), request, &alteration, Topic::Enrollment)
+            .request(node, keys, request, &alteration, Topic::Enrollment)
             .await?
         {
             Some(accepted) => self.compare_enrollment(node, accepted),
@@ -186,10 +186,10 @@ impl Trial<'_> {
                     json!(keys.signing().public()),
                 ))
             } else {
-                self.world.other_keys(node).map(|it| {
-                    let key = json!(it.signing().public());
+                self.world.other_keys(node).map(|other| {
+                    let key = json!(other.signing().public());
                     Alteration {
-                        after_signing: |it| it.provokes_conflict = true,
+                        after_signing: |request| request.provokes_conflict = true,
                         ..set("with another agent's signing key", "/signing_key", key)
                     }
                 })
@@ -266,9 +266,8 @@ impl Trial<'_> {
                 "those of a deleted cluster".to_owned(),
             ));
         }
-        if own
-            .iter()
-            .find_map(|it| it.join_tokens)
+        let first_tokens = own.iter().find_map(|it| it.join_tokens);
+        if first_tokens
             .zip(tokens)
             .is_some_and(|(first, now)| first != now)
         {
@@ -279,21 +278,22 @@ impl Trial<'_> {
             ));
         }
         // Placeholders and any of the cluster's documents will do.
-        let documents = self.world.clusters[sender.cluster]
+        let documents: Vec<_> = self.world.clusters[sender.cluster]
             .documents
             .iter()
-            .map(|it| &it.1);
-        let stray =
-            compare::stray_value(&json!(documents.into_iter().collect::<Vec<_>>()), &message);
-        found.extend(stray.map(|it| {
+            .map(|document| &document.body)
+            .collect();
+        let stray = compare::stray_value(&json!(documents), &message);
+        found.extend(stray.map(|received| {
             differs(
                 Effect::None,
                 "only the settings and secrets of the node's cluster",
-                it,
+                received,
             )
         }));
         let sender = &mut self.world.nodes[node];
-        (sender.agent, sender.join_tokens) = (Some(agent), tokens);
+        sender.agent = Some(agent);
+        sender.join_tokens = tokens;
         self.world.release = message["release"].as_str().unwrap_or_default().to_owned();
         self.count(Topic::Sealed);
         self.record(found)
@@ -345,7 +345,7 @@ impl Trial<'_> {
                 .other_keys(node)
                 .and_then(|it| replaced("that are another agent's", rotation(it, it, [old, it]))),
         ];
-        let alteration = self.alteration(node, &request, (alteration, values), specific)?;
+        let alteration = self.alteration(node, &request, alteration, values, specific)?;
         self.describe(format!(
             "{} {action} {}",
             self.world.label(node),
@@ -353,7 +353,8 @@ impl Trial<'_> {
         ));
         let Some(accepted) = self
             .request(
-                (node, signer),
+                node,
+                signer,
                 Both::same(request),
                 &alteration,
                 Topic::Rotation,
@@ -393,15 +394,20 @@ impl Trial<'_> {
         let release = release.as_ref();
         let version = release.map_or("1999.1.1", |it| it.version.as_str());
         let request = Request::get(&format!("/releases/{version}/manifest"));
-        let alteration = self.alteration(node, &request, (alteration, values), Vec::new())?;
+        let alteration = self.alteration(node, &request, alteration, values, Vec::new())?;
         self.describe(format!(
             "{} fetches release {version}{signer} {}",
             self.world.label(node),
             alteration.description
         ));
-        let sender = (node, keys);
         let accepted = self
-            .request(sender, Both::same(request), &alteration, Topic::Releases)
+            .request(
+                node,
+                keys,
+                Both::same(request),
+                &alteration,
+                Topic::Releases,
+            )
             .await?;
         let (Some(accepted), Some(release), Ok(())) = (
             accepted,
@@ -452,8 +458,9 @@ impl Trial<'_> {
             .iter()
             .rev()
             .take(age + 1)
-            .rfind(|it| it.0.elapsed() < REPLAY_AGE_MAX);
-        let (signed_at, request) = valid.or(accepted.last()).cloned().ok_or(Stop::Skipped)?;
+            .rfind(|it| it.signed_at.elapsed() < REPLAY_AGE_MAX);
+        let SignedRequest { signed_at, request } =
+            valid.or(accepted.last()).cloned().ok_or(Stop::Skipped)?;
         let endpoint = request.portal.path.rsplit('/').next().unwrap_or_default();
         self.describe(format!(
             "{} replays an accepted `{endpoint}` request",

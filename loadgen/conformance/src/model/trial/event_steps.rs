@@ -15,14 +15,40 @@ use crate::model::topic::Topic;
 use crate::model::values::{LARGE, Values};
 use crate::model::world::Both;
 
+/// Which of a cluster's operations with events gets some of them again.
+#[derive(Clone, Copy)]
+enum Resent {
+    Last,
+    Previous,
+    First,
+}
+
+impl Resent {
+    /// The two latest operations are each chosen twice as often as the first.
+    const WEIGHTED: [Self; 5] = [
+        Self::Last,
+        Self::Previous,
+        Self::Last,
+        Self::Previous,
+        Self::First,
+    ];
+
+    fn of_variant(variant: u32) -> Self {
+        Self::WEIGHTED[variant as usize % Self::WEIGHTED.len()]
+    }
+}
+
 impl Trial<'_> {
     /// The first unfinished operation of the node's cluster, after its target has received it.
     async fn running_operation(&mut self, node: usize) -> Flow<usize> {
         let index = self.world.nodes[node].cluster;
         let cluster = &self.world.clusters[index];
-        let first = self.world.queue(index).next().filter(|(_, it)| {
+        let first = self.world.queue(index).next().filter(|(_, operation)| {
             !cluster.is_queue_undefined
-                || (it.is_offered && it.target.is_some_and(|it| self.world.nodes[it].is_revoked))
+                || (operation.is_offered
+                    && operation
+                        .target
+                        .is_some_and(|target| self.world.nodes[target].is_revoked))
         });
         let (operation, first) = first.ok_or(Stop::Skipped)?;
         if !first.is_offered {
@@ -64,7 +90,7 @@ impl Trial<'_> {
         if count < EVENTS_PER_CALL_MAX {
             self.add_overlap(operation, &mut events, values);
         }
-        self.send_events((operation, Action::Progress), &events, values, alteration)
+        self.send_events(operation, Action::Progress, &events, values, alteration)
             .await
     }
 
@@ -94,12 +120,12 @@ impl Trial<'_> {
             ));
         }
         let last = events.last().cloned().ok_or(Stop::Skipped)?;
-        self.send_events((index, Action::Gap), &[last], values, None)
+        self.send_events(index, Action::Gap, &[last], values, None)
             .await?;
         if is_final {
             self.sync(target, Action::Sync, values, None).await?;
         }
-        self.send_events((index, Action::Gap), &events, values, None)
+        self.send_events(index, Action::Gap, &events, values, None)
             .await
     }
 
@@ -115,9 +141,11 @@ impl Trial<'_> {
             .operations_of(self.world.nodes[node].cluster)
             .collect();
         reported.retain(|(_, it)| !it.events.is_empty());
-        let position = reported
-            .len()
-            .saturating_sub([1, 2, 1, 2, usize::MAX][values.variant as usize % 5]);
+        let position = match Resent::of_variant(values.variant) {
+            Resent::Last => reported.len().saturating_sub(1),
+            Resent::Previous => reported.len().saturating_sub(2),
+            Resent::First => 0,
+        };
         let &(index, operation) = reported.get(position).ok_or(Stop::Skipped)?;
         let first = if values.one_in(3) {
             operation.events.len() - 1
@@ -133,7 +161,14 @@ impl Trial<'_> {
         if action == Action::Contradict && values.one_in(2) {
             // As an agent rebuilds them (OPS-8).
             for event in &mut events {
-                *event = json!({"sequence": event["sequence"], "at": self.session.now(), "step": event["step"], "state": event["state"], "reason": event["reason"], "message": values.name()});
+                *event = json!({
+                    "sequence": event["sequence"],
+                    "at": self.session.now(),
+                    "step": event["step"],
+                    "state": event["state"],
+                    "reason": event["reason"],
+                    "message": values.name(),
+                });
             }
         } else if action == Action::Contradict {
             let state = if events[0]["state"] == "failed" {
@@ -144,8 +179,7 @@ impl Trial<'_> {
             events =
                 vec![values.final_event(&operation.body, state, first + 1, self.session.now())];
         }
-        self.send_events((index, action), &events, values, None)
-            .await
+        self.send_events(index, action, &events, values, None).await
     }
 
     pub(super) async fn finish(&mut self, node: usize, state: &str, values: &mut Values) -> Flow {
@@ -161,14 +195,15 @@ impl Trial<'_> {
         let sequence = operation.events.len() + events.len() + 1;
         events.push(values.final_event(&operation.body, state, sequence, self.session.now()));
         self.add_overlap(index, &mut events, values);
-        self.send_events((index, Action::Finish), &events, values, None)
+        self.send_events(index, Action::Finish, &events, values, None)
             .await
     }
 
     /// Sends events as the operation's target.
     pub(super) async fn send_events(
         &mut self,
-        (index, action): (usize, Action),
+        index: usize,
+        action: Action,
         events: &[Value],
         values: &mut Values,
         alteration: Option<u32>,
@@ -176,8 +211,7 @@ impl Trial<'_> {
         let operation = &self.world.operations[index];
         let node = operation.target.ok_or(Stop::Skipped)?;
         let request = operation.id.map(|id| events_request(id.as_str(), events));
-        let alteration =
-            self.alteration(node, &request.portal, (alteration, values), Vec::new())?;
+        let alteration = self.alteration(node, &request.portal, alteration, values, Vec::new())?;
         let (first, last) = events.first().zip(events.last()).ok_or(Stop::Skipped)?;
         let (keys, signer) = self.signer(node, action, values)?;
         let verb = match action {
@@ -202,9 +236,8 @@ impl Trial<'_> {
             values.note()
         ));
 
-        let sender = (node, keys);
         let Some(accepted) = self
-            .request(sender, request, &alteration, Topic::Events)
+            .request(node, keys, request, &alteration, Topic::Events)
             .await?
         else {
             return Ok(());
@@ -236,8 +269,12 @@ impl Trial<'_> {
         let running = foreign
             .iter()
             .filter(|(_, it)| it.is_offered && !it.is_finished());
-        let mut chosen: Vec<_> = running.map(|it| Some(it.0)).collect();
-        chosen.push(foreign.get(values.below(foreign.len() + 1)).map(|it| it.0));
+        let mut chosen: Vec<_> = running.map(|(index, _)| Some(*index)).collect();
+        chosen.push(
+            foreign
+                .get(values.below(foreign.len() + 1))
+                .map(|(index, _)| *index),
+        );
         for operation in chosen {
             self.send_foreign_event(node, operation, values).await?;
         }
@@ -274,9 +311,9 @@ impl Trial<'_> {
             "{} sends a final event for {subject}",
             self.world.label(node)
         ));
-        let sender = (node, self.world.nodes[node].keys);
+        let keys = self.world.nodes[node].keys;
         let request = id.map(|id| events_request(id, &event));
-        self.request(sender, request, &Alteration::none(), Topic::Events)
+        self.request(node, keys, request, &Alteration::none(), Topic::Events)
             .await
             .map(drop)
     }

@@ -2,7 +2,7 @@
 
 use agent_core::seed::{Seed, SeededRng};
 
-use super::{Context, Flow, Limits, Results, Stop, Trial, was_performed};
+use super::{Context, Flow, Incomplete, Limits, Results, Stop, Trial, was_performed};
 use crate::exchanges::ExchangeLog;
 use crate::model::plan::{Goal, Item, SPARE, UNENROLLED, random_step};
 use crate::model::state::Fact;
@@ -31,16 +31,16 @@ pub(in crate::model) async fn pursue(
 }
 
 impl Trial<'_> {
-    async fn cover_all(&mut self, goals: &[Goal]) -> Result<(), String> {
+    async fn cover_all(&mut self, goals: &[Goal]) -> Result<(), Incomplete> {
         let mut failures = 0;
-        let has_tokens = self.context.token_groups.is_none();
+        let can_create_tokens = self.context.token_groups.is_none();
         for goal in goals {
             let is_blocked = self
                 .world
                 .clusters
                 .iter()
                 .any(|it| it.is_queue_undefined && !it.is_deleted);
-            if has_tokens
+            if can_create_tokens
                 && (goal.needs_new_clusters
                     || is_blocked
                     || self.unused_slots().count() < NEW_NODES_MAX)
@@ -49,7 +49,7 @@ impl Trial<'_> {
                 self.start_over();
             }
             for is_retry in [false, true] {
-                let may_start_over = has_tokens && failures < FAILURES_MAX;
+                let may_start_over = can_create_tokens && failures < FAILURES_MAX;
                 match self.cover(goal).await {
                     Ok(is_covered) => {
                         self.context
@@ -58,9 +58,11 @@ impl Trial<'_> {
                         break;
                     }
                     Err(Stop::Skipped) if is_retry || !may_start_over => break,
-                    Err(Stop::Untested(reason)) if is_retry => return Err(reason),
-                    Err(Stop::Diverged(reason) | Stop::Untested(reason)) if !may_start_over => {
-                        return Err(reason);
+                    Err(Stop::Untested(reason)) if is_retry || !may_start_over => {
+                        return Err(Incomplete::Untested { reason });
+                    }
+                    Err(Stop::Diverged(reason)) if !may_start_over => {
+                        return Err(Incomplete::Diverged { reason });
                     }
                     Err(_) => {
                         failures += 1;
@@ -125,24 +127,21 @@ impl Trial<'_> {
     }
 
     /// Compares all records and nodes before their clusters are left.
-    async fn review(&mut self) -> Result<(), String> {
+    async fn review(&mut self) -> Result<(), Incomplete> {
         let slots: Vec<_> = self.world.slots.keys().copied().collect();
         let audit = slots.first().map(|it| (Action::Audit, *it));
-        for (action, node) in audit.into_iter().chain(
-            slots
-                .iter()
-                .flat_map(|it| [(Action::Sync, *it), (Action::Enroll, *it)]),
-        ) {
-            match self
-                .perform(Step {
-                    action,
-                    node,
-                    value: 0,
-                    alteration: None,
-                })
-                .await
-            {
-                Err(Stop::Untested(reason)) => return Err(reason),
+        let requests = slots
+            .iter()
+            .flat_map(|slot| [(Action::Sync, *slot), (Action::Enroll, *slot)]);
+        for (action, node) in audit.into_iter().chain(requests) {
+            let step = Step {
+                action,
+                node,
+                value: 0,
+                alteration: None,
+            };
+            match self.perform(step).await {
+                Err(Stop::Untested(reason)) => return Err(Incomplete::Untested { reason }),
                 Err(Stop::Diverged(_)) => break,
                 _ => {}
             }

@@ -154,18 +154,13 @@ impl Trial<'_> {
         let index = sender.cluster;
         let is_repeat = sender.is_revoked;
         self.describe(format!("revoke {}", self.world.label(node)));
-        match self
-            .call(
-                "POST",
-                &format!("/agents/{}/revoke", agent.portal),
-                Value::Null,
-            )
-            .await
-        {
-            Ok(_) | Err((400..500, _)) if is_repeat => return Ok(()),
+        let path = format!("/agents/{}/revoke", agent.portal);
+        match self.call("POST", &path, Value::Null).await {
+            Ok(_) if is_repeat => return Ok(()),
             Ok(_) => {}
-            Err((400..500, reason)) => return Err(self.skip(Topic::Revocation, reason)),
-            Err((_, reason)) => return Err(Stop::Untested(reason)),
+            Err(error) if !error.is_rejection() => return Err(Stop::Untested(error.to_string())),
+            Err(_) if is_repeat => return Ok(()),
+            Err(error) => return Err(self.skip(Topic::Revocation, error.to_string())),
         }
         self.or_end(Topic::Revocation, self.oracle.revoke(&agent.model))?;
         self.world.nodes[node].is_revoked = true;
@@ -243,12 +238,12 @@ impl Trial<'_> {
         let index = self.world.in_slot(NEIGHBOUR).ok_or(Stop::Skipped)?.cluster;
         let id = self.world.clusters[index].id.portal.clone();
         // The adapter may have put both into one cluster.
-        if self
+        let is_shared = self
             .world
             .nodes
             .iter()
-            .any(|it| it.cluster == index && it.slot < NEIGHBOUR)
-        {
+            .any(|node| node.cluster == index && node.slot < NEIGHBOUR);
+        if is_shared {
             return Err(Stop::Skipped);
         }
         // A database may use the IDs again at once, in any sequence.
@@ -257,7 +252,7 @@ impl Trial<'_> {
         let operations = self
             .world
             .operations_of(index)
-            .map(|it| ("operation", it.1.id.portal.to_string()));
+            .map(|(_, operation)| ("operation", operation.id.portal.to_string()));
         for claim in agents
             .chain(operations)
             .chain([("cluster", id.to_string())])
@@ -269,8 +264,8 @@ impl Trial<'_> {
             .await
         {
             Ok(_) => self.describe("delete cluster b".to_owned()),
-            Err((400..500, reason)) => return Err(self.omit(reason)),
-            Err((_, reason)) => return Err(Stop::Untested(reason)),
+            Err(error) if error.is_rejection() => return Err(self.omit(error.to_string())),
+            Err(error) => return Err(Stop::Untested(error.to_string())),
         }
         self.or_end(Topic::Enrollment, self.session.adapter())?
             .forget_cluster(&id)

@@ -42,9 +42,9 @@ impl Trial<'_> {
             release.version
         ));
         match self.call("POST", "/releases", json!(other)).await {
-            Err((409, _)) if has_appeared => self.adopt_release(node, release).await,
-            Ok(_) | Err((409, _)) => Ok(()),
-            Err((_, reason)) => Err(self.omit(reason)),
+            Err(error) if !error.has_status(409) => Err(self.omit(error.to_string())),
+            Err(_) if has_appeared => self.adopt_release(node, release).await,
+            Ok(_) | Err(_) => Ok(()),
         }
     }
 
@@ -64,19 +64,22 @@ impl Trial<'_> {
         let version = release.version.to_string();
         // A portal must not remember a 404.
         self.is_release_missing(node, &version).await?;
-        match self.call("POST", "/releases", json!(release)).await {
-            Ok(_) | Err((409, _)) => self.describe(format!("publish release {version}")),
-            Err((_, reason)) => return Err(self.omit(reason)),
+        if let Err(error) = self.call("POST", "/releases", json!(release)).await
+            && !error.has_status(409)
+        {
+            return Err(self.omit(error.to_string()));
         }
+        self.describe(format!("publish release {version}"));
         let mut is_missing = false;
         self.allowing_lag(async |trial| {
             is_missing = trial.is_release_missing(node, &version).await?;
+            if !is_missing {
+                return Ok(Vec::new());
+            }
             let expected =
                 format!("the manifest of release {version}, which was also requested before");
-            Ok(is_missing
-                .then(|| Topic::Releases.differs(Effect::Late, expected, "HTTP 404"))
-                .into_iter()
-                .collect::<Vec<_>>())
+            let difference = Topic::Releases.differs(Effect::Late, expected, "HTTP 404");
+            Ok(vec![difference])
         })
         .await?;
         Ok(!is_missing && !self.world.nodes[node].is_revoked)

@@ -18,12 +18,12 @@ impl Trial<'_> {
         let finished = self
             .world
             .operations_of(cluster)
-            .filter(|it| it.1.is_finished());
+            .filter(|(_, operation)| operation.is_finished());
         let operations = finished
             .last()
             .into_iter()
             .chain(self.world.queue(cluster).next());
-        let operations: Vec<_> = operations.map(|it| it.0).collect();
+        let operations: Vec<_> = operations.map(|(index, _)| index).collect();
         self.read_all([node], operations).await
     }
 
@@ -84,15 +84,15 @@ impl Trial<'_> {
                     }
                     compare::stored_operation(&expected, &stored)
                 }
-                Err((404, _)) if trial.context.has_operations.get() => {
+                Err(error) if error.has_status(404) && trial.context.has_operations.get() => {
                     vec!["HTTP 404; the portal forgot it".to_owned()]
                 }
-                Err((404, _)) => {
+                Err(error) if error.has_status(404) => {
                     return Err(
                         trial.omit("the adapter's GET /operations/{id} got status 404".to_owned())
                     );
                 }
-                Err((_, reason)) => return Err(trial.skip(Topic::Storage, reason)),
+                Err(error) => return Err(trial.skip(Topic::Storage, error.to_string())),
             };
             trial.count(Topic::Storage);
             Ok(Topic::Storage.differs_in(
@@ -136,14 +136,16 @@ impl Trial<'_> {
             let stored = trial
                 .call("GET", &format!("/agents/{}", agent.portal), Value::Null)
                 .await;
-            let stored = &stored.map_err(|it| trial.skip(Topic::Reports, it.1))?["last_report"];
+            let stored = stored.map_err(|error| trial.skip(Topic::Reports, error.to_string()))?;
+            let stored = &stored["last_report"];
             let mut changes = compare::stored_report(&expected, stored);
-            let has_sent = |it: &Node| {
-                it.reports
+            let has_sent = |other: &Node| {
+                other
+                    .reports
                     .iter()
                     .rev()
                     .take(RECENT_REPORTS)
-                    .any(|it| report_difference(it, stored).is_none())
+                    .any(|report| report_difference(report, stored).is_none())
             };
             if !changes.is_empty() && trial.world.nodes.iter().any(has_sent) {
                 changes = vec!["an earlier report, or another node's".to_owned()];

@@ -14,7 +14,7 @@ use crate::model::compare::{self, Effect};
 use crate::model::oracle::Expected;
 use crate::model::topic::Topic;
 use crate::model::values::Values;
-use crate::model::world::Both;
+use crate::model::world::{Both, SignedRequest};
 use crate::session::wire;
 use crate::{Check, Finding, ensure};
 
@@ -33,7 +33,8 @@ impl Trial<'_> {
         &self,
         node: usize,
         request: &Request,
-        (number, values): (Option<u32>, &mut Values),
+        number: Option<u32>,
+        values: &mut Values,
         specific: Vec<Option<Alteration>>,
     ) -> Flow<Alteration> {
         let Some(number) = number else {
@@ -62,7 +63,8 @@ impl Trial<'_> {
     /// Signs with `keys` unless it is an enrollment. Returns `None` if the request was rejected.
     pub(super) async fn request(
         &mut self,
-        (node, keys): (usize, Keys),
+        node: usize,
+        keys: Keys,
         request: Both<Request>,
         alteration: &Alteration,
         topic: Topic,
@@ -90,17 +92,17 @@ impl Trial<'_> {
         });
 
         let session = self.session;
-        let times = Cell::new((session.now(), None));
+        // The model gets the time and the timestamp of the last attempt.
+        let sent_at = Cell::new(session.now());
+        let signed_at = Cell::new(None);
         let sign = || {
             let now = session.now();
             let mut request = altered.portal.clone();
             if let Some(id) = &id {
                 request = session.sign_as(&id.portal, keys, request, alteration.skew);
             }
-            times.set((
-                now,
-                request.timestamp.as_deref().and_then(UnixSeconds::parse),
-            ));
+            sent_at.set(now);
+            signed_at.set(request.timestamp.as_deref().and_then(UnixSeconds::parse));
             (alteration.after_signing)(&mut request);
             request
         };
@@ -118,11 +120,11 @@ impl Trial<'_> {
         } else {
             altered.model
         };
-        if let (Some(id), Some(at)) = (&id, times.get().1) {
+        if let (Some(id), Some(at)) = (&id, signed_at.get()) {
             for_model = wire::sign(self.oracle.dialect(), for_model, &id.model, keys, at);
         }
         (alteration.after_signing)(&mut for_model);
-        self.oracle.now = times.get().0;
+        self.oracle.now = sent_at.get();
         let expected = self.oracle.respond(&for_model);
         if expected.status == 426 && delivered.response.raw.status == 426 && id.is_some() {
             self.compare(topic, &expected, &delivered.response, alteration)?;
@@ -135,13 +137,18 @@ impl Trial<'_> {
         }
         let sender = &mut self.world.nodes[node];
         if id.is_some() {
-            let portal = delivered.request;
-            let model = for_model;
-            sender.accepted.push((started, Both { portal, model }));
+            sender.accepted.push(SignedRequest {
+                signed_at: started,
+                request: Both {
+                    portal: delivered.request,
+                    model: for_model,
+                },
+            });
             if sender.next_keys == Some(keys) {
                 sender.retired_keys.append(&mut sender.abandoned_keys);
                 sender.retired_keys.push(sender.keys);
-                (sender.keys, sender.next_keys) = (keys, None);
+                sender.keys = keys;
+                sender.next_keys = None;
             }
         }
         if request.portal.path == "/sync" {

@@ -66,7 +66,8 @@ impl Trial<'_> {
         let alteration = self.alteration(
             node,
             &Request::post("/sync", &report),
-            (alteration, values),
+            alteration,
+            values,
             Vec::new(),
         )?;
         let role = if leads { " as leader" } else { "" };
@@ -84,7 +85,7 @@ impl Trial<'_> {
             report["sequence"] = json!(trial.world.nodes[node].report_sequence);
             let request = Both::same(Request::post("/sync", &report));
             let Some(accepted) = trial
-                .request((node, keys), request, &alteration, Topic::Reports)
+                .request(node, keys, request, &alteration, Topic::Reports)
                 .await?
             else {
                 return Ok(Vec::new());
@@ -95,12 +96,12 @@ impl Trial<'_> {
             if leads {
                 trial.world.clusters[cluster].leader = Some(node);
             }
-            let mut found = trial.compare_document((node, keys), applied, &accepted);
-            found.extend(trial.compare_offer((node, keys), &accepted)?);
+            let mut found = trial.compare_document(node, keys, applied, &accepted);
+            found.extend(trial.compare_offer(node, keys, &accepted)?);
             if trial.world.nodes[node].next_keys.is_some() {
                 // The public description does not say which pair applies during a rotation.
-                let is_other_key = |it: &&mut Difference| {
-                    it.topic == Topic::Sealed
+                let is_other_key = |difference: &&mut Difference| {
+                    difference.topic == Topic::Sealed
                         && compare::secret_in_clear(&accepted.response.json).is_none()
                 };
                 found
@@ -116,7 +117,8 @@ impl Trial<'_> {
     /// `applied` is the generation in the report.
     fn compare_document(
         &mut self,
-        (node, keys): (usize, Keys),
+        node: usize,
+        keys: Keys,
         applied: u64,
         accepted: &Accepted,
     ) -> Vec<Difference> {
@@ -124,7 +126,7 @@ impl Trial<'_> {
         let cluster = self.world.nodes[node].cluster;
         let seen = self.world.nodes[node].generation;
         let documents = &self.world.clusters[cluster].documents;
-        let Some(&(current, _)) = documents.last() else {
+        let Some(current) = documents.last().map(|document| document.generation) else {
             // The portal may have a document of its own.
             let own = (!received.is_null()).then(|| compare::document(keys, None, None, received));
             return own.unwrap_or_default();
@@ -133,20 +135,20 @@ impl Trial<'_> {
             Topic::Documents.differs(effect, format!("generation {current}"), received)
         };
         if received.is_null() {
-            return (applied != current)
-                .then(|| differs(Effect::Late, "no document".to_owned()))
-                .into_iter()
-                .collect::<Vec<_>>();
+            if applied == current {
+                return Vec::new();
+            }
+            return vec![differs(Effect::Late, "no document".to_owned())];
         }
         let generation = received["generation"].as_u64().unwrap_or(current);
-        let position = documents.iter().rposition(|it| it.0 == generation);
+        let position = documents.iter().rposition(|it| it.generation == generation);
         let mut latest = accepted.expected["desired"].clone();
         keys.unseal(&mut latest);
         latest["generation"] = json!(current);
         let expected = if generation == current {
             Some(&latest)
         } else {
-            position.map(|it| &documents[it].1)
+            position.map(|it| &documents[it].body)
         };
         let earlier = position.and_then(|it| documents.get(it.checked_sub(1)?));
         let mut found = Vec::new();
@@ -164,7 +166,7 @@ impl Trial<'_> {
         if expected.is_some() {
             found.extend(compare::document(
                 keys,
-                earlier.map(|it| &it.1),
+                earlier.map(|document| &document.body),
                 expected,
                 received,
             ));
@@ -177,7 +179,8 @@ impl Trial<'_> {
 
     fn compare_offer(
         &mut self,
-        (node, keys): (usize, Keys),
+        node: usize,
+        keys: Keys,
         accepted: &Accepted,
     ) -> Flow<Vec<Difference>> {
         let cluster = self.world.nodes[node].cluster;
@@ -189,31 +192,29 @@ impl Trial<'_> {
         if self.world.clusters[cluster].is_queue_undefined {
             // The portal may wait, or drop the revoked node's operations. It may not give them to another node.
             let slot = |node: usize| self.world.nodes[node].slot;
-            let foreign = offered.filter(|it| {
-                self.world.operations[*it]
+            let foreign = offered.filter(|index| {
+                self.world.operations[*index]
                     .target
-                    .is_some_and(|it| slot(it) != slot(node))
+                    .is_some_and(|target| slot(target) != slot(node))
             });
-            return Ok(foreign
-                .map(|it| {
-                    let received = format!(
-                        "{}, which is for another node",
-                        self.world.operation_label(it)
-                    );
-                    Topic::Operations.differs(
-                        Effect::Diverged,
-                        "no operation with another target",
-                        received,
-                    )
-                })
-                .into_iter()
-                .collect::<Vec<_>>());
+            let Some(foreign) = foreign else {
+                return Ok(Vec::new());
+            };
+            let received = format!(
+                "{}, which is for another node",
+                self.world.operation_label(foreign)
+            );
+            return Ok(vec![Topic::Operations.differs(
+                Effect::Diverged,
+                "no operation with another target",
+                received,
+            )]);
         }
         let running = self
             .world
             .queue(cluster)
             .find(|(_, it)| it.is_offered)
-            .map(|it| it.0);
+            .map(|(index, _)| index);
         let waiting = self.world.queue(cluster).count();
         if running.is_some() && waiting > 1 {
             self.count(Topic::Serial);
@@ -242,7 +243,8 @@ impl Trial<'_> {
             }
             (Some(offered), _) if due == Some(offered) => {
                 let operation = &mut self.world.operations[offered];
-                (operation.is_offered, operation.target) = (true, Some(node));
+                operation.is_offered = true;
+                operation.target = Some(node);
                 self.count(Topic::Consent);
                 Ok(compare::offer(keys, model_offer, offer))
             }
@@ -273,7 +275,7 @@ impl Trial<'_> {
                     .world
                     .queue(cluster)
                     .next()
-                    .is_some_and(|it| it.0 == offered);
+                    .is_some_and(|(index, _)| index == offered);
                 let cause = if is_next {
                     "which is for another node"
                 } else {
