@@ -1,10 +1,10 @@
-//! Keeps the alert rules, the samples for their test and the manual's tables equal to the lists of conditions.
+//! Keeps the alert rules, the samples for their test and the manual's tables and examples equal to the lists of conditions.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::path::Path;
 
-use super::{Alert, Kind, add_gauges, node, settle, site};
+use super::{Alert, Condition, Kind, add_gauges, node, settle, site};
 use crate::textfile::Textfile;
 
 /// Each agent's name, the gauge of its conditions, and their kinds.
@@ -105,6 +105,15 @@ fn exported(gauge: &'static str, present: &[&Kind], kinds: &[&Kind]) -> BTreeSet
             conditions.push(kind.with(kind.code));
         }
     }
+    series(gauge, conditions, kinds)
+}
+
+/// The series that the agent exports for these conditions, without their values.
+fn series(
+    gauge: &'static str,
+    mut conditions: Vec<Condition>,
+    kinds: &[&Kind],
+) -> BTreeSet<String> {
     settle(&mut conditions, kinds);
     let mut file = Textfile::default();
     add_gauges(&mut file, gauge, "total", &conditions);
@@ -160,6 +169,76 @@ fn table(kinds: &[&Kind]) -> String {
     text
 }
 
+/// The heading of the manual's section that begins with this kind.
+fn heading(kind: &Kind) -> Option<&'static str> {
+    let headings = [
+        (&node::NOT_RUNNING, "Processes"),
+        (&node::DISK_FULL, "Disk and files"),
+        (&node::RECOVERY_INCOMPLETE, "Restores"),
+        (&node::K3S_DOWN, "k3s and the portal"),
+        (&node::NO_RELEASE_KEYS, "Updates and desired state"),
+        (&node::CLUSTER_UPKEEP_FAILED, "Cluster maintenance"),
+        (&node::SERVER_ID_UNVERIFIED, "Other problems"),
+        (&site::NOT_RUNNING, "Runs and daemons"),
+        (&site::CHANGE_NOT_APPLIED, "Changes and other work"),
+    ];
+    // Both agents have a `not_running`, so the code alone is ambiguous.
+    headings
+        .into_iter()
+        .find(|(first, _)| first.code == kind.code && first.meaning == kind.meaning)
+        .map(|(_, heading)| heading)
+}
+
+/// A typical subject, for the manual's example of a kind that has subjects.
+fn example_subject(agent: &str, kind: &Kind) -> &'static str {
+    match (agent, kind.code) {
+        ("pbx-agent", "unit_restarting") => "k3s.service",
+        ("pbx-agent", "addon_failed" | "addon_pending") => "database",
+        ("pbx-agent", "duty_failing") => "lease",
+        (_, "service_down" | "service_restarting") => "nginx",
+        (_, "change_not_applied" | "not_applied_yet") => "dnsmasq",
+        (_, "certificate_expired") => "/etc/ssl/certs/example.com.crt",
+        (_, "volume_failed") => "7",
+        (_, "duty_failing") => "mailboxes",
+        (_, code) => panic!("add an example subject for `{code}` of {agent}"),
+    }
+}
+
+/// A PromQL query for the hosts that have this kind of condition: the series that the agent exports for it.
+fn example_query(agent: &str, gauge: &'static str, kind: &Kind, kinds: &[&Kind]) -> String {
+    let code = kind.code;
+    if let Alert::Silence(name) = kind.alert {
+        return format!("ALERTS{{alertname=\"{name}\"}}  # {code}: the agent writes no metrics\n");
+    }
+    let condition = if kind.has_subjects {
+        kind.about(example_subject(agent, kind), code)
+    } else {
+        kind.with(code)
+    };
+    let exported = series(gauge, vec![condition], kinds);
+    assert_eq!(exported.len(), 1, "`{code}` must export one series");
+    exported.into_iter().map(|line| line + "\n").collect()
+}
+
+/// The manual's sections, each with a table of related kinds and a query for each kind.
+fn manual(agent: &str, gauge: &'static str, kinds: &[&Kind]) -> String {
+    let sections: Vec<String> = kinds
+        .chunk_by(|_, next| heading(next).is_none())
+        .map(|section| {
+            let title = heading(section[0]).expect("an agent's first kind has a heading");
+            let queries: String = section
+                .iter()
+                .map(|kind| example_query(agent, gauge, kind, kinds))
+                .collect();
+            format!(
+                "### {title}\n\n{}\n```promql\n{queries}```\n",
+                table(section)
+            )
+        })
+        .collect();
+    sections.join("\n")
+}
+
 /// Compares or replaces the text between two marker lines.
 #[expect(clippy::disallowed_methods, reason = "a test cannot take options")]
 fn assert_current(file: &str, start: &str, end: &str, expected: &str) {
@@ -199,6 +278,11 @@ fn alerts_and_manual_are_current() {
         );
         let start = format!("<!-- Generated from the conditions of {agent}. -->\n\n");
         let end = "\n<!-- End of the generated table. -->";
-        assert_current("docs/conditions.md", &start, end, &table(kinds));
+        assert_current(
+            "docs/conditions.md",
+            &start,
+            end,
+            &manual(agent, gauge, kinds),
+        );
     }
 }

@@ -63,7 +63,7 @@ pub(crate) const FROZEN: Kind = Kind {
     code: "frozen",
     severity: Severity::Critical,
     alert: Alert::Silence("PbxAgentDown"),
-    meaning: "The agent's heartbeat is overdue",
+    meaning: "The agent's process exists, but its main loop has stopped",
     remedy: "See `systemctl status pbx-agent`",
     stops_observing: true,
     ..Kind::DEFAULT
@@ -73,7 +73,7 @@ pub(crate) const IDLE: Kind = Kind {
     code: "idle",
     severity: Severity::Critical,
     alert: Alert::After("PbxAgentIdle", 5),
-    meaning: "The agent sends nothing until you act",
+    meaning: "The agent has stopped contacting the portal until you act",
     remedy: "Correct the cause in `idle_reason`, and restart the agent",
     stops_observing: true,
     is_problem: false,
@@ -103,7 +103,7 @@ pub(crate) const OPERATION_RUNNING: Kind = Kind {
     code: "operation_running",
     severity: Severity::Info,
     meaning: "An operation is running",
-    remedy: "Wait for its end",
+    remedy: "Wait until the operation ends",
     is_problem: false,
     ..Kind::DEFAULT
 };
@@ -119,7 +119,7 @@ pub(crate) const DISK_FULL: Kind = Kind {
 pub(crate) const INVALID_CONFIG: Kind = Kind {
     code: "invalid_config",
     alert: Alert::After("PbxAgentProblems", 15),
-    meaning: "The agent could not start again with `config.yaml` or its `ca_file`",
+    meaning: "`config.yaml` or its `ca_file` is invalid, so the agent's next start would fail",
     remedy: "Correct the file, and run `pbx-agent check`",
     ..Kind::DEFAULT
 };
@@ -135,7 +135,7 @@ pub(crate) const STATE_DAMAGED: Kind = Kind {
 pub(crate) const STATE_UNWRITABLE: Kind = Kind {
     code: "state_unwritable",
     alert: Alert::After("PbxAgentProblems", 15),
-    meaning: "The agent cannot save its state, and starts nothing new",
+    meaning: "The agent cannot save its state, so it starts no new work",
     remedy: "Make `/var/lib/pbx-agent` writable",
     ..Kind::DEFAULT
 };
@@ -143,7 +143,7 @@ pub(crate) const STATE_UNWRITABLE: Kind = Kind {
 pub(crate) const RECOVERY_INCOMPLETE: Kind = Kind {
     code: "recovery_incomplete",
     alert: Alert::After("PbxAgentProblems", 15),
-    meaning: "A failed restore or rejoin has left work to do",
+    meaning: "A restore or rejoin failed, and was not completely undone or cleaned up",
     remedy: "Follow the message",
     ..Kind::DEFAULT
 };
@@ -151,7 +151,7 @@ pub(crate) const RECOVERY_INCOMPLETE: Kind = Kind {
 pub(crate) const RESTORE_CLEANUP_INCOMPLETE: Kind = Kind {
     code: "restore_cleanup_incomplete",
     alert: Alert::After("PbxAgentProblems", 15),
-    meaning: "A restore has brought back issued access or stale Nodes that are not deleted yet",
+    meaning: "A restore brought back old access credentials or Node objects, and the agent has not deleted them yet",
     remedy: "Remove the obstacle in the message, such as a webhook without a backend; the agent tries again in each cycle",
     ..Kind::DEFAULT
 };
@@ -160,8 +160,8 @@ pub(crate) const CLUSTER_REPLACED: Kind = Kind {
     code: "cluster_replaced",
     severity: Severity::Critical,
     alert: Alert::After("PbxAgentClusterReplaced", 5),
-    meaning: "k3s serves a cluster that a restore on another server has replaced",
-    remedy: "Send `server.rejoin` to the servers of the copy that you give up",
+    meaning: "Another server restored a snapshot, but this server still runs the old cluster",
+    remedy: "Choose which of the two clusters to keep, and send `server.rejoin` to the servers of the other cluster",
     ..Kind::DEFAULT
 };
 
@@ -169,15 +169,15 @@ pub(crate) const FENCED_WITH_PODS: Kind = Kind {
     code: "fenced_with_pods",
     severity: Severity::Critical,
     alert: Alert::After("PbxAgentClusterReplaced", 5),
-    meaning: "Pods still run on a fenced server, and the restored cluster may run them too",
-    remedy: "End them, for example with a reboot",
+    meaning: "Pods still run on this fenced server, and the restored cluster may run the same pods",
+    remedy: "Stop the pods, for example with a reboot",
     ..Kind::DEFAULT
 };
 
 pub(crate) const FENCED: Kind = Kind {
     code: "fenced",
     alert: Alert::After("PbxAgentProblems", 15),
-    meaning: "k3s cannot start, because a restore on another server has replaced its cluster",
+    meaning: "The agent keeps k3s from starting, because another server restored a snapshot",
     remedy: "Send `server.rejoin`",
     ..Kind::DEFAULT
 };
@@ -201,8 +201,8 @@ pub(crate) const K3S_NOT_ENABLED: Kind = Kind {
 pub(crate) const REQUEST_FAILED: Kind = Kind {
     code: "request_failed",
     alert: Alert::After("PbxAgentNotReady", 15),
-    meaning: "The latest request to the portal, or step of the enrollment, failed",
-    remedy: "Correct a failed update if there is one, or else check the portal and the network path to it",
+    meaning: "The latest request to the portal failed, or a step of the enrollment failed",
+    remedy: "If a self-update has failed, correct that first. Otherwise check the portal and the network path to it",
     ..Kind::DEFAULT
 };
 
@@ -217,7 +217,7 @@ pub(crate) const ENROLLING: Kind = Kind {
 pub(crate) const NOT_SYNCED: Kind = Kind {
     code: "not_synced",
     alert: Alert::After("PbxAgentNotReady", 15),
-    meaning: "The latest sync did not succeed, or there has been none since the start",
+    meaning: "The latest sync failed, or the agent has not synced since it started",
     remedy: "See `journalctl -u pbx-agent`",
     is_problem: false,
     ..Kind::DEFAULT
@@ -235,7 +235,7 @@ pub(crate) const NO_RELEASE_KEYS: Kind = Kind {
 pub(crate) const UPDATE_FAILED: Kind = Kind {
     code: "update_failed",
     alert: Alert::After("PbxAgentUpdateFailed", 15),
-    meaning: "The required self-update fails or was rolled back",
+    meaning: "The agent could not update itself to the required version, or the update was rolled back",
     remedy: "Correct the cause, or publish another release",
     ..Kind::DEFAULT
 };
@@ -243,7 +243,7 @@ pub(crate) const UPDATE_FAILED: Kind = Kind {
 pub(crate) const DOCUMENT_REJECTED: Kind = Kind {
     code: "document_rejected",
     alert: Alert::After("PbxAgentDocumentNotApplied", 30),
-    meaning: "The desired state or its release was rejected",
+    meaning: "The agent rejected the desired state or its release",
     remedy: "Correct the document or the release at the portal",
     is_problem: false,
     ..Kind::DEFAULT
@@ -280,7 +280,7 @@ pub(crate) const ADDON_PENDING: Kind = Kind {
 pub(crate) const CLUSTER_UPKEEP_FAILED: Kind = Kind {
     code: "cluster_upkeep_failed",
     alert: Alert::After("PbxAgentProblems", 45),
-    meaning: "The leader keeps failing to update the `edit` role or to retry Helm jobs",
+    meaning: "The leader keeps failing to update the Kubernetes role for `edit` access, or to retry Helm jobs",
     remedy: "See `journalctl -u pbx-agent`",
     ..Kind::DEFAULT
 };
@@ -304,7 +304,7 @@ pub(crate) const TOKEN_OUTDATED: Kind = Kind {
 pub(crate) const RESTART_WAITING: Kind = Kind {
     code: "restart_waiting",
     alert: Alert::After("PbxAgentProblems", 45),
-    meaning: "A pending restart of k3s did not happen in an open maintenance window",
+    meaning: "k3s needs a restart and the maintenance window is open, but the agent had to postpone the restart",
     remedy: "Follow the message",
     ..Kind::DEFAULT
 };
@@ -328,7 +328,7 @@ pub(crate) const ENCRYPTION_KEY_UNSTORED: Kind = Kind {
 pub(crate) const SNAPSHOTS_OVERDUE: Kind = Kind {
     code: "snapshots_overdue",
     alert: Alert::After("PbxAgentProblems", 45),
-    meaning: "k3s took no scheduled snapshot for over an hour, day, week or two months, whichever its schedule fits in",
+    meaning: "k3s has missed its scheduled snapshots",
     remedy: "See `journalctl -u k3s`",
     ..Kind::DEFAULT
 };
@@ -344,7 +344,7 @@ pub(crate) const SNAPSHOTS_NOT_UPLOADED: Kind = Kind {
 pub(crate) const SERVER_ID_UNVERIFIED: Kind = Kind {
     code: "server_id_unverified",
     alert: Alert::After("PbxAgentProblems", 45),
-    meaning: "The metadata service is down, so a cloned disk would go unnoticed",
+    meaning: "The cloud's metadata service is down, so the agent cannot detect that its disk was cloned to another server",
     remedy: "Check `metadata_url`, or set `server_id`",
     ..Kind::DEFAULT
 };
@@ -352,7 +352,7 @@ pub(crate) const SERVER_ID_UNVERIFIED: Kind = Kind {
 pub(crate) const HOUSEKEEPING_FAILED: Kind = Kind {
     code: "housekeeping_failed",
     alert: Alert::After("PbxAgentProblems", 45),
-    meaning: "The agent cannot clean up after an operation, or save what the next one needs",
+    meaning: "The agent cannot clean up after an operation, or cannot save data that a later operation needs",
     remedy: "Follow the message",
     ..Kind::DEFAULT
 };
@@ -361,7 +361,7 @@ pub(crate) const DUTY_FAILING: Kind = Kind {
     code: "duty_failing",
     has_subjects: true,
     alert: Alert::After("PbxAgentProblems", 15),
-    meaning: "A recurring duty, such as renewing the leader's Lease, keeps failing or hangs",
+    meaning: "Recurring work, such as renewing the leader's Lease, keeps failing or hangs",
     remedy: "Correct the cause of its last error",
     ..Kind::DEFAULT
 };
@@ -369,7 +369,7 @@ pub(crate) const DUTY_FAILING: Kind = Kind {
 pub(crate) const OTHER_PROBLEM: Kind = Kind {
     code: "other_problem",
     alert: Alert::After("PbxAgentProblems", 45),
-    meaning: "The sync report has another problem, such as an overdue task",
+    meaning: "The agent reports a problem that has no code of its own, such as an overdue task",
     remedy: "See `journalctl -u pbx-agent`",
     ..Kind::DEFAULT
 };
@@ -385,7 +385,7 @@ pub(crate) const START_PROBLEM: Kind = Kind {
 pub(crate) const IMAGE_UNIDENTIFIED: Kind = Kind {
     code: "image_unidentified",
     severity: Severity::Info,
-    meaning: "The booted image is unknown, which matters only for image upgrades",
+    meaning: "The agent cannot identify the booted operating system image. Only image upgrades need that.",
     remedy: "Boot a unified kernel image with systemd-boot",
     ..Kind::DEFAULT
 };
@@ -394,6 +394,6 @@ pub(crate) const EVENTS_UNDELIVERABLE: Kind = Kind {
     code: "events_undeliverable",
     severity: Severity::Info,
     meaning: "The portal rejected events of an operation",
-    remedy: "None; they are kept for 30 days",
+    remedy: "None; the agent keeps the events for 30 days",
     ..Kind::DEFAULT
 };

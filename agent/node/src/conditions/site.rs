@@ -22,7 +22,7 @@ pub(crate) const NOT_RUNNING: Kind = Kind {
     code: "not_running",
     severity: Severity::Critical,
     alert: Alert::Silence("OpensourceAgentDown"),
-    meaning: "No run has finished recently",
+    meaning: "No run of the agent has finished recently",
     remedy: "See `systemctl status opensource-agent.timer opensource-agent.service`",
     stops_observing: true,
     ..Kind::DEFAULT
@@ -31,7 +31,7 @@ pub(crate) const NOT_RUNNING: Kind = Kind {
 pub(crate) const CHECK_IN_FAILED: Kind = Kind {
     code: "check_in_failed",
     alert: Alert::After("OpensourceAgentCheckInFails", 15),
-    meaning: "The last run failed",
+    meaning: "The agent's last run failed",
     remedy: "Check the settings, the Manager and the network path to it",
     ..Kind::DEFAULT
 };
@@ -79,7 +79,7 @@ pub(crate) const CHANGE_NOT_APPLIED: Kind = Kind {
     has_subjects: true,
     alert: Alert::After("OpensourceAgentChangeNotApplied", 15),
     meaning: "A daemon runs, but all or part of its configuration was not applied",
-    remedy: "Remove the cause that the message names, unless it has passed. The agent tries again by itself, and `opensource-agent retry` does so at once",
+    remedy: "Remove the cause that the message names. The agent retries by itself; to retry at once, run `opensource-agent retry`",
     ..Kind::DEFAULT
 };
 
@@ -123,14 +123,14 @@ pub(crate) const DAEMONS_UNKNOWN: Kind = Kind {
     code: "daemons_unknown",
     severity: Severity::Info,
     meaning: "`status` cannot query systemd",
-    remedy: "Run it as root, on a host with D-Bus",
+    remedy: "Run `status` as root, on a host with D-Bus",
     ..Kind::DEFAULT
 };
 
 pub(crate) const NOTICE: Kind = Kind {
     code: "notice",
     severity: Severity::Info,
-    meaning: "One of the `warnings` of `status`",
+    meaning: "`status` shows a warning, such as a secret in `/etc/environment`",
     remedy: "None",
     is_problem: false,
     ..Kind::DEFAULT
