@@ -8,10 +8,11 @@ import os
 import re
 import shlex
 import signal
+import socket
 import subprocess
 import sys
 import time
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 import pytest
@@ -136,3 +137,40 @@ def test_status(shell, run, tmp_path, agent, arguments, protocol):
         while not matches(shown, printed := run([f"{agent} --root $PWD/agents/one-1.* status"])[0], has_exact_numbers=False):
             assert process.poll() is None, printed + (tmp_path / "fleet.log").read_text()
             time.sleep(1)
+
+
+def free_address():
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        return f"127.0.0.1:{listener.getsockname()[1]}"
+
+
+def test_try_the_agent(shell, run, tmp_path):
+    """Each command that keeps running has a shell of its own. A `text` block is the next part of the agent's log."""
+    lab = free_address()
+    ports = f"export MOCK_PORTAL_LISTEN=127.0.0.1:0 MOCK_PORTAL_LAB={lab} MOCK_PORTAL_LAB_URL=http://{lab}/_lab/v1\n"
+    terminals = {"mock-portal serve": "portal.log", "mock-portal node node1": "node.log", "pbx-agent --root node1 run": "agent.log"}
+
+    def wait_for(shown, log):
+        deadline = time.monotonic() + 300
+        while not matches(f"{shown}…", printed := (tmp_path / log).read_text(), has_exact_numbers=False):
+            assert time.monotonic() < deadline, f"the page shows:\n{shown}\n{log} has:\n{printed}"
+            time.sleep(0.5)
+
+    page = (CHECKOUT / "docs/try-the-agent.md").read_text()
+    agent_log = ""
+    with ExitStack() as running:
+        for language, block in re.findall(r"^```(console|text)\n(.*?)^```$", page, re.MULTILINE | re.DOTALL):
+            if language == "text":
+                agent_log += f"…{block}"
+                wait_for(agent_log, "agent.log")
+                continue
+            for command, shown in steps(block):
+                if command in terminals:
+                    running.enter_context(shell(ports + command, terminals[command]))
+                    wait_for(shown, terminals[command])
+                else:
+                    [printed] = run([command], ports)
+                    assert matches(shown, printed, has_exact_numbers=False), f"the page is stale for `{command}`:\n{printed}"
+    assert "succeeded" in agent_log
+    for log in terminals.values():
+        assert "panicked at" not in (tmp_path / log).read_text()

@@ -98,7 +98,7 @@ pub(super) fn run(options: NodeOptions) -> Result<(), Failure> {
             failure = failure => return Err(failure.unwrap_or_else(anyhow::Error::from)),
         }
         print_bytes(
-            b"\nThe stand-ins have stopped. Run the same command to continue with this node.\n",
+            b"\nThe stand-ins have stopped. Stop the agent too, or run this command again to continue.\n",
         )
     })?;
     // The other thread may still use the runtime.
@@ -193,7 +193,9 @@ impl Node {
         // The portal may have changed during the wait, or be back with its data.
         self.connection = self.portal.connection()?;
         let is_known = self.portal.registration(&self.record)? == Registration::Enrolled;
-        if !(is_known && self.directory.has_agent_state()) {
+        if is_known && self.directory.has_agent_state() {
+            self.directory.update_connection(&self.connection)?;
+        } else {
             self.record.name = self
                 .portal
                 .free_name(&self.directory.base_name(), &self.record)?;

@@ -248,7 +248,7 @@ impl Directory {
     fn write_config_with(&self, other_lines: &str, connection: &Connection) -> anyhow::Result<()> {
         let mut text = config_line("portal", &connection.agents_url);
         if let Some(pem) = &connection.ca_pem {
-            self.write(CA, 0o644, pem)?;
+            self.write(CA, 0o600, pem)?;
             text += &config_line("ca_file", &format!("/{CA}"));
         }
         self.write(AGENT_CONFIG, 0o600, &(text + other_lines))

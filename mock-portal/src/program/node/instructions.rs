@@ -92,8 +92,8 @@ Then try these in a further one. The agent syncs about every 30 s, so each can t
   # Take the portal down for 40 s. The agent retries until it is back.
   {portal} fault add outage refuse --lasts 40s{lab}
 
-Two warnings are expected. The node has no boot image, and an agent that was built without
-release keys rejects the desired state. Syncs and snapshots need neither.
+Expect the agent to report that it has no boot image and no release key, and that it therefore
+cannot identify its image and rejects the portal's document. Syncs and snapshots need neither.
 
 Serving the stand-ins until Ctrl-C.
 "
