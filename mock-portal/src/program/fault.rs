@@ -71,8 +71,8 @@ fn rule_json(options: &AddFault) -> anyhow::Result<Value> {
         .or_else(|_| parse(&quote_values(&options.fault), &quote_values(&when)))
         .map(|injection| injection.written)
         .map_err(|errors| {
-            // A syntax error has no key, and describes the assembled text.
-            if errors.iter().all(|error| error.key.is_empty()) {
+            // A syntax error describes the assembled text. The released error type marks it only by its message.
+            if errors.iter().any(|error| error.what.starts_with("not TOML")) {
                 return anyhow!("expected KEY=VALUE in the fault and in --when, with commas between several; {FORMS}");
             }
             let messages: Vec<String> = errors.iter().map(ToString::to_string).collect();

@@ -103,6 +103,7 @@ fn command_line_errors_show_a_form_that_works() {
         ),
         ("refuse --when share=30%", "reset=before"),
         ("slow=1s", "slow.bytes=100,slow.every=1s"),
+        ("close=50%", "close.share=50%"),
         ("hang", "hang=before"),
         ("error=504", "504"),
         ("delay=100ms..300ms", "delay.uniform=[100ms,300ms]"),

@@ -237,6 +237,11 @@ impl FromToml for Rate {
     fn read(node: &Node<'_>, reader: &mut Reader) -> Option<Self> {
         match number(node) {
             Some(rate) if rate > 0.0 => Some(Rate(rate)),
+            None if node.value.is_str() => {
+                let suggestion = Suggestion::Write("it like 100, for 100 per second".to_owned());
+                reader.report(node, "expected a number, found a string", Some(suggestion));
+                None
+            }
             _ => {
                 reader.report_type_error(node, "a number of events per second above 0");
                 None

@@ -236,6 +236,23 @@ impl Walk<'_> {
                 let example = self.like(&format!("fault = {{ {} = \"{amount}ms\" }}", field.key));
                 self.advise(node, "has a number without a unit", example);
             }
+            ("reset" | "close" | "hang", DeValue::String(text), _) if text.ends_with('%') => {
+                let key = field.key;
+                let cut = self
+                    .notation
+                    .show(&format!("fault = {{ {key} = {{ share = \"50%\" }} }}"));
+                let some = self.notation.show(&format!(
+                    "fault = {{ {key} = \"before\" }}, when = {{ probability = \"50%\" }}"
+                ));
+                let remedy = format!(
+                    "{cut} to cut each response in half, or {some} for half of the requests"
+                );
+                self.advise(
+                    node,
+                    "has an ambiguous percentage",
+                    Suggestion::Write(remedy),
+                );
+            }
             ("delay" | "boot_delay", value, _) if is_malformed_range(value, schema) => {
                 let range = r#"{ uniform = ["100ms", "300ms"] }"#;
                 let example = self.like(&format!("fault = {{ {} = {range} }}", field.key));

@@ -120,7 +120,7 @@ fn near_misses_get_the_right_spelling() {
             "did you mean `revoked`?",
         ),
         (
-            "after.outcome = '5XX', never = 'sync'",
+            "after.outcome = '5xxx', never = 'sync'",
             "did you mean `5xx`?",
         ),
         (

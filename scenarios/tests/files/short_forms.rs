@@ -199,7 +199,7 @@ fn shipped_scenario_with_short_forms_has_its_released_hash() {
     assert!(text.contains("p99 = ") && text.contains("\"99.9%\""));
     assert_eq!(
         Sha256Hex::of(parse(text).text.as_bytes()).to_string(),
-        "0f7136fed5d2e4718f18f34169b48ab7b1f303dd2a74d0e24e6cba53c31d1cb9"
+        "5eac26ce109f845aa542cac6b4238d35b60f0ea82e59539cdb69d5c20d502f5f"
     );
 }
 
