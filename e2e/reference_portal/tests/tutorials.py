@@ -148,7 +148,11 @@ def test_try_the_agent(shell, run, tmp_path):
     """Each command that keeps running has a shell of its own. A `text` block is the next part of the agent's log."""
     lab = free_address()
     ports = f"export MOCK_PORTAL_LISTEN=127.0.0.1:0 MOCK_PORTAL_LAB={lab} MOCK_PORTAL_LAB_URL=http://{lab}/_lab/v1\n"
-    terminals = {"mock-portal serve": "portal.log", "mock-portal node node1": "node.log", "pbx-agent --root node1 run": "agent.log"}
+    terminals = {
+        "mock-portal serve": "portal.log",
+        "mock-portal node node1": "node.log",
+        "pbx-agent --root node1 run": "agent.log",
+    }
 
     def wait_for(shown, log):
         deadline = time.monotonic() + 300
