@@ -26,9 +26,9 @@ pub(super) fn read(body: &[u8]) -> Result<ClockInput, ControlApiError> {
                 "`offset` is another name for `offset_ms`; keep only one of the two",
             ));
         }
-        (Some(offset), None) => offset,
+        (Some(offset), None) if offset.is_string() => offset,
         (None, Some(offset)) if offset.is_string() => offset.clone(),
-        (None, _) => return parse::body(body, &FIELDS),
+        (Some(_), None) | (None, _) => return parse::body(body, &FIELDS),
     };
     let offset_ms = duration.as_str().and_then(milliseconds);
     let offset_ms = offset_ms.ok_or_else(|| {
