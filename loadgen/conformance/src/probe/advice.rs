@@ -268,7 +268,7 @@ impl Advice {
         for (sent, wanted) in &self.respelled {
             match canonical(sent) {
                 Some(path) => {
-                    lines.set(&format!("fields.{name}"), &path, &json!(wanted).to_string())
+                    lines.set(&format!("fields.{name}"), &path, &json!(wanted).to_string());
                 }
                 None => lines.comment(format!(
                     "The portal spells {sent} as {wanted}; correct it in the dialect."

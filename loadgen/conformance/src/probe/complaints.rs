@@ -23,7 +23,11 @@ const LOCATION_KEYS: &str = "loc instancepath datapath pointer path field fieldn
 
 /// The normalized keys that hold errors, and are not the names of fields.
 const CONTAINER_KEYS: &str = "detail details error errors fielderrors formerrors nonfielderrors message messages issues \
-                              invalidparams violations validation validationerrors fields extensions";
+                              invalidparams violations validation validationerrors fields extensions \
+                              reasons causes hints";
+
+/// The containers in which a key with a single message is a field. In others, it can be `hint` or `status`.
+const FIELD_MAP_KEYS: &str = "errors fielderrors fields validationerrors";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Problem {
@@ -148,7 +152,7 @@ pub(super) fn read(body: &[u8]) -> Vec<Complaint> {
 struct Context {
     /// The keys that lead to it, without those of containers.
     keys: Vec<String>,
-    is_in_container: bool,
+    is_in_field_map: bool,
     is_item: bool,
 }
 
@@ -176,7 +180,7 @@ impl Reader {
             Value::String(text) => {
                 // Elsewhere, a key such as `hint` or `status` is not a field of the request.
                 let is_field =
-                    !context.keys.is_empty() && (context.is_item || context.is_in_container);
+                    !context.keys.is_empty() && (context.is_item || context.is_in_field_map);
                 let location = is_field.then(|| Location::parse(&context.keys.join(".")));
                 let is_own_text = context
                     .keys
@@ -210,7 +214,7 @@ impl Reader {
                             ..context.clone()
                         };
                         if is_one_of(CONTAINER_KEYS, key) {
-                            inner.is_in_container = true;
+                            inner.is_in_field_map = is_one_of(FIELD_MAP_KEYS, key);
                         } else {
                             inner.keys.push(key.clone());
                         }

@@ -195,6 +195,8 @@ fn reports_nothing_without_the_name_of_a_field() {
         json!({"code": "missing_signature", "hint": "a signature is required", "status": "missing"}),
         json!({"error": {"code": "missing_field", "type": "required", "message": "a required field is missing"}}),
         json!({"errors": [{"code": "missing_field", "message": "authentication is required"}]}),
+        json!({"error": {"name": "MissingFieldError", "hint": "a tenant is required"}}),
+        json!({"reasons": ["a signature is required"]}),
         json!({"name": "ValidationError", "message": "something is missing"}),
         json!({"path": "/agent/v1/enroll", "message": "Required request body is missing"}),
         json!({"message": "body must NOT have additional properties"}),
