@@ -1,8 +1,10 @@
 """`loadgen run --client go` behind real nginx and Traefik, beside a program that uses Go's default client."""
 
+import base64
 import json
 import os
 import subprocess
+import zlib
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -79,9 +81,21 @@ def connections(requests):
     return len({it.connection for it in requests})
 
 
+def samples_in(histogram):
+    """Adds up a compressed HdrHistogram. Its counters are ZigZag varints, and a negative one stands for a run of zeros."""
+    total = number = shift = 0
+    for byte in zlib.decompress(base64.b64decode(histogram)[8:])[40:]:
+        number |= (byte & 0x7F) << shift
+        shift += 7
+        if byte < 0x80:
+            total += number // 2 if number % 2 == 0 else 0
+            number = shift = 0
+    return total
+
+
 def handshakes(run):
-    counted = run.result["figures"]["connections"]
-    return counted["full"], counted["resumed"]
+    histograms = run.result["samples"]["connections"]
+    return samples_in(histograms["tls_full"]), samples_in(histograms["tls_resumed"])
 
 
 def incidents(run):
