@@ -107,6 +107,10 @@ impl Peer {
         self.0.read_exact(&mut head).await.ok()?;
         let mut payload = vec![0; u32::from_be_bytes([0, head[0], head[1], head[2]]) as usize];
         self.0.read_exact(&mut payload).await.ok()?;
+        // The client's larger window applies only after this.
+        if head[3] == SETTINGS && head[4] != ACK {
+            self.send(SETTINGS, ACK, 0, &[]).await;
+        }
         Some(Frame {
             kind: head[3],
             flags: head[4],
