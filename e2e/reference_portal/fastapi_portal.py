@@ -90,7 +90,7 @@ class Events(Strict):
     events: list[Event]
 
 
-def require_version(version: Annotated[Literal["2027-01-01"], Query(alias="api-version")]) -> None:
+def require_version(api_version: Annotated[Literal["2027-01-01"], Query(alias="api-version")]) -> None:
     """Lets FastAPI reject a request without the query parameter."""
 
 

@@ -1,5 +1,10 @@
 //! A dialect adds and omits fields, names the sender in a path, and adds a query (WIRE-10).
 
+#![expect(
+    clippy::unwrap_used,
+    reason = "a failed unwrap reports the offending line"
+)]
+
 use std::collections::BTreeMap;
 
 use protocol::dialect::{Dialect, Message, SignedRequest};

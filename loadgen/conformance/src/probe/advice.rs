@@ -5,7 +5,6 @@
 #[cfg(test)]
 mod tests;
 
-use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use fleet_base::evidence::normalize;
@@ -41,8 +40,9 @@ pub(super) struct Advice {
     ambiguous: Vec<(String, Vec<String>)>,
     missing_parameters: Vec<String>,
     unknown_parameters: Vec<String>,
-    /// How far into the body the first unknown field is. A portal that stops at the first error accepted everything before it.
-    accepted_bytes: usize,
+    /// Whether the first unknown field precedes every field that shows the naming. A portal that stops at its first error has
+    /// then not accepted this naming yet.
+    is_naming_unconfirmed: bool,
 }
 
 fn join(steps: &[String]) -> String {
@@ -51,6 +51,11 @@ fn join(steps: &[String]) -> String {
 
 fn last_name(path: &str) -> &str {
     path.rsplit('.').next().unwrap_or(path)
+}
+
+/// Whether a field is spelled differently in the other naming.
+fn shows_naming(path: &str) -> bool {
+    last_name(path).contains(|it: char| it == '_' || it.is_uppercase())
 }
 
 /// The path of every field in a body.
@@ -109,7 +114,7 @@ impl Advice {
             ambiguous: Vec::new(),
             missing_parameters: Vec::new(),
             unknown_parameters: Vec::new(),
-            accepted_bytes: usize::MAX,
+            is_naming_unconfirmed: false,
         };
         if !matches!(status, 400 | 422) {
             return advice;
@@ -134,9 +139,16 @@ impl Advice {
             .unknown
             .retain(|path| respelled.iter().all(|it| it.0 != *path));
         let sent = String::from_utf8_lossy(sent);
-        let offsets = advice.unknown.iter();
-        let offsets = offsets.filter_map(|path| sent.find(&format!("\"{}\":", last_name(path))));
-        advice.accepted_bytes = offsets.min().unwrap_or(usize::MAX);
+        let offset = |path: &String| sent.find(&format!("\"{}\":", last_name(path)));
+        let first_unknown = advice.unknown.iter().filter_map(offset).min();
+        let first_named = paths
+            .iter()
+            .filter(|it| shows_naming(it))
+            .filter_map(offset)
+            .min();
+        advice.is_naming_unconfirmed = first_unknown
+            .zip(first_named)
+            .is_some_and(|(unknown, named)| unknown <= named);
         advice
     }
 
@@ -206,17 +218,17 @@ impl Advice {
         self.count() == 0
     }
 
-    /// The advice of the variant that came closest to being accepted, if any rejection named a field.
+    /// The advice for the naming that came closest to being accepted, if any rejection named a field.
     pub(super) fn best(all: Vec<Self>) -> Option<Self> {
         let naming = |it: &Self| Settings::of(&it.dialect).is_camel_case();
         let (silent, named): (Vec<Self>, Vec<Self>) = all.into_iter().partition(Self::is_empty);
-        let mut best = named
-            .into_iter()
-            .min_by_key(|it| (it.respelled.len(), it.count(), Reverse(it.accepted_bytes)))?;
+        let rank = |it: &&Self| (it.respelled.len(), it.count(), it.is_naming_unconfirmed);
+        let closest = naming(named.iter().min_by_key(rank)?);
+        // The variants with one naming differ in the encoding of keys, which is no reason for a field to be missing or unknown.
+        let mut best = named.into_iter().find(|it| naming(it) == closest)?;
         // If the other naming met no such complaint, the portal may only spell these fields differently.
         if silent.iter().any(|it| naming(it) != naming(&best)) {
-            let is_one_word = |path: &str| path.chars().all(|it| it != '_' && !it.is_uppercase());
-            best.unknown.retain(|path| is_one_word(path));
+            best.unknown.retain(|path| !shows_naming(path));
         }
         (!best.is_empty()).then_some(best)
     }

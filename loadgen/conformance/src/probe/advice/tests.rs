@@ -150,3 +150,30 @@ fn advice_comes_from_the_naming_that_got_furthest() {
     );
     assert_eq!(best("unknown field `agent_version`", "invalid key"), None);
 }
+
+#[test]
+fn order_of_the_fields_in_a_variant_changes_no_other_setting() {
+    let hex = r#"{"token":"t","node_name":"n","agent_version":"1","arch":"amd64"}"#;
+    let camel = r#"{"token":"t","nodeName":"n","agentVersion":"1","arch":"amd64"}"#;
+    for field in ["arch", "agent_version"] {
+        let response = format!("unknown field `{field}`");
+        let all = vec![
+            advice(Endpoint::Enroll, "", ENROLLMENT, &response),
+            advice(
+                Endpoint::Enroll,
+                "field_naming = 'camelCase'",
+                camel,
+                "unknown field `nodeName`",
+            ),
+            advice(Endpoint::Enroll, "key_encoding = 'hex'", hex, &response),
+        ];
+        let lines = Advice::best(all).unwrap().lines(&Dialect::default());
+        assert_eq!(
+            lines,
+            [
+                "[omit]".to_owned(),
+                format!("enroll_request = [\"{field}\"]")
+            ]
+        );
+    }
+}
