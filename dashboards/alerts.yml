@@ -27,7 +27,7 @@ groups:
           or ALERTS{alertname="PbxAgentIdle", code="idle"})
         labels: { code: idle, severity: critical }
         annotations:
-          summary: "The agent sends nothing until you act"
+          summary: "The agent has stopped contacting the portal until you act"
           description: "Correct the cause in `idle_reason`, and restart the agent. `pbx-agent status` has the message."
       - alert: PbxAgentRestarting
         expr: >-
@@ -72,7 +72,7 @@ groups:
           or ALERTS{alertname="PbxAgentProblems", code="invalid_config"})
         labels: { code: invalid_config, severity: warning }
         annotations:
-          summary: "The agent could not start again with `config.yaml` or its `ca_file`"
+          summary: "`config.yaml` or its `ca_file` is invalid, so the agent's next start would fail"
           description: "Correct the file, and run `pbx-agent check`. `pbx-agent status` has the message."
       - alert: PbxAgentProblems
         expr: >-
@@ -92,7 +92,7 @@ groups:
           or ALERTS{alertname="PbxAgentProblems", code="state_unwritable"})
         labels: { code: state_unwritable, severity: warning }
         annotations:
-          summary: "The agent cannot save its state, and starts nothing new"
+          summary: "The agent cannot save its state, so it starts no new work"
           description: "Make `/var/lib/pbx-agent` writable. `pbx-agent status` has the message."
       - alert: PbxAgentProblems
         expr: >-
@@ -102,7 +102,7 @@ groups:
           or ALERTS{alertname="PbxAgentProblems", code="recovery_incomplete"})
         labels: { code: recovery_incomplete, severity: warning }
         annotations:
-          summary: "A failed restore or rejoin has left work to do"
+          summary: "A restore or rejoin failed, and was not completely undone or cleaned up"
           description: "Follow the message. `pbx-agent status` has the message."
       - alert: PbxAgentProblems
         expr: >-
@@ -112,7 +112,7 @@ groups:
           or ALERTS{alertname="PbxAgentProblems", code="restore_cleanup_incomplete"})
         labels: { code: restore_cleanup_incomplete, severity: warning }
         annotations:
-          summary: "A restore has brought back issued access or stale Nodes that are not deleted yet"
+          summary: "A restore brought back old access credentials or Node objects, and the agent has not deleted them yet"
           description: "Remove the obstacle in the message, such as a webhook without a backend; the agent tries again in each cycle. `pbx-agent status` has the message."
       - alert: PbxAgentClusterReplaced
         expr: >-
@@ -122,8 +122,8 @@ groups:
           or ALERTS{alertname="PbxAgentClusterReplaced", code="cluster_replaced"})
         labels: { code: cluster_replaced, severity: critical }
         annotations:
-          summary: "k3s serves a cluster that a restore on another server has replaced"
-          description: "Send `server.rejoin` to the servers of the copy that you give up. `pbx-agent status` has the message."
+          summary: "Another server restored a snapshot, but this server still runs the old cluster"
+          description: "Choose which of the two clusters to keep, and send `server.rejoin` to the servers of the other cluster. `pbx-agent status` has the message."
       - alert: PbxAgentClusterReplaced
         expr: >-
           count_over_time(pbx_agent_condition{code="fenced_with_pods", severity!="info"}[35m:30s]) > 4
@@ -132,8 +132,8 @@ groups:
           or ALERTS{alertname="PbxAgentClusterReplaced", code="fenced_with_pods"})
         labels: { code: fenced_with_pods, severity: critical }
         annotations:
-          summary: "Pods still run on a fenced server, and the restored cluster may run them too"
-          description: "End them, for example with a reboot. `pbx-agent status` has the message."
+          summary: "Pods still run on this fenced server, and the restored cluster may run the same pods"
+          description: "Stop the pods, for example with a reboot. `pbx-agent status` has the message."
       - alert: PbxAgentProblems
         expr: >-
           count_over_time(pbx_agent_condition{code="fenced", severity!="info"}[35m:30s]) > 4
@@ -142,7 +142,7 @@ groups:
           or ALERTS{alertname="PbxAgentProblems", code="fenced"})
         labels: { code: fenced, severity: warning }
         annotations:
-          summary: "k3s cannot start, because a restore on another server has replaced its cluster"
+          summary: "The agent keeps k3s from starting, because another server restored a snapshot"
           description: "Send `server.rejoin`. `pbx-agent status` has the message."
       - alert: PbxAgentNotReady
         expr: >-
@@ -172,8 +172,8 @@ groups:
           or ALERTS{alertname="PbxAgentNotReady", code="request_failed"})
         labels: { code: request_failed, severity: warning }
         annotations:
-          summary: "The latest request to the portal, or step of the enrollment, failed"
-          description: "Correct a failed update if there is one, or else check the portal and the network path to it. `pbx-agent status` has the message."
+          summary: "The latest request to the portal failed, or a step of the enrollment failed"
+          description: "If a self-update has failed, correct that first. Otherwise check the portal and the network path to it. `pbx-agent status` has the message."
       - alert: PbxAgentNotReady
         expr: >-
           count_over_time(pbx_agent_condition{code="enrolling", severity!="info"}[35m:30s]) > 4
@@ -192,7 +192,7 @@ groups:
           or ALERTS{alertname="PbxAgentNotReady", code="not_synced"})
         labels: { code: not_synced, severity: warning }
         annotations:
-          summary: "The latest sync did not succeed, or there has been none since the start"
+          summary: "The latest sync failed, or the agent has not synced since it started"
           description: "See `journalctl -u pbx-agent`. `pbx-agent status` has the message."
       - alert: PbxAgentProblems
         expr: >-
@@ -212,7 +212,7 @@ groups:
           or ALERTS{alertname="PbxAgentUpdateFailed", code="update_failed"})
         labels: { code: update_failed, severity: warning }
         annotations:
-          summary: "The required self-update fails or was rolled back"
+          summary: "The agent could not update itself to the required version, or the update was rolled back"
           description: "Correct the cause, or publish another release. `pbx-agent status` has the message."
       - alert: PbxAgentDocumentNotApplied
         expr: >-
@@ -222,7 +222,7 @@ groups:
           or ALERTS{alertname="PbxAgentDocumentNotApplied", code="document_rejected"})
         labels: { code: document_rejected, severity: warning }
         annotations:
-          summary: "The desired state or its release was rejected"
+          summary: "The agent rejected the desired state or its release"
           description: "Correct the document or the release at the portal. `pbx-agent status` has the message."
       - alert: PbxAgentDocumentNotApplied
         expr: >-
@@ -272,7 +272,7 @@ groups:
           or ALERTS{alertname="PbxAgentProblems", code="cluster_upkeep_failed"})
         labels: { code: cluster_upkeep_failed, severity: warning }
         annotations:
-          summary: "The leader keeps failing to update the `edit` role or to retry Helm jobs"
+          summary: "The leader keeps failing to update the Kubernetes role for `edit` access, or to retry Helm jobs"
           description: "See `journalctl -u pbx-agent`. `pbx-agent status` has the message."
       - alert: PbxAgentProblems
         expr: >-
@@ -302,7 +302,7 @@ groups:
           or ALERTS{alertname="PbxAgentProblems", code="restart_waiting"})
         labels: { code: restart_waiting, severity: warning }
         annotations:
-          summary: "A pending restart of k3s did not happen in an open maintenance window"
+          summary: "k3s needs a restart and the maintenance window is open, but the agent had to postpone the restart"
           description: "Follow the message. `pbx-agent status` has the message."
       - alert: PbxAgentProblems
         expr: >-
@@ -332,7 +332,7 @@ groups:
           or ALERTS{alertname="PbxAgentProblems", code="snapshots_overdue"})
         labels: { code: snapshots_overdue, severity: warning }
         annotations:
-          summary: "k3s took no scheduled snapshot for over an hour, day, week or two months, whichever its schedule fits in"
+          summary: "k3s has missed its scheduled snapshots"
           description: "See `journalctl -u k3s`. `pbx-agent status` has the message."
       - alert: PbxAgentProblems
         expr: >-
@@ -352,7 +352,7 @@ groups:
           or ALERTS{alertname="PbxAgentProblems", code="server_id_unverified"})
         labels: { code: server_id_unverified, severity: warning }
         annotations:
-          summary: "The metadata service is down, so a cloned disk would go unnoticed"
+          summary: "The cloud's metadata service is down, so the agent cannot detect that its disk was cloned to another server"
           description: "Check `metadata_url`, or set `server_id`. `pbx-agent status` has the message."
       - alert: PbxAgentProblems
         expr: >-
@@ -362,7 +362,7 @@ groups:
           or ALERTS{alertname="PbxAgentProblems", code="housekeeping_failed"})
         labels: { code: housekeeping_failed, severity: warning }
         annotations:
-          summary: "The agent cannot clean up after an operation, or save what the next one needs"
+          summary: "The agent cannot clean up after an operation, or cannot save data that a later operation needs"
           description: "Follow the message. `pbx-agent status` has the message."
       - alert: PbxAgentProblems
         expr: >-
@@ -372,7 +372,7 @@ groups:
           or ALERTS{alertname="PbxAgentProblems", code="duty_failing"})
         labels: { code: duty_failing, severity: warning }
         annotations:
-          summary: "A recurring duty, such as renewing the leader's Lease, keeps failing or hangs"
+          summary: "Recurring work, such as renewing the leader's Lease, keeps failing or hangs"
           description: "Correct the cause of its last error. `pbx-agent status` has the message."
           subjects: >-
             {{ range printf "count_over_time(pbx_agent_condition{code=%q, instance=%q, severity!='info'}[35m:30s]) > 4" $labels.code $labels.instance | query | sortByLabel "subject" -}}
@@ -387,7 +387,7 @@ groups:
           or ALERTS{alertname="PbxAgentProblems", code="other_problem"})
         labels: { code: other_problem, severity: warning }
         annotations:
-          summary: "The sync report has another problem, such as an overdue task"
+          summary: "The agent reports a problem that has no code of its own, such as an overdue task"
           description: "See `journalctl -u pbx-agent`. `pbx-agent status` has the message."
       # End of the generated rules.
   - name: opensource-agent
@@ -410,7 +410,7 @@ groups:
           or ALERTS{alertname="OpensourceAgentCheckInFails", code="check_in_failed"})
         labels: { code: check_in_failed, severity: warning }
         annotations:
-          summary: "The last run failed"
+          summary: "The agent's last run failed"
           description: "Check the settings, the Manager and the network path to it. `opensource-agent status` has the message."
       - alert: OpensourceAgentServiceFailed
         expr: >-
@@ -476,7 +476,7 @@ groups:
         labels: { code: change_not_applied, severity: warning }
         annotations:
           summary: "A daemon runs, but all or part of its configuration was not applied"
-          description: "Remove the cause that the message names, unless it has passed. The agent tries again by itself, and `opensource-agent retry` does so at once. `opensource-agent status` has the message."
+          description: "Remove the cause that the message names. The agent retries by itself; to retry at once, run `opensource-agent retry`. `opensource-agent status` has the message."
           subjects: >-
             {{ range printf "count_over_time(opensource_agent_condition{code=%q, instance=%q, severity!='info'}[35m:30s]) > 4" $labels.code $labels.instance | query | sortByLabel "subject" -}}
             {{ $same := eq (len .Labels) (len $labels) -}}
