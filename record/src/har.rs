@@ -16,7 +16,7 @@ const HEADERS_MAX: usize = 40;
 /// The length of a header's name, and the length to which any value is kept.
 const HEADER_BYTES_MAX: usize = 200;
 /// The bytes that all longer values of a message may use in addition.
-const LONG_VALUES_BYTES_MAX: usize = 4 << 10;
+const LONG_VALUES_BYTES_MAX: usize = 3 << 10;
 
 /// A request and its response, without secrets.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -269,7 +269,7 @@ mod tests {
     #[test]
     fn long_header_values_are_kept_while_they_fit() {
         let timer = r#"edge;dur=1.2;desc="Time in the edge proxy and its filters", "#;
-        let value = format!("{}db;dur=41", timer.repeat(30));
+        let value = format!("{}db;dur=41", timer.repeat(25));
         let headers = vec![("server-timing".to_owned(), value.clone()); 4];
         let kept = RecordedMessage::new(headers.into_iter(), "", 0).headers;
         assert_eq!([&kept[0].1, &kept[1].1], [&value, &value]);

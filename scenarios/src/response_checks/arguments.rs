@@ -286,11 +286,13 @@ mod tests {
             fillers.iter().any(|filler| {
                 let mut operands = vec![subject.clone()];
                 operands.resize(1 + count, filler.clone());
-                if let Some(name) = named {
-                    let named: Kwargs = [(name, filler.clone())].into_iter().collect();
-                    operands.push(named.into());
-                }
-                call(&mut environment.empty_state(), &operands).is_ok()
+                fillers.iter().any(|value| {
+                    let named =
+                        named.map(|name| [(name, value.clone())].into_iter().collect::<Kwargs>());
+                    let mut operands = operands.clone();
+                    operands.extend(named.map(Value::from));
+                    call(&mut environment.empty_state(), &operands).is_ok()
+                })
             })
         })
     }

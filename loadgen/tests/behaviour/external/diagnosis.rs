@@ -172,10 +172,7 @@ fn no_option_prints_url_password() {
 fn failed_control_call_has_its_cause_and_a_remedy() {
     let portal = Portal::plain();
     let adapter = Proxy::start(address(&portal.running.lab_url), |_, request| {
-        if request
-            .start_line
-            .contains("/clusters/clu_nodes-1/operations")
-        {
+        if request.endpoint() == "operations" && request.start_line.contains("/clu_nodes-") {
             problem(500, "internal", "database is locked")
         } else {
             ProxyAction::Forward
