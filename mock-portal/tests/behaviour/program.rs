@@ -156,7 +156,7 @@ fn generates_completions_and_man_pages() {
     let pages = directory.path().join("pages");
     let output = run(&["man", pages.to_str().unwrap()]);
     let files = String::from_utf8(output.stdout).unwrap();
-    assert_eq!(files.lines().count(), 27, "{files}");
+    assert_eq!(files.lines().count(), 28, "{files}");
     for file in files.lines() {
         let page = std::fs::read_to_string(file).unwrap();
         assert!(page.contains("\n.TH mock"), "{file}: {page}");
