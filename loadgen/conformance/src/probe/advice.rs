@@ -228,6 +228,9 @@ impl Advice {
         let mut best = named.into_iter().find(|it| naming(it) == closest)?;
         // If the other naming met no such complaint, the portal may only spell these fields differently.
         if silent.iter().any(|it| naming(it) != naming(&best)) {
+            if !best.respelled.is_empty() {
+                return None;
+            }
             best.unknown.retain(|path| !shows_naming(path));
         }
         (!best.is_empty()).then_some(best)

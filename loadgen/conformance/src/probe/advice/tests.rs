@@ -149,6 +149,7 @@ fn advice_comes_from_the_naming_that_got_furthest() {
         omit_arch
     );
     assert_eq!(best("unknown field `agent_version`", "invalid key"), None);
+    assert_eq!(best("invalid tenant", "missing field `node_name`"), None);
 }
 
 #[test]
