@@ -360,9 +360,9 @@ pub(super) const TIERS: &[Tier] = &[
         inputs: &[PYTEST, LOADGEN, PORTAL, Files("e2e/reference_portal")],
         subject: subjects::FRONT_ENDS,
         group: Exclusive,
-        minutes: 3,
+        minutes: 4,
         selection: Always,
-        min_count: 7,
+        min_count: 8,
         run: pytest::front_ends,
     },
     Tier {
