@@ -7,13 +7,15 @@ from pathlib import Path
 
 import pytest
 from test_conformance import FEW_SEQUENCES, check
-from test_external import ALL_OK, CONVERGED, ENROLLED, RESULTS, SAVE, SAVED, SKEW, SKEWED, fault, scenario
+from test_external import ALL_OK, ENROLLED, RESULTS, SAVE, SAVED, SKEW, SKEWED, fault, scenario
 from test_probe import PASSED, probe
 
 SOURCES = Path(__file__).parent.parent
 FILE = SOURCES / "other-fields.toml"
 DIALECT = f"--dialect={FILE}"
 PATHS = FILE.read_text().split("[query.all]")[0]
+# These tests are about the content of requests, so a slow machine has the whole run to apply the document.
+CONVERGED = 'convergence = { share = 1.0, within = "18s" }'
 ROTATE = 'at = "5s", do.operation = { kind = "agent.rotate_key" }'
 ROTATED = 'operations = { kind = "agent.rotate_key", state = "succeeded", exactly = "all" }'
 
@@ -88,7 +90,7 @@ def test_probe_does_not_guess_from_an_error_about_a_value(lab):
 
 @pytest.mark.parametrize("target", [fastapi, mock, embedded])
 def test_a_run_with_operations_passes(lab, target):
-    text = with_referees(scenario([ENROLLED, CONVERGED, ALL_OK, SAVED, ROTATED, RESULTS], [SAVE, ROTATE], seconds=15))
+    text = with_referees(scenario([ENROLLED, CONVERGED, ALL_OK, SAVED, ROTATED, RESULTS], [SAVE, ROTATE], seconds=20))
     assert lab.run(text, *target(lab), DIALECT, "--shards=2").verdict.startswith("PASS")
 
 
@@ -97,7 +99,7 @@ def test_every_setting_at_once_passes_under_faults(lab, target):
     dialect = everything(lab)
     lost = fault('{ reset = "after" }', 'when = { endpoint = "enroll", population = "nodes" }, times = 1', at="0s")
     steps = [lost.replace('"f"', '"lost"'), SAVE, SKEW]
-    text = with_referees(scenario([ENROLLED, CONVERGED, SAVED, RESULTS, SKEWED], steps, seconds=15))
+    text = with_referees(scenario([ENROLLED, CONVERGED, SAVED, RESULTS, SKEWED], steps, seconds=20))
     run = lab.run(text, *target(lab, dialect), dialect)
     assert run.verdict.startswith("PASS")
     assert "do-not-print" not in run.stdout + run.stderr + lab.read("out/result.json")
