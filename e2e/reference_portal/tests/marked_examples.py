@@ -45,3 +45,12 @@ def test_page(run, page):  # noqa: F811
         if not matches(shown, printed, has_exact_numbers)
     ]
     assert not stale, f"{page.name} is stale:\n" + "\n".join(stale)
+
+
+def test_every_kind_of_expectation_has_an_example():
+    # The scenario reference is generated from the code.
+    table = (CHECKOUT / "docs/scenario.md").read_text().split("\n## expect\n")[1].split("\n## ")[0]
+    kinds = set(re.findall(r"^\| `(\w+) = …`", table, re.MULTILINE))
+    commands = "\n".join(command for command, _, _ in examples((CHECKOUT / "docs/expectations.md").read_text()))
+    assert "latency" in kinds
+    assert set(re.findall(r"^try '(\w+) =", commands, re.MULTILINE)) == kinds
