@@ -49,8 +49,10 @@ pub struct PortalCounters {
     /// Requests that reached the portal, by endpoint.
     pub received: ByLabel<Endpoint, u64>,
     /// Responses sent, by endpoint and by `ok`, `not_modified` or error code.
+    // An "answer" is an HTTP response.
     pub answered: ByLabel<Endpoint, ByLabel<Outcome, u64>>,
     /// Injection counts, by rule name.
+    // A fault rule "strikes" each time that it injects its fault.
     #[serde(default)]
     pub struck: BTreeMap<String, u64>,
 }

@@ -24,6 +24,7 @@ pub struct Evaluation {
     pub verdict: Verdict,
     /// The measured value; null without data. A value with the verdict `no_data` is within the random variation of a small
     /// fleet.
+    // The "figure" is the measurement that is compared with `bound`.
     pub figure: Option<Quantity>,
     /// The total, if the value is a part of one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -31,9 +32,11 @@ pub struct Evaluation {
     /// The limit.
     pub bound: Bound,
     /// The evaluated time window, or why the expectation was skipped.
+    // The "place" is a time in the run, such as `25 s to 120 s`, and not a source location.
     #[serde(rename = "where")]
     pub place: String,
     /// Details of the violation, if known.
+    // An expectation "broke" when it was violated.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub broke: Option<ViolationDetails>,
 }

@@ -59,6 +59,7 @@ pub struct Fleet {
     /// Surplus identities per agent, plus surplus agents per identity.
     pub duplicate_identities: u64,
     /// Agents with a duplicate or shared identity.
+    // "Doubled" means duplicated. These are the agents behind `duplicate_identities`.
     #[serde(default)]
     pub doubled: WorstAgents,
     /// Assigned operations, by kind and final state.
@@ -67,14 +68,17 @@ pub struct Fleet {
     #[serde(default)]
     pub unsuccessful: ByLabel<Kind, ByLabel<OperationEnd, WorstAgents>>,
     /// Agents that violated an expectation.
+    // "Unwanted" is the behaviour that an expectation limits. Each entry has one limit and its violators.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unwanted: Vec<Offenders>,
     /// Results of finished operations, by how often the portal has them.
     pub results: Results,
     /// Agents with a result that the portal does not have, or has more than once.
+    // "Not once" means not delivered exactly once.
     #[serde(default)]
     pub not_once: WorstAgents,
     /// Injection counts of node faults, by rule name.
+    // A fault rule "strikes" each time that it injects its fault.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub struck: BTreeMap<String, u64>,
     /// Agents that gave up or failed to enroll although the scenario did not intend it.
@@ -130,6 +134,7 @@ pub struct Staleness {
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct Convergence {
     /// Expected applications: one per agent and document.
+    // "Owed" means expected. It is the total with which the count of `reached` is compared.
     pub owed: u64,
     /// Time from setting a document until an agent reports it, or a later one, as applied.
     pub reached: Histogram,
@@ -145,6 +150,7 @@ pub struct Convergence {
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "Followed")]
 struct DocumentConvergence {
+    // The number of agents that were expected to apply this document.
     owed: u64,
     reached: Histogram,
     /// How long the agents that never applied it had waited when the run ended or they became idle.
@@ -167,8 +173,10 @@ pub struct Recovery {
     /// The point in time, since the start of the run.
     pub after: Micros,
     /// Agents that had started by then, except those that the scenario meant to stop.
+    // "Owed" means expected: each of these agents has to sync again.
     pub owed: u64,
     /// Time from then to each agent's first successful sync.
+    // An agent is "back" when it has recovered.
     pub back: Histogram,
     /// The agents that took longest or never recovered.
     pub worst: WorstAgents,

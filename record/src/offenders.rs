@@ -71,6 +71,7 @@ pub enum Period {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Offenders {
     /// The violated limit.
+    // The name reads as "offenders of this rule".
     pub of: ViolationRule,
     /// The agents, with the longest durations first.
     pub agents: WorstAgents,

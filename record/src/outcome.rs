@@ -23,6 +23,7 @@ pub enum Outcome {
     /// 304 in the check-in protocol: nothing has changed. This is a success.
     NotModified,
     /// 200 whose body was short, not JSON or of the wrong shape.
+    // Here and in the other variants, an "answer" is an HTTP response.
     BrokenAnswer,
     /// A status from 300 to 399, except 304 to a check-in; a redirect is never followed (WIRE-3).
     Status3xx,

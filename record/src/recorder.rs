@@ -36,12 +36,14 @@ pub struct Recorder {
 #[schemars(rename = "Recorded")]
 pub struct RequestMetrics {
     /// Counters for the whole run.
+    // An "account" as in bookkeeping: every planned request must appear under exactly one outcome.
     pub account: RequestCounters,
     /// Time series for the whole run.
     pub series: Series,
     /// Requests scheduled inside the window.
     pub samples: Samples,
     /// Time windows that are evaluated separately.
+    // An "excerpt" is a part of the run's time.
     pub excerpts: Vec<WindowMetrics>,
 }
 

@@ -7,6 +7,19 @@
 //!
 //! Unknown fields are ignored. An unknown label is an error, because its counts would be lost. This
 //! module converts to and from text and does no I/O.
+//!
+//! Released field names cannot change, and some of them are not the usual terms. The most frequent are:
+//!
+//! | Name | Meaning |
+//! |---|---|
+//! | `referees` | Invariant checks |
+//! | `figures`, `figure` | Statistics, a measured value |
+//! | `account` | Request counters |
+//! | `excerpts` | Time windows that are evaluated separately |
+//! | `owed` | Required, or expected |
+//! | `judged`, `breaches` | The number of checks, and of violations |
+//! | `struck` | How often a fault was injected |
+//! | `became`, `meant` | A timeline step's status, and the number of its targets |
 
 pub(crate) mod complete;
 
@@ -64,12 +77,15 @@ pub struct RunResult {
     /// The evaluated expectations.
     pub expectations: Vec<Evaluation>,
     /// The checked invariants.
+    // A "referee" is the checker of one invariant.
     pub referees: Vec<InvariantReport>,
     /// Summary statistics.
+    // "Figures" are numbers that are computed from the raw data, such as percentiles.
     pub figures: Statistics,
     /// Fleet-wide counters.
     pub fleet: Fleet,
     /// Request counters.
+    // An "account" as in bookkeeping: every planned request must appear under exactly one outcome.
     pub account: RequestCounters,
     /// The embedded portal's counters; null for an external target.
     pub portal: Option<PortalCounters>,
@@ -78,6 +94,7 @@ pub struct RunResult {
     /// Durations, inside the window.
     pub samples: Samples,
     /// Metrics for each time window that an expectation names.
+    // An "excerpt" is a part of the run's time.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub excerpts: Vec<WindowMetrics>,
     /// Per-second time series.
@@ -189,12 +206,16 @@ pub struct InvariantReport {
     /// A description of the invariant.
     pub name: String,
     /// Whether the scenario requires it. A required invariant that was never checked gives `no_data`.
+    // "Owed" means required: the run cannot pass unless this invariant was checked.
     pub owed: bool,
     /// The number of checks.
+    // "Judged" means evaluated, whether the check passed or not.
     pub judged: u64,
     /// The number of violations.
+    // A "breach" is one failed check.
     pub breaches: u64,
     /// Examples of violations, sorted by text.
+    // Each text describes one "breach". `breaches` also counts those that are not stored.
     pub broken: BTreeSet<String>,
 }
 

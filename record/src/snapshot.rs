@@ -53,6 +53,7 @@ pub struct Snapshot {
     /// The generator's resource usage; `None` in a replay.
     pub generator: Option<GeneratorUsage>,
     /// The evaluated expectations as of `judged_at`.
+    // A "judgement" is the evaluation of one expectation.
     pub judgements: Vec<Evaluation>,
     /// The timeline. A step counts as done only from its completion time on.
     #[serde(default)]

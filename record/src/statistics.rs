@@ -75,6 +75,7 @@ pub struct Distribution {
 #[schemars(rename = "ConvergenceFigures")]
 pub struct ConvergenceStatistics {
     /// Expected applications: one per agent and document.
+    // "Owed" means expected. It is the total with which `reached` is compared.
     pub owed: u64,
     /// Completed applications.
     pub reached: u64,

@@ -46,6 +46,7 @@ pub struct Step {
     /// A description of the step.
     pub what: String,
     /// The step's status.
+    // The name is short for "what became of the step".
     pub became: StepStatus,
 }
 
@@ -55,8 +56,10 @@ pub struct Step {
 #[schemars(rename = "Became")]
 pub enum StepStatus {
     /// Pending; in a finished run, never reached.
+    // "To come" means pending.
     ToCome,
     /// Skipped because the external target cannot perform it.
+    // "Left out" means skipped.
     LeftOut,
     /// Performed.
     Done(StepOutcome),
@@ -69,12 +72,15 @@ pub struct StepOutcome {
     /// The completion time, from the start of the run.
     pub at: Micros,
     /// The number of targets: clusters, agents or portals.
+    // The step was "meant" for this many targets, including those in `refused`.
     pub meant: u64,
     /// The number that the portal rejected.
+    // "Refused" means rejected. The step was applied to `meant - refused` targets.
     pub refused: u64,
     /// Examples of rejection reasons, sorted by text.
     pub why: BTreeSet<String>,
     /// For a fault rule, its injection count at the end of the run, if known.
+    // A fault rule "strikes" each time that it injects its fault.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub struck: Option<u64>,
 }

@@ -29,8 +29,10 @@ string_enum! {
     /// The exit status of a command that runs a scenario.
     pub enum Exit ("exit") {
         /// 0: all expectations were met.
+        // An expectation "holds" if it passes, so this is the status of a PASS.
         Held = "held",
         /// 1: an expectation failed.
+        // "Not held" means failed.
         NotHeld = "not_held",
         /// 2: invalid arguments or an invalid scenario. Nothing ran.
         Usage = "usage",
@@ -39,9 +41,11 @@ string_enum! {
         /// 4: the preflight check failed, or the portal never responded.
         Preflight = "preflight",
         /// 5: there was no data to evaluate.
+        // To "judge" is to evaluate. This is the status of NO_DATA.
         NothingToJudge = "nothing_to_judge",
         /// 6: inconsistent request counters, a violated invariant, or two agents with the same
         /// identity.
+        // A "broken" invariant is a violated one. The verdict is FAIL, as for `NotHeld`.
         Broken = "broken",
         /// 130: the run was interrupted, and the report is partial.
         Interrupted = "interrupted",
