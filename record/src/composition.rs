@@ -72,8 +72,14 @@ impl ClockOffset {
 impl GroupSizes {
     fn change(&mut self, second: u64, by: i64) {
         match self.0.binary_search_by_key(&second, |(second, _)| *second) {
-            Ok(index) if self.0[index].1 == by.saturating_neg() => drop(self.0.remove(index)),
-            Ok(index) => self.0[index].1 = self.0[index].1.saturating_add(by),
+            Ok(index) => {
+                let (_, change) = &mut self.0[index];
+                if *change == by.saturating_neg() {
+                    self.0.remove(index);
+                } else {
+                    *change = change.saturating_add(by);
+                }
+            }
             Err(index) => self.0.insert(index, (second, by)),
         }
     }
@@ -101,24 +107,26 @@ impl GroupSizes {
 
 impl Composition {
     pub fn change_version(&mut self, second: u64, from: Option<&str>, to: &str) {
-        for (version, by) in from.map(|from| (from, -1)).into_iter().chain([(to, 1)]) {
-            let has_group =
-                self.versions.contains_key(version) || self.versions.len() < VERSIONS_MAX;
-            let name = if has_group { version } else { OTHER_VERSIONS };
-            self.versions
-                .entry(name.to_owned())
-                .or_default()
-                .change(second, by);
+        if let Some(from) = from {
+            self.version_group(from).change(second, -1);
         }
+        self.version_group(to).change(second, 1);
+    }
+
+    fn version_group(&mut self, version: &str) -> &mut GroupSizes {
+        let has_group = self.versions.contains_key(version) || self.versions.len() < VERSIONS_MAX;
+        let name = if has_group { version } else { OTHER_VERSIONS };
+        self.versions.entry(name.to_owned()).or_default()
     }
 
     pub fn change_clock(&mut self, second: u64, from: Option<ClockOffset>, to: ClockOffset) {
-        for (offset, by) in from.map(|from| (from, -1)).into_iter().chain([(to, 1)]) {
+        if let Some(from) = from {
             self.clock_offsets
-                .entry(offset)
+                .entry(from)
                 .or_default()
-                .change(second, by);
+                .change(second, -1);
         }
+        self.clock_offsets.entry(to).or_default().change(second, 1);
     }
 
     /// Counts a large change in the number of seconds that an agent adds to its node's clock.

@@ -8,7 +8,10 @@ use crate::verdict::{Decision, Exit, Findings, Verdict};
 
 /// The length of the last line, including the verdict itself.
 const CHARS_MAX: usize = 160;
+/// The most failures that are listed besides the worst one.
 const FURTHER_MAX: usize = 3;
+/// With its prefix `also: `, a further failure of this length fills a line of 100 columns.
+const FURTHER_CHARS_MAX: usize = 94;
 const CUT: &str = " …";
 
 /// The short form of the result's `reason`.
@@ -52,10 +55,11 @@ impl Conclusion {
         let mut conclusion = Self::new(exit, failures.first().map_or(&[], Vec::as_slice));
         let further = failures.get(1..).unwrap_or_default();
         let shown = further.iter().take(FURTHER_MAX);
-        let fitting = shown.filter_map(|it| {
-            it.iter()
-                .find(|text| text.chars().count() <= 94)
-                .or(it.last())
+        let fitting = shown.filter_map(|wordings| {
+            wordings
+                .iter()
+                .find(|text| text.chars().count() <= FURTHER_CHARS_MAX)
+                .or(wordings.last())
         });
         let mut remarks: Vec<_> = fitting.map(|it| format!("also: {it}")).collect();
         if let more @ 1.. = further.len().saturating_sub(FURTHER_MAX) {
@@ -127,13 +131,16 @@ fn without_middle(text: &str, room: usize) -> Option<String> {
 
 fn without_end(text: &str, room: usize) -> String {
     let start: String = text.chars().take(room - CUT.chars().count()).collect();
-    // Half a clause could say something else than the whole.
+    // Cut at the end of a clause if possible, because half a clause can mean something else than the whole.
     let clause_end = ["; ", ": "]
         .iter()
         .find_map(|it| start.rfind(it).filter(|end| *end >= room / 4));
     match clause_end {
         Some(end) => format!("{}{CUT}", &start[..end]),
-        None => format!("{}{CUT}", start.rsplit_once(' ').map_or("", |it| it.0)),
+        None => format!(
+            "{}{CUT}",
+            start.rsplit_once(' ').map_or("", |(words, _)| words)
+        ),
     }
 }
 

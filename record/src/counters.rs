@@ -304,7 +304,9 @@ impl EndpointCounters {
 
     /// Resets the counters without freeing their memory.
     pub(crate) fn clear(&mut self) {
-        (self.planned, self.dropped, self.started) = (0, 0, 0);
+        self.planned = 0;
+        self.dropped = 0;
+        self.started = 0;
         self.ended.iter_mut().for_each(|(_, count)| *count = 0);
     }
 

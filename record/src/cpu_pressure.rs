@@ -52,13 +52,15 @@ pub enum LatenessCause {
 const SIGNIFICANT_SHARE: f64 = 0.15;
 /// Below this load, other programs leave the generator enough idle time.
 const CONTENDED_LOAD: f64 = 0.7;
-/// A burst can saturate a thread for a part of each second only.
+/// From this use on, in hundredths of a core, the generator counts as saturated. It is below a whole core, because a burst
+/// saturates a thread for only a part of each second.
 const SATURATED_THREAD: u32 = 40;
 
 impl CpuUsage {
     fn cause(self) -> LatenessCause {
-        let [own, others, stolen] =
-            [self.generator, self.other_programs, self.hypervisor].map(f64::from);
+        let own = f64::from(self.generator);
+        let others = f64::from(self.other_programs);
+        let stolen = f64::from(self.hypervisor);
         let busy = own + others + stolen;
         let is_contended = busy >= CONTENDED_LOAD * f64::from(self.available);
         // On an idle machine, a few clock ticks would be a large share.
@@ -135,8 +137,9 @@ impl CpuPressure {
 impl fmt::Display for CpuPressure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let usage = self.usage;
-        let [own, others, stolen] =
-            [usage.generator, usage.other_programs, usage.hypervisor].map(cores);
+        let own = cores(usage.generator);
+        let others = cores(usage.other_programs);
+        let stolen = cores(usage.hypervisor);
         let all = usage.available_cores();
         if let Some(shard) = self.shard {
             write!(f, "shard {shard}: ")?;

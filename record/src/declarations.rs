@@ -27,8 +27,8 @@ pub struct Declaration {
 impl Declarations {
     /// The declaration that covers a field such as `addons.registry.secret_options.token`.
     pub fn shared_secret(&self, field: &str) -> Option<&Declaration> {
-        self.shared_secrets.iter().find(|it| {
-            let pattern = it.name.split('.');
+        self.shared_secrets.iter().find(|declaration| {
+            let pattern = declaration.name.split('.');
             let field = field.split('.');
             pattern.clone().count() == field.clone().count()
                 && pattern.zip(field).all(|(a, b)| a == "*" || a == b)
@@ -47,7 +47,10 @@ impl<'a> ExpectedFailures<'a> {
 
     /// Records an outcome, and returns the declaration of that name. Of several outcomes under one name, a failure counts.
     pub fn record(&mut self, name: &str, verdict: Verdict) -> Option<&'a Declaration> {
-        let (declaration, outcome) = self.0.iter_mut().find(|it| it.0.name == name)?;
+        let (declaration, outcome) = self
+            .0
+            .iter_mut()
+            .find(|(declared, _)| declared.name == name)?;
         if verdict == Verdict::Fail || (verdict == Verdict::Pass && outcome.is_none()) {
             *outcome = Some(verdict);
         }
@@ -56,8 +59,8 @@ impl<'a> ExpectedFailures<'a> {
 
     /// The declarations whose outcome was `Fail`, `Pass`, or with `None` neither.
     pub fn with_outcome(&self, outcome: Option<Verdict>) -> Vec<&'a Declaration> {
-        let matching = self.0.iter().filter(|it| it.1 == outcome);
-        matching.map(|it| it.0).collect()
+        let matching = self.0.iter().filter(|(_, recorded)| *recorded == outcome);
+        matching.map(|(declaration, _)| *declaration).collect()
     }
 
     /// Clauses for the reason of a verdict, such as `2 expected failures (a, b)`.
@@ -96,7 +99,9 @@ fn count_and_name(declarations: &[&Declaration], noun: &str, suffix: &str) -> Op
         .take(NAMES_MAX)
         .map(|it| &*it.name)
         .collect();
-    names.extend((declarations.len() > NAMES_MAX).then_some("…"));
+    if declarations.len() > NAMES_MAX {
+        names.push("…");
+    }
     match declarations.len() {
         0 => None,
         1 => Some(format!("1 {noun}{suffix} ({})", names[0])),

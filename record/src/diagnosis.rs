@@ -160,10 +160,11 @@ pub fn diagnose(observed: &Observed<'_>) -> Diagnosis {
     let mut diagnosis = incidents::find(observed);
     let incidents = &diagnosis.incidents;
     // Trends are read from successes, which say little about a target that failed much of its fleet.
-    let has_outage = incidents.iter().any(|it| {
-        it.origin == Origin::Target
-            && 2 * it.failures() >= observed.agents
-            && 20 * it.failures() >= it.sent
+    let has_outage = incidents.iter().any(|incident| {
+        let failures = incident.failures();
+        let are_half_of_fleet = 2 * failures >= observed.agents;
+        let are_five_percent_of_sent = 20 * failures >= incident.sent;
+        incident.origin == Origin::Target && are_half_of_fleet && are_five_percent_of_sent
     });
     if observed.has_real_times && !observed.has_unknown_faults && !has_outage {
         for endpoint in [Endpoint::Sync, Endpoint::CheckIn] {

@@ -74,8 +74,11 @@ impl Exposition {
                 ours.count += theirs.count;
                 ours.sum_seconds += theirs.sum_seconds;
                 ours.buckets.resize(theirs.buckets.len(), (0.0, 0));
-                for (bucket, (bound, count)) in ours.buckets.iter_mut().zip(&theirs.buckets) {
-                    *bucket = (*bound, bucket.1 + count);
+                for ((our_bound, our_count), (bound, count)) in
+                    ours.buckets.iter_mut().zip(&theirs.buckets)
+                {
+                    *our_bound = *bound;
+                    *our_count += count;
                 }
             }
         }

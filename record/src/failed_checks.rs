@@ -19,6 +19,8 @@ use crate::offenders::Period;
 pub const GROUPS_PER_TOPIC: usize = 3;
 /// The number of groups of failed requests, and of agents.
 pub const GROUPS_PER_KIND: usize = 18;
+/// The length to which a check's name is cut in the name of its file.
+const FILE_NAME_BYTES_MAX: usize = 50;
 
 /// A failed invariant, protocol rule, expectation or user-defined check.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -39,7 +41,7 @@ impl FailedCheck {
             .filter(|it| !it.is_empty())
             .collect::<Vec<_>>()
             .join("-");
-        name.truncate(50);
+        name.truncate(FILE_NAME_BYTES_MAX);
         format!("failed-{}-{}.har", index + 1, name.trim_end_matches('-'))
     }
 

@@ -477,13 +477,15 @@ impl Convergence {
     /// The number of the first document with the lowest share within `limit`, and that share.
     #[doc(hidden)]
     pub fn worst_document(&self, limit: Micros) -> Option<(usize, f64)> {
-        let shares = self.documents.iter().enumerate().filter_map(|(index, it)| {
-            Some((
-                index,
-                it.share_within(limit, if index == 0 { self.without_document } else { 0 })?,
-            ))
-        });
-        shares.min_by(|a, b| a.1.total_cmp(&b.1))
+        let shares = self
+            .documents
+            .iter()
+            .enumerate()
+            .filter_map(|(index, document)| {
+                let unserved = if index == 0 { self.without_document } else { 0 };
+                Some((index, document.share_within(limit, unserved)?))
+            });
+        shares.min_by(|(_, one), (_, other)| one.total_cmp(other))
     }
 
     /// The time until the share `quantile` (0 to 1) of the expected applications was complete.

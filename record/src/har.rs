@@ -125,7 +125,13 @@ impl HarMessage<'_> {
             .map(|(name, value)| json!({"name": name, "value": value}))
             .collect();
         let size = self.bytes.map_or(json!(-1), Value::from);
-        json!({"httpVersion": "HTTP/1.1", "cookies": [], "headers": headers, "headersSize": -1, "bodySize": size})
+        json!({
+            "httpVersion": "HTTP/1.1",
+            "cookies": [],
+            "headers": headers,
+            "headersSize": -1,
+            "bodySize": size,
+        })
     }
 }
 
@@ -157,8 +163,8 @@ impl HarEntry<'_> {
 }
 
 fn header<'a>(headers: &'a [(String, String)], name: &str) -> &'a str {
-    let header = headers.iter().find(|it| it.0 == name);
-    header.map_or("", |it| &it.1)
+    let header = headers.iter().find(|(key, _)| key == name);
+    header.map_or("", |(_, value)| value)
 }
 
 fn truncate(text: &str, bytes_max: usize) -> String {
@@ -196,13 +202,11 @@ impl RecordedExchange {
         if let Some(error) = &self.error {
             entry["response"]["_error"] = json!(error);
         }
-        for (name, id) in [
-            ("_requestId", &self.request_id),
-            ("_portalRequestId", &self.portal_request_id),
-        ] {
-            if let Some(id) = id {
-                entry[name] = json!(id);
-            }
+        if let Some(id) = &self.request_id {
+            entry["_requestId"] = json!(id);
+        }
+        if let Some(id) = &self.portal_request_id {
+            entry["_portalRequestId"] = json!(id);
         }
         entry
     }
@@ -214,18 +218,26 @@ pub fn har(title: &str, exchanges: &[RecordedExchange]) -> String {
     let omitted = exchanges.len().saturating_sub(HAR_ENTRIES_MAX);
     let mut exchanges: Vec<_> = exchanges[omitted..].iter().collect();
     exchanges.sort_by_key(|it| it.at);
-    let pages = exchanges.first().map(|first| {
-        json!({"id": PAGE, "title": title, "startedDateTime": first.at, "pageTimings": {"onContentLoad": -1, "onLoad": -1}})
-    });
+    let mut pages = Vec::new();
+    if let Some(first) = exchanges.first() {
+        pages.push(json!({
+            "id": PAGE,
+            "title": title,
+            "startedDateTime": first.at,
+            "pageTimings": {"onContentLoad": -1, "onLoad": -1},
+        }));
+    }
+    let mut comment = "Secrets and unknown values are redacted.".to_owned();
+    if omitted > 0 {
+        comment += &format!(" Earlier exchanges omitted: {omitted}.");
+    }
+    let entries: Vec<_> = exchanges.iter().map(|it| it.to_har(PAGE)).collect();
     let log = json!({"log": {
         "version": "1.2",
         "creator": {"name": "loadgen", "version": env!("CARGO_PKG_VERSION")},
-        "comment": match omitted {
-            0 => "Secrets and unknown values are redacted.".to_owned(),
-            _ => format!("Secrets and unknown values are redacted. Earlier exchanges omitted: {omitted}."),
-        },
-        "pages": pages.into_iter().collect::<Vec<_>>(),
-        "entries": exchanges.iter().map(|it| it.to_har(PAGE)).collect::<Vec<_>>(),
+        "comment": comment,
+        "pages": pages,
+        "entries": entries,
     }});
     format!("{log:#}\n")
 }

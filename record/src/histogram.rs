@@ -15,7 +15,8 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use hdrhistogram::Histogram as Hdr;
 use hdrhistogram::serialization::{
-    Deserializer as HdrReader, Serializer as _, V2DeflateSerializer,
+    DeserializeError, Deserializer as HdrReader, Serializer as _, V2DeflateSerializeError,
+    V2DeflateSerializer,
 };
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::de::{self, Deserialize, Deserializer};
@@ -41,6 +42,20 @@ type Page = [u64; PAGE_COUNTERS];
 pub const LONGEST: Micros = Micros::from_seconds(31 * 86_400);
 
 const DIGITS: u8 = 3;
+
+/// The reason why a text is not a stored histogram.
+#[derive(Debug, thiserror::Error)]
+enum DecodeError {
+    #[error(transparent)]
+    Base64(#[from] base64::DecodeError),
+    #[error(transparent)]
+    Format(#[from] DeserializeError),
+    #[error(
+        "its range is {low} to {high} with {digits} digits; this version keeps 1 to {longest} µs with {DIGITS}",
+        longest = LONGEST.0
+    )]
+    Layout { low: u64, high: u64, digits: u8 },
+}
 
 /// The number of counters per power of two in HDR's layout for three significant digits.
 const COUNTERS_PER_OCTAVE: usize = 1 << BITS;
@@ -213,18 +228,16 @@ impl Histogram {
         hdr
     }
 
-    fn from_text(text: &str) -> Result<Self, String> {
+    fn from_text(text: &str) -> Result<Self, DecodeError> {
         let hdr: Hdr<u64> = from_text(text)?;
         // Merging a different layout would not be exact. A lower maximum is compatible, and earlier
         // versions used one hour.
         if (hdr.low(), hdr.sigfig()) != (1, DIGITS) || hdr.high() > LONGEST.0 {
-            return Err(format!(
-                "its range is {} to {} with {} digits; this version keeps 1 to {} µs with {DIGITS}",
-                hdr.low(),
-                hdr.high(),
-                hdr.sigfig(),
-                LONGEST.0
-            ));
+            return Err(DecodeError::Layout {
+                low: hdr.low(),
+                high: hdr.high(),
+                digits: hdr.sigfig(),
+            });
         }
         let mut histogram = Histogram::new();
         for step in hdr.iter_recorded() {
@@ -236,20 +249,16 @@ impl Histogram {
 }
 
 /// Encodes as the base64 of the deflated HDR V2 format.
-fn to_text(histogram: &Hdr<u64>) -> Result<String, String> {
+fn to_text(histogram: &Hdr<u64>) -> Result<String, V2DeflateSerializeError> {
     let mut bytes = Vec::new();
-    V2DeflateSerializer::new()
-        .serialize(histogram, &mut bytes)
-        .map_err(|e| e.to_string())?;
+    V2DeflateSerializer::new().serialize(histogram, &mut bytes)?;
     Ok(STANDARD.encode(bytes))
 }
 
 /// The inverse of [`to_text`].
-fn from_text(text: &str) -> Result<Hdr<u64>, String> {
-    let bytes = STANDARD.decode(text).map_err(|e| e.to_string())?;
-    HdrReader::new()
-        .deserialize(&mut bytes.as_slice())
-        .map_err(|e| e.to_string())
+fn from_text(text: &str) -> Result<Hdr<u64>, DecodeError> {
+    let bytes = STANDARD.decode(text)?;
+    Ok(HdrReader::new().deserialize(&mut bytes.as_slice())?)
 }
 
 impl fmt::Debug for Histogram {

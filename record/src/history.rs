@@ -90,6 +90,16 @@ impl HistoryEvent {
         }
     }
 
+    /// For a clock correction, the largest offset.
+    fn clock_offset(&self) -> Option<Micros> {
+        self.longest.filter(|_| self.milestone)
+    }
+
+    /// For a request or a wait, the duration of the longest occurrence.
+    fn longest_duration(&self) -> Option<Micros> {
+        self.longest.filter(|_| !self.milestone)
+    }
+
     fn absorb(&mut self, repeat: &Self) {
         self.until = self.until.max(repeat.until);
         self.count = self.count.saturating_add(repeat.count);
@@ -124,10 +134,10 @@ impl fmt::Display for HistoryEvent {
             self.until.format_precisely()
         );
         let up_to = if self.count > 1 { "up to " } else { "" };
-        if let Some(offset) = self.longest.filter(|_| self.milestone) {
+        if let Some(offset) = self.clock_offset() {
             write!(f, " by {up_to}{}", offset.format_span())?;
         }
-        match (self.count, self.longest.filter(|_| !self.milestone)) {
+        match (self.count, self.longest_duration()) {
             (0 | 1, None) => Ok(()),
             (0 | 1, Some(duration)) => write!(f, " ({duration})"),
             (_, None) => write!(f, " ({repeats})"),
@@ -141,6 +151,27 @@ impl fmt::Display for HistoryEvent {
         }
         Ok(())
     }
+}
+
+/// The order in which an abridged history keeps entries, the most important first.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Priority {
+    Milestone {
+        from_end: usize,
+    },
+    /// One of the last two entries.
+    Last {
+        from_end: usize,
+    },
+    ProblemOrStep {
+        from_either_end: usize,
+    },
+    State {
+        from_end: usize,
+    },
+    Routine {
+        from_end: usize,
+    },
 }
 
 impl AgentHistory {
@@ -213,12 +244,13 @@ impl AgentHistory {
         let length = self.events.len();
         let is_last = |index: usize| index + 2 >= length;
         // Ranking them separately keeps many steps from displacing all problems.
-        let [problems, steps] =
-            [HistoryEventKind::Problem, HistoryEventKind::Timeline].map(|kind| {
-                (0..length)
-                    .filter(|index| !is_last(*index) && self.events[*index].kind == kind)
-                    .collect::<Vec<_>>()
-            });
+        let indexes_of = |kind: HistoryEventKind| -> Vec<usize> {
+            (0..length)
+                .filter(|index| !is_last(*index) && self.events[*index].kind == kind)
+                .collect()
+        };
+        let problems = indexes_of(HistoryEventKind::Problem);
+        let steps = indexes_of(HistoryEventKind::Timeline);
         let mut shown: Vec<_> = (0..length).collect();
         shown.sort_by_key(|&index| {
             let event = &self.events[index];
@@ -229,11 +261,13 @@ impl AgentHistory {
                 &steps
             };
             match notable.binary_search(&index) {
-                _ if event.milestone => (0, from_end),
-                _ if is_last(index) => (1, from_end),
-                Ok(position) => (2, position.min(notable.len() - 1 - position)),
-                Err(_) if event.kind == HistoryEventKind::State => (3, from_end),
-                Err(_) => (4, from_end),
+                _ if event.milestone => Priority::Milestone { from_end },
+                _ if is_last(index) => Priority::Last { from_end },
+                Ok(position) => Priority::ProblemOrStep {
+                    from_either_end: position.min(notable.len() - 1 - position),
+                },
+                Err(_) if event.kind == HistoryEventKind::State => Priority::State { from_end },
+                Err(_) => Priority::Routine { from_end },
             }
         });
         shown.truncate(limit);

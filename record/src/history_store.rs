@@ -34,6 +34,15 @@ const KINDS: [HistoryEventKind; 3] = [
 /// Encoded in place of an index into [`KINDS`].
 const MILESTONE: usize = KINDS.len();
 
+// An entry starts with a header. From its lowest bits up, that has the kind, the form of the text, and the text's index or length.
+const KIND_MASK: usize = 0b11;
+const FORM_SHIFT: u32 = 2;
+const FORM_MASK: usize = 0b11;
+const NUMBER_SHIFT: u32 = 4;
+const FORM_REQUEST: usize = 0;
+const FORM_SHARED: usize = 1;
+const FORM_INLINE: usize = 2;
+
 /// The histories of a collector's agents, by index. An agent that is not registered has no history, and its events are ignored:
 /// the copy of a collector for an interim evaluation has the agents without their histories.
 #[derive(Debug, Clone, Default)]
@@ -231,7 +240,8 @@ impl Histories {
                 Text::Inline(bytes) => String::from_utf8_lossy(bytes).into_owned(),
             };
             let mut event = HistoryEvent::new(Micros::from_ms(entry.first), entry.kind, text);
-            (event.until, event.count) = (Micros::from_ms(entry.last), entry.count);
+            event.until = Micros::from_ms(entry.last);
+            event.count = entry.count;
             let duration = |ms| (ms > 0).then(|| Micros::from_ms(ms));
             event.longest = duration(entry.longest);
             event.backoff = duration(entry.backoff);
@@ -255,7 +265,8 @@ impl History {
             && let Some(count) = repeats.count.checked_add(1)
             && let Ok(longest) = u16::try_from(new.longest)
         {
-            (repeats.count, repeats.last) = (count, repeats.last.max(new.last));
+            repeats.count = count;
+            repeats.last = repeats.last.max(new.last);
             repeats.longest = repeats.longest.max(longest);
             return;
         }
@@ -330,7 +341,8 @@ impl History {
                 tail = encode(&entries, scratch);
             }
         }
-        (self.bytes, self.tail) = (scratch.as_slice().into(), tail as u16);
+        self.bytes = scratch.as_slice().into();
+        self.tail = tail as u16;
     }
 }
 
@@ -414,16 +426,17 @@ impl<'a> Entry<'a> {
 
     fn encode(&self, out: &mut Vec<u8>) {
         let (form, number, inline) = match self.text {
-            Text::Request(number) => (0, number, &[][..]),
-            Text::Shared(number) => (1, number, &[][..]),
-            Text::Inline(bytes) => (2, bytes.len(), bytes),
+            Text::Request(number) => (FORM_REQUEST, number, &[][..]),
+            Text::Shared(number) => (FORM_SHARED, number, &[][..]),
+            Text::Inline(bytes) => (FORM_INLINE, bytes.len(), bytes),
         };
         let kind = if self.is_milestone {
             MILESTONE
         } else {
             KINDS.iter().position(|it| *it == self.kind).unwrap_or(0)
         };
-        write_number(out, ((number << 4) | (form << 2) | kind) as u64);
+        let header = (number << NUMBER_SHIFT) | (form << FORM_SHIFT) | kind;
+        write_number(out, header as u64);
         out.extend_from_slice(inline);
         for number in [self.first, self.longest, self.count] {
             write_number(out, number);
@@ -452,9 +465,9 @@ fn encode(entries: &[Entry<'_>], out: &mut Vec<u8>) -> usize {
 fn decode(mut bytes: &[u8]) -> impl Iterator<Item = Entry<'_>> {
     std::iter::from_fn(move || {
         let header = read_number(&mut bytes)? as usize;
-        let text = match ((header >> 2) & 3, header >> 4) {
-            (0, number) => Text::Request(number),
-            (1, number) => Text::Shared(number),
+        let text = match ((header >> FORM_SHIFT) & FORM_MASK, header >> NUMBER_SHIFT) {
+            (FORM_REQUEST, number) => Text::Request(number),
+            (FORM_SHARED, number) => Text::Shared(number),
             (_, length) => {
                 let (text, rest) = bytes.split_at_checked(length)?;
                 bytes = rest;
@@ -468,7 +481,9 @@ fn decode(mut bytes: &[u8]) -> impl Iterator<Item = Entry<'_>> {
             1 => 0,
             _ => read_number(&mut bytes)?,
         };
-        let kind = *KINDS.get(header & 3).unwrap_or(&HistoryEventKind::State);
+        let kind = *KINDS
+            .get(header & KIND_MASK)
+            .unwrap_or(&HistoryEventKind::State);
         let mut read_wait = || match kind {
             HistoryEventKind::Problem => read_number(&mut bytes),
             _ => Some(0),
@@ -482,7 +497,7 @@ fn decode(mut bytes: &[u8]) -> impl Iterator<Item = Entry<'_>> {
             longest,
             backoff: read_wait()?,
             retry_after: read_wait()?,
-            is_milestone: header & 3 == MILESTONE,
+            is_milestone: header & KIND_MASK == MILESTONE,
         })
     })
 }

@@ -31,7 +31,10 @@ pub fn name(number: u8) -> &'static str {
 /// Whether the invariant is about the portal's content, and not about an agent.
 #[doc(hidden)]
 pub const fn is_about_portal(number: u8) -> bool {
-    matches!(Invariant::from_number(number), Some(it) if matches!(it.definition().scope, Scope::Portal))
+    match Invariant::from_number(number) {
+        Some(invariant) => matches!(invariant.definition().scope, Scope::Portal),
+        None => false,
+    }
 }
 
 /// Whether the invariant compares durations, so that a late generator can violate it.

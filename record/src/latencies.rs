@@ -130,15 +130,12 @@ impl Latencies {
 
     /// The durations in the buckets that are entirely inside `window`.
     pub(crate) fn during(&self, kind: LatencyKind, window: Window) -> CompactBins {
-        let (rows, endpoint) = match kind {
-            LatencyKind::Lateness => (None, None),
-            LatencyKind::Response(endpoint) => (Some(&self.response), endpoint),
-            LatencyKind::Service(endpoint) => (Some(&self.service), endpoint),
-        };
-        let rows: Vec<&Row> = match (rows, endpoint) {
-            (None, _) => vec![&self.lateness],
-            (Some(rows), Some(endpoint)) => vec![&rows[endpoint]],
-            (Some(rows), None) => rows.values().collect(),
+        let rows: Vec<&Row> = match kind {
+            LatencyKind::Lateness => vec![&self.lateness],
+            LatencyKind::Response(Some(endpoint)) => vec![&self.response[endpoint]],
+            LatencyKind::Response(None) => self.response.values().collect(),
+            LatencyKind::Service(Some(endpoint)) => vec![&self.service[endpoint]],
+            LatencyKind::Service(None) => self.service.values().collect(),
         };
         let buckets = self.width_seconds.buckets(window, BUCKETS_MAX);
         let mut all = CompactBins::default();
@@ -270,13 +267,15 @@ impl CompactBins {
         self.add(bin_of(duration), 1);
     }
 
-    /// The durations in the bins below that of `limit`, and the others.
-    pub(crate) fn split_at(&self, limit: Micros) -> [Self; 2] {
-        let mut parts = <[Self; 2]>::default();
-        for (bin, count) in (self.first..).zip(&self.counts).filter(|it| *it.1 > 0) {
-            parts[usize::from(bin >= bin_of(limit))].add(bin, *count);
+    /// The durations in the bin of `limit` and in all higher ones.
+    pub(crate) fn at_least(&self, limit: Micros) -> Self {
+        let mut selected = Self::default();
+        for (bin, &count) in (self.first..).zip(&self.counts) {
+            if count > 0 && bin >= bin_of(limit) {
+                selected.add(bin, count);
+            }
         }
-        parts
+        selected
     }
 
     /// The midpoint and the count of each non-empty bin, in ascending order.
@@ -339,7 +338,8 @@ impl CompactBins {
         };
         if self.counts.is_empty() {
             // Copy in one step. This is the common case, because every second starts empty.
-            (self.first, self.counts) = (start, dense.counts[start..end].to_vec());
+            self.first = start;
+            self.counts = dense.counts[start..end].to_vec();
             return;
         }
         self.extend_to(start);

@@ -52,15 +52,19 @@ impl RequestLog {
     pub fn record(&mut self, request: LoggedRequest) {
         if request.outcome.is_success() {
             insert_sorted(&mut self.slowest, request, |it| Reverse(it.duration_us));
-            return self.slowest.truncate(PER_KIND);
+            self.slowest.truncate(PER_KIND);
+            return;
         }
         let kind = |it: &LoggedRequest| (it.endpoint, it.outcome, it.trace.status);
         let new = kind(&request);
         let mut count = 0;
         insert_sorted(&mut self.failed, request, |it| it.trace.at);
-        self.failed.retain(|it| {
-            count += usize::from(kind(it) == new);
-            kind(it) != new || count <= PER_KIND
+        self.failed.retain(|logged| {
+            if kind(logged) != new {
+                return true;
+            }
+            count += 1;
+            count <= PER_KIND
         });
         self.failed.truncate(FAILED_MAX);
     }

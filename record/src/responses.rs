@@ -17,6 +17,9 @@ pub const KINDS_MAX: usize = 64;
 /// Characters of an example.
 pub const EXAMPLE_CHARS_MAX: usize = 240;
 
+/// Characters of an unknown field's name.
+const FIELD_NAME_CHARS_MAX: usize = 80;
+
 /// Problems in the responses of a whole run, warm-up included.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
@@ -139,7 +142,8 @@ impl Responses {
 
     /// Records the name of an unknown field.
     pub fn unknown_field(&mut self, name: &str) {
-        self.unknown_fields.insert(name.chars().take(80).collect());
+        self.unknown_fields
+            .insert(name.chars().take(FIELD_NAME_CHARS_MAX).collect());
         if self.unknown_fields.len() > KINDS_MAX {
             self.unknown_fields.pop_last();
         }

@@ -1,6 +1,6 @@
 //! What became of every request, by the time at which it was sent.
 //!
-//! The [series](crate::series) count a request when it ends, which for a timeout is 30 s after the trouble began, and have durations
+//! The [series](crate::series) count a request when it ends, which for a timeout is 30 s after the problem began, and have durations
 //! only for successes. Here, every request has its duration. After [`BUCKETS_MAX`] buckets their width doubles. Each value is a sum
 //! or a maximum, so shards merge exactly in any order. A request that went wrong is also counted in the [`track`] of each of its symptoms.
 
@@ -210,12 +210,13 @@ impl SentRequests {
             let name = group.ending.name();
             let index = outcomes
                 .iter()
-                .position(|it| it.0 == name)
+                .position(|(known, _)| *known == name)
                 .unwrap_or_else(|| {
                     outcomes.push((name, vec![0; windows.len()]));
                     outcomes.len() - 1
                 });
-            for (count, window) in outcomes[index].1.iter_mut().zip(windows) {
+            let (_, counts) = &mut outcomes[index];
+            for (count, window) in counts.iter_mut().zip(windows) {
                 *count += self
                     .during(group, *window)
                     .map(CompactBins::count)

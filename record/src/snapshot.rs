@@ -273,6 +273,8 @@ impl LastSyncs {
 
 /// The maximum width of a progress line.
 const COLUMNS_MAX: usize = 120;
+/// The number of unsuccessful outcomes that a progress line names. The others are added up.
+const OUTCOMES_NAMED_MAX: usize = 2;
 
 /// Formats a snapshot as one line of at most 120 columns, without control characters: `30 s of 2 min:
 /// 1,000/1,000 enrolled | ok 1,930 | expectations: 3 passed, 6 pending | 33/s done | sync p50 1.2 ms p99 4.1 ms`.
@@ -403,10 +405,14 @@ fn format_outcomes(snapshot: &Snapshot) -> String {
         .map(|(outcome, count)| (outcome, *count))
         .collect();
     others.sort_by_key(|(outcome, count)| (std::cmp::Reverse(*count), outcome.index()));
-    for (outcome, count) in others.iter().take(2) {
+    for (outcome, count) in others.iter().take(OUTCOMES_NAMED_MAX) {
         let _ = write!(text, ", {outcome} {}", grouped(*count));
     }
-    let rest: u64 = others.iter().skip(2).map(|(_, count)| count).sum();
+    let rest: u64 = others
+        .iter()
+        .skip(OUTCOMES_NAMED_MAX)
+        .map(|(_, count)| count)
+        .sum();
     if rest > 0 {
         let _ = write!(text, ", other {}", grouped(rest));
     }
@@ -451,7 +457,7 @@ fn join_to_fit(mut parts: Vec<(Part, String)>) -> String {
             .collect::<Vec<_>>()
             .join(" | ");
         let least_important = parts.iter().map(|(part, _)| *part).max();
-        // Nothing else would show that the portal hangs.
+        // The waiting requests stay even if the line is too long, because no other part shows that the portal hangs.
         if line.chars().count() <= COLUMNS_MAX || least_important == Some(Part::Waiting) {
             return line;
         }

@@ -47,10 +47,11 @@ pub fn brief_histories(result: &RunResult) -> Vec<String> {
 pub fn histories(result: &RunResult) -> Vec<String> {
     let expectations = result.expectations.iter();
     expectations
-        .flat_map(|it| {
-            it.histories()
+        .flat_map(|evaluation| {
+            evaluation
+                .histories()
                 .iter()
-                .flat_map(|history| history_lines(&it.text, history))
+                .flat_map(|history| history_lines(&evaluation.text, history))
         })
         .collect()
 }
@@ -113,15 +114,17 @@ fn table(result: &RunResult, rows: &[Row]) -> Vec<String> {
         "endpoint",
         &titles.map(str::to_owned).collect::<Vec<_>>(),
     )];
-    let line = |it: &Row| {
+    let line = |totals: &Row| {
         let mut cells = vec![
-            grouped(it.requests),
-            Quantity::PerSecond(it.rate).to_string(),
-            grouped(it.errors.saturating_sub(it.injected)),
+            grouped(totals.requests),
+            Quantity::PerSecond(totals.rate).to_string(),
+            grouped(totals.errors.saturating_sub(totals.injected)),
         ];
-        cells.extend(has_injected.then(|| grouped(it.injected)));
-        cells.extend(it.percentiles());
-        row(it.endpoint.label(), &cells)
+        if has_injected {
+            cells.push(grouped(totals.injected));
+        }
+        cells.extend(totals.percentiles());
+        row(totals.endpoint.label(), &cells)
     };
     lines.extend(rows.iter().map(line));
     lines
@@ -206,7 +209,7 @@ pub fn expectations_with(result: &RunResult, details: &Details) -> Vec<String> {
     result.expectations.iter().enumerate().map(line).collect()
 }
 
-/// One line for each invariant that was violated or lacked required data, and one for all that held.
+/// One line for each invariant that was violated or lacked required data, and one for all that passed.
 pub fn invariants(result: &RunResult) -> Vec<String> {
     let (mut lines, passed) = invariant_problems(result);
     if !passed.is_empty() {

@@ -59,14 +59,14 @@ impl Unanswered {
 
     pub(crate) fn add(&mut self, other: &Self) {
         self.failed_later.add(&other.failed_later);
-        for (ours, theirs) in [
-            (&mut self.connect, &other.connect),
-            (&mut self.service, &other.service),
-            (&mut self.response, &other.response),
-        ] {
-            for (endpoint, waits) in theirs.iter() {
-                ours[endpoint].add(waits);
-            }
-        }
+        add_waits(&mut self.connect, &other.connect);
+        add_waits(&mut self.service, &other.service);
+        add_waits(&mut self.response, &other.response);
+    }
+}
+
+fn add_waits(ours: &mut ByLabel<Endpoint, Histogram>, theirs: &ByLabel<Endpoint, Histogram>) {
+    for (endpoint, waits) in theirs.iter() {
+        ours[endpoint].add(waits);
     }
 }

@@ -39,33 +39,46 @@ impl fmt::Display for Waiting {
 
 /// Counts the requests in flight by their start, so that a sample need not visit every agent.
 #[derive(Debug, Clone, Default)]
-pub struct InFlight(Vec<(u64, u64)>);
+pub struct InFlight {
+    slots: Vec<Slot>,
+}
+
+/// The requests in flight that started in the same [`SLOT`] of time.
+#[derive(Debug, Clone, Copy)]
+struct Slot {
+    /// The start of its requests, in multiples of [`SLOT`].
+    number: u64,
+    requests: u64,
+}
 
 impl InFlight {
     #[inline]
     pub fn start(&mut self, at: Micros) {
-        let slot = at.0.div_ceil(SLOT.0);
-        match self.0.last_mut() {
-            Some((last, count)) if *last == slot => *count += 1,
-            _ => self.0.push((slot, 1)),
+        let number = at.0.div_ceil(SLOT.0);
+        match self.slots.last_mut() {
+            Some(last) if last.number == number => last.requests += 1,
+            _ => self.slots.push(Slot {
+                number,
+                requests: 1,
+            }),
         }
     }
 
     #[inline]
     pub fn end(&mut self, started_at: Micros) {
-        let slot = started_at.0.div_ceil(SLOT.0);
-        if let Some(index) = self.0.iter().rposition(|it| it.0 == slot) {
-            self.0[index].1 -= 1;
-            if self.0[index].1 == 0 {
-                self.0.remove(index);
+        let number = started_at.0.div_ceil(SLOT.0);
+        if let Some(index) = self.slots.iter().rposition(|slot| slot.number == number) {
+            self.slots[index].requests -= 1;
+            if self.slots[index].requests == 0 {
+                self.slots.remove(index);
             }
         }
     }
 
     pub fn waiting(&self, now: Micros) -> Waiting {
         let mut waiting = Waiting::default();
-        for &(slot, requests) in &self.0 {
-            let longest = now.since(Micros(slot * SLOT.0));
+        for &Slot { number, requests } in &self.slots {
+            let longest = now.since(Micros(number * SLOT.0));
             if longest >= LONG {
                 waiting.add(Waiting { requests, longest });
             }

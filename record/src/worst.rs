@@ -56,14 +56,25 @@ struct RankedAgent {
     history: Option<AgentHistory>,
 }
 
+/// The sort key of a [`RankedAgent`], which is least for the worst agent. The fields are compared in their order.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Rank<'a> {
+    span: Reverse<Micros>,
+    count: Reverse<u64>,
+    agent: &'a AgentName,
+    lacks_history: bool,
+    since: Option<Micros>,
+}
+
 impl RankedAgent {
-    fn rank(&self) -> (Reverse<(Micros, u64)>, &AgentName, bool, Option<Micros>) {
-        (
-            Reverse((self.span, self.count)),
-            &self.agent,
-            self.history.is_none(),
-            self.since,
-        )
+    fn rank(&self) -> Rank<'_> {
+        Rank {
+            span: Reverse(self.span),
+            count: Reverse(self.count),
+            agent: &self.agent,
+            lacks_history: self.history.is_none(),
+            since: self.since,
+        }
     }
 }
 

@@ -162,7 +162,7 @@ pub(super) fn from_seconds(seconds: f64) -> Micros {
 }
 
 /// An upper bound of the probability that a Poisson variable with this mean reaches `count` (Chernoff).
-pub(super) fn chance_of(count: u64, mean: f64) -> f64 {
+pub(super) fn poisson_tail_bound(count: u64, mean: f64) -> f64 {
     let count = count as f64;
     if count <= mean {
         return 1.0;

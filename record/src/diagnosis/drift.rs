@@ -15,6 +15,10 @@ const GROWTH_MIN: f64 = 1.4;
 const CONTINUED_GROWTH_MIN: f64 = 1.2;
 /// Two request rates within this factor count as the same.
 const SAME_LOAD: f64 = 1.25;
+/// A trend began with the run if the last quarter is slower than the fleet's arrival by this factor, and if the trend's slope
+/// accounts for this share of that increase.
+const GROWTH_SINCE_RAMP_MIN: f64 = 1.6;
+const EXPLAINED_SHARE_MIN: f64 = 0.6;
 
 /// The first and the last quarter of the constant load.
 pub(super) struct Drift {
@@ -26,17 +30,20 @@ pub(super) struct Drift {
 
 pub(super) fn detect(history: &History<'_>) -> Option<Drift> {
     let intervals = history.constant_load();
-    let eighth = |number: usize, count: usize| {
-        let range = number * intervals.len() / 8..(number + count) * intervals.len() / 8;
+    // The period of `count` eighths of the constant load, starting with eighth number `first`.
+    let eighths = |first: usize, count: usize| {
+        let range = first * intervals.len() / 8..(first + count) * intervals.len() / 8;
         Period::of(intervals[range].iter().copied())
     };
-    let early = eighth(0, 2);
-    let late = eighth(6, 2);
-    let first_half = eighth(0, 4);
-    let second_half = eighth(4, 4);
+    let early = eighths(0, 2);
+    let late = eighths(6, 2);
+    let first_half = eighths(0, 4);
+    let second_half = eighths(4, 4);
     let increase = late.median().since(early.median());
-    let [second, third] =
-        [2, 4].map(|it| ratio(eighth(it, 2).median().since(early.median()), increase));
+    let share_of_increase =
+        |quarter: Period| ratio(quarter.median().since(early.median()), increase);
+    let second = share_of_increase(eighths(2, 2));
+    let third = share_of_increase(eighths(4, 2));
     let drift = Drift {
         is_gradual: (0.1..0.65).contains(&second) && (0.35..0.95).contains(&third),
         early: early.clone(),
@@ -49,14 +56,14 @@ pub(super) fn detect(history: &History<'_>) -> Option<Drift> {
     };
     // One slow spell at the end is no trend, and neither is a fast one at the start. The halves are closer in time than the
     // outer quarters, so they need only a root of the factor.
-    let is_sustained = eighth(5, 1).median() > early.median()
+    let is_sustained = eighths(5, 1).median() > early.median()
         && second_half.is_measurably_slower_than(&first_half, factor.cbrt())
-        && [eighth(6, 1), eighth(7, 1)]
+        && [eighths(6, 1), eighths(7, 1)]
             .iter()
             .all(|part| ratio(part.median(), early.median()) >= factor.sqrt());
     // Counts of random arrivals differ by chance.
     let allowance = 1.0 + 2.0 / (early.started.max(1) as f64).sqrt();
-    let is_drift = eighth(0, 8).seconds >= SECONDS_MIN
+    let is_drift = eighths(0, 8).seconds >= SECONDS_MIN
         && early.count().min(late.count()) >= RESPONSES_MIN
         && late.started_rate() <= SAME_LOAD.max(allowance) * early.started_rate()
         && late.is_slower_than(&early, factor)
@@ -76,14 +83,17 @@ impl Drift {
         let ramp = Period::of(history.ramp());
         let increase = self.late.median().since(ramp.median()).as_seconds();
         let expected = self.slope() * (self.late.time - ramp.time);
-        self.late.is_slower_than(&ramp, 1.6) && expected >= 0.6 * increase
+        self.late.is_slower_than(&ramp, GROWTH_SINCE_RAMP_MIN)
+            && expected >= EXPLAINED_SHARE_MIN * increase
     }
 
     pub(super) fn finding(&self, history: &History<'_>) -> Finding {
-        let [early, late] = [&self.early, &self.late].map(|period| {
+        let describe = |period: &Period| {
             let Window { from, until } = period.span();
             format!("{} ({from} to {until})", period.median())
-        });
+        };
+        let early = describe(&self.early);
+        let late = describe(&self.late);
         let slope = if self.is_gradual {
             format!(", or by {} per minute", from_seconds(60.0 * self.slope()))
         } else {

@@ -1,6 +1,6 @@
 //! Finds requests to one endpoint that are much slower than the rest: those to one address, or of one group of agents.
 
-use super::comparison::{Period, chance_of, is_noticeable, ratio};
+use super::comparison::{Period, is_noticeable, poisson_tail_bound, ratio};
 use super::history::{History, overlaps};
 use super::{Finding, FindingKind};
 use crate::breakdown::NamedRows;
@@ -11,6 +11,15 @@ use crate::micros::Micros;
 /// The ratio of a slow group's median to the others'.
 const FACTOR_MIN: f64 = 1.7;
 const RESPONSES_MIN: u64 = 10;
+/// Slow agents count as a group if so many would occur at random with less than this probability.
+const GROUP_PROBABILITY_MAX: f64 = 1e-6;
+/// Two response times count as distinct if their peaks would occur at random with less than this probability.
+const PEAK_PROBABILITY_MAX: f64 = 1e-4;
+/// A response is near a time if it takes between these percentages of it.
+const NEAR_PERCENT_MIN: u64 = 82;
+const NEAR_PERCENT_MAX: u64 = 122;
+/// Two response times must occur together in parts of the run that have about this many responses.
+const RESPONSES_PER_PART: f64 = 30.0;
 
 /// The most specific description of a slow group. With a trend, responses also differ by their time, which only names can separate.
 pub(super) fn diagnose(history: &History<'_>, has_trend: bool) -> Option<Finding> {
@@ -74,6 +83,26 @@ fn slowest<'a>(history: &History<'_>, rows: &'a NamedRows, quiet: &Period) -> Op
     slow_names.max_by_key(|slow| slow.median)
 }
 
+/// A division of the agents by their fastest response.
+struct AgentSplit {
+    /// An upper bound of the probability that this many agents are slow at random.
+    probability: f64,
+    slow_agents: u64,
+    slow_median: Micros,
+    fast_median: Micros,
+}
+
+/// A division of the responses by their duration. The order of the fields makes the clearest division the least.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct ResponseSplit {
+    /// The number of responses near the geometric mean of both medians.
+    valley: u64,
+    /// The shortest duration that counts as slow.
+    limit: Micros,
+    fast: Micros,
+    slow: Micros,
+}
+
 /// Agents that never got a fast response, if they are too many for chance. This finds an instance behind a load balancer.
 fn slow_agents(history: &History<'_>, quiet: &Period) -> Option<String> {
     // An agent's fastest response is stored for the whole window, and cannot leave out the time of a fault.
@@ -90,25 +119,37 @@ fn slow_agents(history: &History<'_>, quiet: &Period) -> Option<String> {
         let slow_share = 1.0 - fastest.count().saturating_sub(slow) as f64 / fastest.count() as f64;
         let fast_median = fastest.at((1.0 - slow_share) / 2.0);
         let slow_median = fastest.at(1.0 - slow_share / 2.0);
-        // The share of all responses that were this slow gives the chance that all of one agent's were.
+        // The share of all responses that were this slow gives the probability that all of one agent's were.
         let response_share = quiet.responses.count_from(limit) as f64 / quiet.count().max(1) as f64;
         let expected = by_responses
             .iter()
             .zip(0..)
             .map(|(agents, responses)| agents.count() as f64 * response_share.powi(responses));
-        let chance = chance_of(slow, expected.sum::<f64>().max(f64::MIN_POSITIVE));
+        let probability = poisson_tail_bound(slow, expected.sum::<f64>().max(f64::MIN_POSITIVE));
         let is_group = slow >= 2
             && slow < fastest.count()
-            && chance < 1e-6
+            && probability < GROUP_PROBABILITY_MAX
             && ratio(slow_median, fast_median) >= FACTOR_MIN
             && is_noticeable(slow_median.since(fast_median), &quiet.lateness);
-        is_group.then_some((chance, slow, slow_median, fast_median))
+        is_group.then_some(AgentSplit {
+            probability,
+            slow_agents: slow,
+            slow_median,
+            fast_median,
+        })
     });
-    let (_, slow, slow_median, fast_median) =
-        splits.min_by(|one, other| one.0.total_cmp(&other.0).then(other.1.cmp(&one.1)))?;
+    let AgentSplit {
+        slow_agents,
+        slow_median,
+        fast_median,
+        ..
+    } = splits.min_by(|one, other| {
+        let by_probability = one.probability.total_cmp(&other.probability);
+        by_probability.then(other.slow_agents.cmp(&one.slow_agents))
+    })?;
     Some(format!(
         "{} of {} agents were slow throughout: their fastest {} typically took {slow_median}, and that of the others {fast_median}.",
-        grouped(slow),
+        grouped(slow_agents),
         grouped(fastest.count()),
         history.noun(),
     ))
@@ -128,7 +169,7 @@ fn slow_share(history: &History<'_>) -> Option<String> {
         let slow = all.responses.at(1.0 - share / 2.0);
         let near = |time: Micros| {
             let from = |percent: u64| all.responses.count_from(Micros(time.0 * percent / 100));
-            from(82) - from(122)
+            from(NEAR_PERCENT_MIN) - from(NEAR_PERCENT_MAX)
         };
         let valley = near(Micros(((fast.0 as f64) * (slow.0 as f64)).sqrt() as u64));
         let peak = near(fast).min(near(slow));
@@ -137,13 +178,21 @@ fn slow_share(history: &History<'_>) -> Option<String> {
             && slow.since(fast) >= Micros::from_ms(20)
             && is_noticeable(slow.since(fast), &all.lateness)
             && 3 * valley <= peak
-            && chance_of(peak, (valley + 1) as f64 * 1.5) < 1e-4;
-        is_split.then_some((valley, limit, fast, slow))
+            && poisson_tail_bound(peak, (valley + 1) as f64 * 1.5) < PEAK_PROBABILITY_MAX;
+        is_split.then_some(ResponseSplit {
+            valley,
+            limit,
+            fast,
+            slow,
+        })
     });
-    let (_, limit, fast, slow) = splits.min()?;
+    let ResponseSplit {
+        limit, fast, slow, ..
+    } = splits.min()?;
     let share = share_from(&all, limit);
     // Slow spells also give two response times, but not in every part of the run.
-    let part_length = ((intervals.len() as f64 * 30.0 / total).ceil() as usize).max(1);
+    let part_length =
+        ((intervals.len() as f64 * RESPONSES_PER_PART / total).ceil() as usize).max(1);
     let mut parts = intervals
         .chunks_exact(part_length)
         .map(|part| Period::of(part.iter().copied()));

@@ -34,7 +34,7 @@ use crate::sent::{Origin, Symptom};
 const STORED_MAX: usize = 200;
 /// The most incidents on a terminal, unless more explain failed expectations.
 pub const INCIDENTS_SHOWN: usize = 8;
-/// Trouble that sustains itself takes a control plane down for good.
+/// An incident without a recovery counts as this many times as harmful, because it can keep a control plane down permanently.
 const NOT_RECOVERED_WEIGHT: f64 = 4.0;
 
 string_enum! {
@@ -189,6 +189,15 @@ impl Incident {
     }
 }
 
+/// An incident with the properties by which incidents are sorted, the most significant first.
+struct RankedIncident {
+    explains_failure: bool,
+    /// Whether the target caused it, and it is at least as harmful as one failed request.
+    is_unexpected: bool,
+    harm: f64,
+    incident: Incident,
+}
+
 /// A diagnosis without trends.
 pub(super) fn find(observed: &Observed<'_>) -> Diagnosis {
     let requests = Requests::new(observed);
@@ -209,14 +218,24 @@ pub(super) fn find(observed: &Observed<'_>) -> Diagnosis {
         } else {
             episode.harm()
         };
-        // The user knows what the scenario injects, and wants to know what the target made of it.
-        let is_news = incident.origin == Origin::Target && harm >= 1.0;
-        ranked.push(((!incident.explains.is_empty(), is_news), harm, incident));
+        // The user already knows the injected faults, so the target's own incidents come before them.
+        ranked.push(RankedIncident {
+            explains_failure: !incident.explains.is_empty(),
+            is_unexpected: incident.origin == Origin::Target && harm >= 1.0,
+            harm,
+            incident,
+        });
     }
-    ranked.sort_by(|one, other| other.0.cmp(&one.0).then(other.1.total_cmp(&one.1)));
+    ranked.sort_by(|one, other| {
+        other
+            .explains_failure
+            .cmp(&one.explains_failure)
+            .then(other.is_unexpected.cmp(&one.is_unexpected))
+            .then(other.harm.total_cmp(&one.harm))
+    });
     let explaining = episodes.iter().filter(|it| !it.explains.is_empty()).count();
     let stored = ranked.into_iter().take(STORED_MAX.max(explaining));
-    let incidents: Vec<_> = stored.map(|(.., incident)| incident).collect();
+    let incidents: Vec<_> = stored.map(|ranked| ranked.incident).collect();
     Diagnosis {
         omitted_incidents: (episodes.len() - incidents.len()) as u64,
         explanations,

@@ -15,6 +15,8 @@ const GROWTH_MIN: f64 = 1.7;
 const SERVED_SHARE_MAX: f64 = 0.9;
 /// With fewer agents waiting for a response, something else kept them from syncing.
 const WAITING_SHARE_MIN: f64 = 0.25;
+/// The throughput counts as steady if that of the two halves differs by at most this factor.
+const STEADY_FACTOR_MAX: f64 = 1.25;
 
 /// Reports a portal that steadily served fewer requests than were due.
 pub(super) fn saturation(history: &History<'_>) -> Option<Finding> {
@@ -22,13 +24,13 @@ pub(super) fn saturation(history: &History<'_>) -> Option<Finding> {
     let intervals = history.constant_load();
     let full = Period::of(intervals.iter().copied());
     let (first_half, second_half) = intervals.split_at(intervals.len() / 2);
-    let [early, late] =
-        [first_half, second_half].map(|it| Period::of(it.iter().copied()).throughput());
+    let early = Period::of(first_half.iter().copied()).throughput();
+    let late = Period::of(second_half.iter().copied()).throughput();
     let due = observed.sent.due_rate() * full.active / observed.agents as f64;
     let is_saturated = !history.has_both_protocols()
         && full.count() >= 2 * RESPONSES_MIN
         && early.max(late) < SERVED_SHARE_MAX * due
-        && early.max(late) <= 1.25 * early.min(late)
+        && early.max(late) <= STEADY_FACTOR_MAX * early.min(late)
         && full.concurrency() >= WAITING_SHARE_MIN * full.active;
     if !is_saturated {
         return None;
@@ -110,13 +112,12 @@ fn small_fleet(history: &History<'_>, full: &Period) -> Option<Period> {
 }
 
 fn increase(history: &History<'_>, small: &Period, full: &Period) -> String {
-    let [before, after] = [small, full].map(|it| {
-        format!(
-            "{} with {}",
-            it.median(),
-            pluralize((it.enrolled.round() as u64).max(1), "agent")
-        )
-    });
+    let describe = |period: &Period| {
+        let agents = (period.enrolled.round() as u64).max(1);
+        format!("{} with {}", period.median(), pluralize(agents, "agent"))
+    };
+    let before = describe(small);
+    let after = describe(full);
     let timing = server_timing::growth(
         history.observed.breakdown,
         history.endpoint,

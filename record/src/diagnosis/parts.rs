@@ -18,7 +18,7 @@ pub(super) fn diagnose(history: &History<'_>, has_trend: bool) -> Vec<Finding> {
     let phases = Phase::ALL
         .iter()
         .filter_map(|phase| slow_phase(history, *phase));
-    let mut findings: Vec<_> = phases.into_iter().collect();
+    let mut findings: Vec<_> = phases.collect();
     if history.endpoint != Endpoint::Sync {
         return findings;
     }
@@ -28,33 +28,38 @@ pub(super) fn diagnose(history: &History<'_>, has_trend: bool) -> Vec<Finding> {
         Endpoint::RotateKey,
         Endpoint::Manifest,
     ];
-    let comparisons: Vec<_> = others
-        .map(|other| Comparison::new(history, other))
-        .into_iter()
-        .collect();
-    for it in &comparisons {
-        if is_much_slower(&it.other, &it.syncs, &it.period.lateness) {
+    let comparisons = others.map(|other| Comparison::new(history, other));
+    for comparison in &comparisons {
+        if is_much_slower(
+            &comparison.other,
+            &comparison.syncs,
+            &comparison.period.lateness,
+        ) {
             findings.push(slow_endpoint(
                 history,
-                it.endpoint,
-                &it.other,
+                comparison.endpoint,
+                &comparison.other,
                 Endpoint::Sync,
-                &it.syncs,
-                &it.period,
+                &comparison.syncs,
+                &comparison.period,
             ));
         }
     }
     // A trend already says that syncs are slow, and why.
-    if let Some(it) = comparisons.first().filter(|_| !has_trend)
-        && is_much_slower(&it.syncs, &it.other, &it.period.lateness)
+    if let Some(comparison) = comparisons.first().filter(|_| !has_trend)
+        && is_much_slower(
+            &comparison.syncs,
+            &comparison.other,
+            &comparison.period.lateness,
+        )
     {
         findings.push(slow_endpoint(
             history,
             Endpoint::Sync,
-            &it.syncs,
-            it.endpoint,
-            &it.other,
-            &it.period,
+            &comparison.syncs,
+            comparison.endpoint,
+            &comparison.other,
+            &comparison.period,
         ));
     }
     findings

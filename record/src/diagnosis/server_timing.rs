@@ -90,7 +90,7 @@ pub(super) fn largest(breakdown: &Breakdown, endpoint: Endpoint, periods: &[Wind
 /// Joins the texts of the metrics, the largest share first. Nothing says which of them contain others, so all are named.
 fn main_metrics(mut metrics: Vec<(f64, String)>) -> Option<String> {
     metrics.retain(|(share, _)| *share >= SHARE_MIN);
-    metrics.sort_by(|one, other| other.0.total_cmp(&one.0));
+    metrics.sort_by(|(one, _), (other, _)| other.total_cmp(one));
     let texts: Vec<_> = metrics.into_iter().map(|(_, text)| text).collect();
     (!texts.is_empty()).then(|| texts.join(", "))
 }

@@ -53,6 +53,12 @@ struct Success {
     ended_at: Micros,
 }
 
+#[derive(Debug, Clone)]
+struct Population {
+    first_agent: usize,
+    name: String,
+}
+
 /// Builds [`SentRequests`]. An agent's requests must be recorded in their order.
 #[derive(Debug, Clone, Default)]
 pub struct SentRecorder {
@@ -60,16 +66,19 @@ pub struct SentRecorder {
     requests: SentRequests,
     /// By agent, up to the last one that has had a symptom.
     marks: Vec<Vec<Mark>>,
-    /// Each population with the index of its first agent.
-    populations: Vec<(usize, String)>,
+    /// In the order of their agents.
+    populations: Vec<Population>,
     wrong_responses: WrongResponses,
 }
 
 impl SentRecorder {
     /// Sets the population of this agent. Agents must be passed in the order of their indexes.
     pub fn set_population(&mut self, agent: usize, name: &str) {
-        if self.populations.last().is_none_or(|(_, last)| last != name) {
-            self.populations.push((agent, name.to_owned()));
+        if self.populations.last().is_none_or(|last| last.name != name) {
+            self.populations.push(Population {
+                first_agent: agent,
+                name: name.to_owned(),
+            });
         }
     }
 
@@ -187,8 +196,8 @@ impl SentRecorder {
         spell.names.agents.insert(&names.agent);
         spell.names.clusters.insert(&names.cluster);
         let mut populations = self.populations.iter();
-        if let Some((_, population)) = populations.rfind(|(first, _)| *first <= sender.index) {
-            spell.names.populations.insert(population);
+        if let Some(population) = populations.rfind(|it| it.first_agent <= sender.index) {
+            spell.names.populations.insert(&population.name);
         }
     }
 

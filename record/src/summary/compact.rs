@@ -56,10 +56,10 @@ fn history(result: &RunResult, titles: &Titles) -> Option<Vec<String>> {
         |it: &Evaluation| !has_incident || it.violated_duty().is_some() || it.naming_few() == *it;
     let evaluations = result.expectations.iter().enumerate();
     let mut failed = evaluations.filter(|(_, it)| is_about_agents(it));
-    failed.find_map(|(index, it)| {
+    failed.find_map(|(index, evaluation)| {
         Some(history_lines(
-            titles.of(index, it).unwrap_or(&it.text),
-            &it.histories().first()?.brief(BRIEF_EVENTS),
+            titles.of(index, evaluation).unwrap_or(&evaluation.text),
+            &evaluation.histories().first()?.brief(BRIEF_EVENTS),
         ))
     })
 }

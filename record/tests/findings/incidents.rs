@@ -100,9 +100,18 @@ fn diagnosis(reply: fn(u64) -> Reply, failed: &[Measure], started_at: Option<&st
 /// The columns of each incident.
 fn rows(reply: fn(u64) -> Reply) -> Vec<String> {
     let incidents = diagnosis(reply, &[], None).incidents.into_iter();
-    let columns = incidents.filter_map(|it| {
-        let row = it.row?;
-        Some([it.when, row.what, row.requests, row.agents, row.afterwards].join(" | "))
+    let columns = incidents.filter_map(|incident| {
+        let row = incident.row?;
+        Some(
+            [
+                incident.when,
+                row.what,
+                row.requests,
+                row.agents,
+                row.afterwards,
+            ]
+            .join(" | "),
+        )
     });
     columns.collect()
 }

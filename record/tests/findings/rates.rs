@@ -120,13 +120,13 @@ fn doubles(cause: FindingKind, model: &Model, run: &Run) -> bool {
 fn assert_true_counts(run: &Run) {
     for incident in &run.incidents {
         let windows = incident.windows();
-        let sent = run.samples.iter().filter(|it| {
-            incident.endpoints.contains(&it.endpoint)
-                && windows.iter().any(|window| window.contains(it.started))
+        let sent = run.samples.iter().filter(|sample| {
+            incident.endpoints.contains(&sample.endpoint)
+                && windows.iter().any(|window| window.contains(sample.started))
         });
-        let failed = sent.clone().filter(|it| match incident.kind {
-            FindingKind::Errors => it.outcome == Outcome::Status5xx,
-            FindingKind::NoResponse => it.outcome.class() == Class::TimedOut,
+        let failed = sent.clone().filter(|sample| match incident.kind {
+            FindingKind::Errors => sample.outcome == Outcome::Status5xx,
+            FindingKind::NoResponse => sample.outcome.class() == Class::TimedOut,
             _ => false,
         });
         assert_eq!(
@@ -153,8 +153,9 @@ fn measure(agents: u64, runs: u64) {
             }
             assert_true_counts(&run);
             // A queue that still serves every request is only slow, and one that outgrows the timeout serves none.
-            let is_right = run.findings.iter().any(|it| {
-                it.kind == cause || cause == FindingKind::Saturation && it.kind.is_incident()
+            let is_right = run.findings.iter().any(|finding| {
+                finding.kind == cause
+                    || cause == FindingKind::Saturation && finding.kind.is_incident()
             });
             if !is_right {
                 println!(

@@ -3,7 +3,7 @@
 use super::Recovery;
 use super::agents::AffectedAgents;
 use super::episodes::Episode;
-use super::periods::{CHANCE_MAX, Counts};
+use super::periods::{Counts, SIGNIFICANCE_LEVEL};
 use super::requests::{Buckets, sum};
 use crate::micros::Micros;
 
@@ -20,7 +20,7 @@ pub(super) struct Aftermath {
     pub(super) recovery: Recovery,
     /// Whether the symptom still occurred when the run ended.
     pub(super) is_ongoing: bool,
-    /// After a recovery, the time until the endpoint's next incident, unless one was already under way.
+    /// After a recovery, the time until the endpoint's next incident, unless one was already in progress.
     pub(super) normal: Option<Buckets>,
 }
 
@@ -45,9 +45,9 @@ impl Aftermath {
         };
         let later = sum(&course.normal, &after);
         let is_absent = later >= REQUESTS_MIN
-            && during.chance_of_gap(later) < CHANCE_MAX
+            && during.gap_probability(later) < SIGNIFICANCE_LEVEL
             && has_missed_repetition(episode, &after);
-        // An agent that was slow once need not be heard again, but one that failed may have given up.
+        // A slow agent needs no later request to count as recovered. A failed one does, because it may have given up.
         let awaits_agents =
             agents.unrecovered > 0 && (episode.symptom().is_failure() || agents.are_same);
         if is_absent && !awaits_agents {
@@ -113,5 +113,5 @@ fn reaches_end(episode: &Episode<'_>, agents: &AffectedAgents, during: Counts, l
     let distance = length.0 / during.affected.max(1);
     let last_sent = requests.observed.sent.last_sent(course.track.endpoint);
     last_sent.since(last).0 / DISTANCES_MAX <= distance
-        && during.chance_of_gap(later) >= 10.0 * CHANCE_MAX
+        && during.gap_probability(later) >= 10.0 * SIGNIFICANCE_LEVEL
 }

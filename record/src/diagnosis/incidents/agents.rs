@@ -41,13 +41,22 @@ pub struct AffectedAgents {
     pub recovered_by_us: Micros,
 }
 
+/// The least and the greatest possible number of different agents.
+struct AgentBounds {
+    least: u64,
+    most: u64,
+}
+
 impl AffectedAgents {
     pub(super) fn of(episode: &Episode<'_>) -> Self {
         let course = episode.course;
         let names = names(course, &episode.periods);
         let fleet = populations(course).map(PopulationPart::agent_count).sum();
-        let (least, most) = match names.agents.all() {
-            Some(all) => (all.len() as u64, all.len() as u64),
+        let AgentBounds { least, most } = match names.agents.all() {
+            Some(all) => AgentBounds {
+                least: all.len() as u64,
+                most: all.len() as u64,
+            },
             None => bounds(episode, names.agents.first().len() as u64),
         };
         let is_lower_bound = least < most.min(fleet);
@@ -94,8 +103,8 @@ fn spells<'a>(course: &Course<'a>, periods: &[Period]) -> impl Iterator<Item = &
     periods.iter().flat_map(|it| course.spells(it))
 }
 
-/// The least and the greatest possible number of different agents. They are equal unless other spells lie between the periods.
-fn bounds(episode: &Episode<'_>, named: u64) -> (u64, u64) {
+/// The possible numbers of different agents. There is only one unless other spells lie between the periods.
+fn bounds(episode: &Episode<'_>, named: u64) -> AgentBounds {
     let course = episode.course;
     let most = course.agents(&(episode.periods[0].start..episode.last_period().end));
     let between = episode.periods.windows(2).map(|it| it[0].end..it[1].start);
@@ -104,10 +113,8 @@ fn bounds(episode: &Episode<'_>, named: u64) -> (u64, u64) {
         .map(|it| course.agents(&it))
         .sum();
     let each = episode.periods.iter().map(|it| course.agents(it));
-    (
-        each.fold(most.saturating_sub(others).max(named), u64::max),
-        most,
-    )
+    let least = each.fold(most.saturating_sub(others).max(named), u64::max);
+    AgentBounds { least, most }
 }
 
 fn are_same(episode: &Episode<'_>, agents: u64, fleet: u64) -> bool {

@@ -36,11 +36,11 @@ impl<'a> Course<'a> {
             }
         };
         // The target cannot have had a symptom in a request that a fault kept from it.
-        let is_counted = |it: Ending| {
-            it.endpoint == track.endpoint
+        let is_counted = |ending: Ending| {
+            ending.endpoint == track.endpoint
                 && (track.origin == Origin::Injected
-                    || it.origin != Origin::Injected
-                    || it.outcome.is_success()
+                    || ending.origin != Origin::Injected
+                    || ending.outcome.is_success()
                     || matches!(track.symptom, Symptom::FailedCheck { .. }))
         };
         Self {
@@ -69,26 +69,25 @@ impl<'a> Course<'a> {
     pub(super) fn durations(&self, buckets: &Buckets) -> CompactBins {
         let track = self.track;
         let of = |selects: &dyn Fn(Ending) -> bool| {
-            self.requests.durations(buckets, &|it| {
-                it.endpoint == track.endpoint && it.origin == track.origin && selects(it)
+            self.requests.durations(buckets, &|ending| {
+                ending.endpoint == track.endpoint
+                    && ending.origin == track.origin
+                    && selects(ending)
             })
         };
         match track.symptom {
             Symptom::NoResponse => {
                 let aborted = of(&|it| it.outcome == Outcome::Aborted);
-                let [_, mut all] = aborted.split_at(ABORTED_WAIT_MIN);
-                all.add_all(&of(&|it| {
-                    it.has_no_response() && it.outcome != Outcome::Aborted
-                }));
+                let timed_out =
+                    of(&|ending| ending.has_no_response() && ending.outcome != Outcome::Aborted);
+                let mut all = aborted.at_least(ABORTED_WAIT_MIN);
+                all.add_all(&timed_out);
                 all
             }
             Symptom::Error { outcome, status } => {
                 of(&|it| it.outcome == outcome && it.status == status)
             }
-            Symptom::Slow { at_least } => {
-                let [_, slow] = of(&|it| it.outcome.is_success()).split_at(at_least);
-                slow
-            }
+            Symptom::Slow { at_least } => of(&|it| it.outcome.is_success()).at_least(at_least),
             Symptom::Reconnect => of(&|it| it.reconnected),
             Symptom::Document { .. } | Symptom::FailedCheck { .. } => CompactBins::default(),
         }

@@ -23,7 +23,7 @@ const CAUSES_NAMED_MAX: usize = 3;
 /// Up to this many agents are all named if the symptom kept affecting them. Otherwise only a few are.
 const AGENTS_NAMED_MAX: u64 = 10;
 const EXAMPLES_MAX: usize = 3;
-/// A verdict has little room.
+/// Longer lists of names are replaced by their count, because a verdict is one short line.
 const CITED_NAMES_BYTES_MAX: usize = 36;
 /// If a bucket's edge is this far from the nearest affected request, the times of the requests are shown instead.
 const IMPRECISE: Micros = Micros::from_seconds(10);
@@ -101,7 +101,7 @@ pub(super) fn citation(episode: &Episode<'_>, all: &[Episode<'_>], names_endpoin
     let mut text = match episode.symptom() {
         Symptom::Slow { .. } => "slow responses".to_owned(),
         Symptom::FailedCheck { .. } => "failures".to_owned(),
-        _ => description.what(),
+        _ => description.symptom_name(),
     };
     if names_endpoint {
         text += &format!(" for {}s", noun(endpoint));
@@ -151,7 +151,7 @@ impl<'a> Description<'a> {
             last.end = course.requests.end;
         }
         let causes = origin::causes(course, &episode.periods);
-        // Nothing can recover from a fault that is still active.
+        // The target cannot recover while the fault is still active, so the run does not show whether it would.
         if episode.origin == Origin::Injected
             && aftermath.recovery == Recovery::NotRecovered
             && causes.iter().any(|it| it.is_active_at_end)
@@ -175,13 +175,13 @@ impl<'a> Description<'a> {
             self.share_of_wide_buckets(),
             self.peak().map(describe_peak),
             self.server_timing(),
-            self.who(),
+            self.affected_agents(),
             self.slowest_agents(),
             self.return_of_agents(),
             self.utc(),
         ];
         Row {
-            what: self.what(),
+            what: self.symptom_name(),
             requests: if self.has_wide_buckets() {
                 affected
             } else {
@@ -273,10 +273,12 @@ impl<'a> Description<'a> {
         let observed = self.episode.course.requests.observed;
         let started_at = observed.started_at?.unix_ms();
         let shown = self.shown();
-        let [from, until] = [shown.from, shown.until].map(|at| {
+        let to_utc = |at: Micros| {
             let unix_ms = started_at.saturating_add_unsigned(at.0 / 1_000);
             Timestamp::from_unix_ms(unix_ms).civil()
-        });
+        };
+        let from = to_utc(shown.from);
+        let until = to_utc(shown.until);
         let date_and_time = "%Y-%m-%d %H:%M:%S";
         let format = if from.date() == until.date() {
             "%H:%M:%S"
@@ -303,7 +305,7 @@ impl<'a> Description<'a> {
     }
 
     /// The symptom as a noun.
-    fn what(&self) -> String {
+    fn symptom_name(&self) -> String {
         let symptom = self.episode.symptom();
         match symptom {
             Symptom::NoResponse => "no response".to_owned(),
@@ -324,12 +326,12 @@ impl<'a> Description<'a> {
             Symptom::NoResponse
             | Symptom::Error {
                 status: Some(_), ..
-            } => format!("got {}", self.what()),
-            Symptom::Error { status: None, .. } => format!("failed with {}", self.what()),
+            } => format!("got {}", self.symptom_name()),
+            Symptom::Error { status: None, .. } => format!("failed with {}", self.symptom_name()),
             Symptom::Slow { .. } => format!("took {}", self.slowness()),
             Symptom::Reconnect => "needed a new connection without any failure".to_owned(),
-            Symptom::Document { .. } => format!("got a {}", self.what()),
-            Symptom::FailedCheck { .. } => self.what(),
+            Symptom::Document { .. } => format!("got a {}", self.symptom_name()),
+            Symptom::FailedCheck { .. } => self.symptom_name(),
         }
     }
 
@@ -482,7 +484,7 @@ impl<'a> Description<'a> {
     }
 
     /// Names the agents if they are few, and otherwise what they have in common.
-    fn who(&self) -> Option<String> {
+    fn affected_agents(&self) -> Option<String> {
         let agents = &self.agents;
         if agents.count >= agents.of {
             return None;
@@ -626,8 +628,10 @@ fn next_second(at: Micros) -> Micros {
 
 /// From the shortest to the longest duration.
 fn range(durations: &CompactBins) -> String {
-    let [shortest, longest] = [0.0, 1.0].map(|it| durations.quantile(it).unwrap_or_default());
-    if 4 * longest.0 <= 5 * shortest.0 {
+    let shortest = durations.quantile(0.0).unwrap_or_default();
+    let longest = durations.quantile(1.0).unwrap_or_default();
+    let is_within_a_quarter = 4 * longest.0 <= 5 * shortest.0;
+    if is_within_a_quarter {
         return format!("about {}", rounded(durations.median()));
     }
     format!("{} to {}", rounded(shortest), rounded(longest))

@@ -8,8 +8,17 @@ use crate::latencies::CompactBins;
 use crate::micros::Micros;
 use crate::sent::{Origin, Symptom};
 
-/// Any shared machine has shorter hiccups than this.
+/// The shortest response of a stall. Shorter delays occur on any shared machine.
 const STALL_MIN: Micros = Micros::from_ms(700);
+/// The fewest responses that show a stall, or an extreme duration.
+const SLOW_RESPONSES_MIN: u64 = 3;
+/// A stall, or a wave of new connections, affects at least this share of the requests in its time.
+const WIDESPREAD_SHARE: f64 = 0.25;
+/// Slowness counts as lasting from this many slow responses and this length on.
+const LASTING_RESPONSES_MIN: u64 = 20;
+const LASTING_MIN: Micros = Micros::from_seconds(5);
+/// The fewest slow responses that count if they repeat regularly, or keep affecting the same agents.
+const REPEATED_RESPONSES_MIN: u64 = 10;
 /// A smaller share of slow responses is the tail that every server has.
 const SLOW_SHARE_MIN: f64 = 0.05;
 /// Even a few responses count if they take this many times the usual time, or this long.
@@ -99,7 +108,7 @@ impl<'a> Episode<'a> {
         all
     }
 
-    /// In failed requests.
+    /// The damage that it did, as an equivalent number of failed requests.
     pub(super) fn harm(&self) -> f64 {
         let each = match self.symptom() {
             Symptom::NoResponse
@@ -126,30 +135,32 @@ impl<'a> Episode<'a> {
                 let durations = self.durations();
                 // The requests of a stall are few among all those of a wide bucket.
                 let is_sudden = self.last().since(self.first()).0 <= requests.time(1).0 / 4;
-                let is_stall = durations.count_from(STALL_MIN) >= 3 && (share >= 0.25 || is_sudden);
+                let is_stall = durations.count_from(STALL_MIN) >= SLOW_RESPONSES_MIN
+                    && (share >= WIDESPREAD_SHARE || is_sudden);
                 let length = self.buckets().iter().map(ExactSizeIterator::len).sum();
-                let is_lasting = count >= 20
-                    && requests.time(length) >= Micros::from_seconds(5)
+                let is_lasting = count >= LASTING_RESPONSES_MIN
+                    && requests.time(length) >= LASTING_MIN
                     && (share >= SLOW_SHARE_MIN || is_sudden);
-                let is_regular = self.every.is_some() && count >= 10;
+                let is_regular = self.every.is_some() && count >= REPEATED_RESPONSES_MIN;
                 let usual = requests.usual[self.course.track.endpoint].unwrap_or_default();
                 let extreme = Micros(EXTREME_FACTOR * usual.0).clamp(LONG_WAIT, EXTREME_MAX);
                 // A few agents are a small share of a large fleet, however slow they are.
                 let agents: u64 = self.periods.iter().map(|it| self.course.agents(it)).sum();
-                let is_persistent =
-                    count >= 10 && count / 5 >= agents && 4 * agents <= requests.observed.agents;
+                let is_persistent = count >= REPEATED_RESPONSES_MIN
+                    && count / 5 >= agents
+                    && 4 * agents <= requests.observed.agents;
                 is_stall
                     || is_lasting
                     || is_regular
                     || is_persistent
-                    || durations.count_from(extreme) >= 3
+                    || durations.count_from(extreme) >= SLOW_RESPONSES_MIN
             }
             Symptom::Reconnect => {
                 let agents = requests.observed.agents;
                 let elsewhere = sum(&self.course.normal, &(0..requests.end))
                     .saturating_sub(self.sent().saturating_sub(count));
                 // A target that closes every idle connection has a setting, not an incident.
-                count >= (agents / 4).max(5) && share >= 0.25 && elsewhere >= 3 * agents
+                count >= (agents / 4).max(5) && share >= WIDESPREAD_SHARE && elsewhere >= 3 * agents
             }
         }
     }
@@ -211,10 +222,11 @@ fn slower_parts<'a>(
     };
     let track = episode.course.track;
     let buckets = episode.course.buckets(period);
-    let slower = courses.iter().filter(|it| {
-        (it.track.endpoint, it.track.origin) == (track.endpoint, track.origin)
-            && it.track.symptom.is_like(&track.symptom)
-            && it.track.symptom > track.symptom
+    let slower = courses.iter().filter(|other| {
+        other.track.endpoint == track.endpoint
+            && other.track.origin == track.origin
+            && other.track.symptom.is_like(&track.symptom)
+            && other.track.symptom > track.symptom
     });
     let within = |course: &'a Course<'a>| {
         let spells = &course.track.spells;
@@ -277,8 +289,8 @@ fn regular<'a>(
     }
     let starts: Vec<_> = candidates.iter().map(|it| it.first()).collect();
     let rhythm = periods::rhythm(&starts)?;
-    let members = rhythm.members.iter();
-    let periods = members.map(|it| candidates[*it].last_period().clone());
+    let indexes = rhythm.indexes.iter();
+    let periods = indexes.map(|it| candidates[*it].last_period().clone());
     Some(Episode::new(
         course,
         origin,

@@ -104,7 +104,10 @@ pub(super) fn explain(
         }
         _ => counted_requests(requests, failed).saturating_sub(of_other_agents),
     };
-    let total = weights.iter().map(|it| it.0).fold(0, u64::saturating_add);
+    let total = weights
+        .iter()
+        .map(|(weight, _)| *weight)
+        .fold(0, u64::saturating_add);
     weights.sort_by_key(|(weight, _)| Reverse(*weight));
     let &(greatest, main) = weights.first().filter(|_| total >= needed.div_ceil(2))?;
     for &(weight, index) in weights.iter().take(MARKED_MAX) {
@@ -136,8 +139,9 @@ fn concerns(failed: &FailedExpectation, agents: &AffectedAgents) -> bool {
 
 /// The requests of the whole fleet that count against the expectation.
 fn counted_requests(requests: &Requests<'_>, failed: &FailedExpectation) -> u64 {
-    let selects = |it: Ending| {
-        failed.endpoint.is_none_or(|only| only == it.endpoint) && failed.measure.counts(it.outcome)
+    let selects = |ending: Ending| {
+        failed.endpoint.is_none_or(|only| only == ending.endpoint)
+            && failed.measure.counts(ending.outcome)
     };
     let durations = requests.durations(&requests.buckets(failed.window), &selects);
     durations.count_from(failed.measure.duration_min())

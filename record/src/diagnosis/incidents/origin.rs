@@ -34,8 +34,8 @@ pub(super) fn causes<'a>(course: &Course<'a>, periods: &[Period]) -> Vec<&'a Cau
     for period in periods {
         let windows = sending_times(course, period);
         for (cause, reach) in possible_causes(course, period) {
-            let is_new = (cause.is_active_at_end, &cause.name);
-            if windows.iter().any(|it| overlap(*it, reach)) && names.insert(is_new) {
+            let identity = (cause.is_active_at_end, &cause.name);
+            if windows.iter().any(|it| overlap(*it, reach)) && names.insert(identity) {
                 causes.push(cause);
             }
         }

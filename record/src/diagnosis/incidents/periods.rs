@@ -10,16 +10,18 @@ use super::course::{Course, Period};
 use super::requests::sum;
 use crate::micros::Micros;
 
-/// The probability below which something is not put down to chance.
-pub(super) const CHANCE_MAX: f64 = 1e-3;
+/// A pattern counts as real if it would occur at random with less than this probability.
+pub(super) const SIGNIFICANCE_LEVEL: f64 = 1e-3;
 /// A burst has this many times the symptom's usual frequency.
 const BURST_FACTOR: f64 = 4.0;
 /// The fewest normal requests between two short stalls.
 const STALL_GAP_MIN: u64 = 20;
 /// The first two repetitions of a rhythm are sought among this many periods.
 const RHYTHM_STARTS_MAX: usize = 8;
+/// The least tolerance for the distance between repetitions, unless that is more than a quarter of the distance.
+const TOLERANCE_MIN: Micros = Micros::from_ms(1_500);
 
-/// The requests of a stretch of time.
+/// The requests of a time window.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Counts {
     pub(super) affected: u64,
@@ -51,7 +53,7 @@ impl Counts {
     }
 
     /// The probability of `gap` normal requests in a row, if each is affected as often as these were.
-    pub(super) fn chance_of_gap(self, gap: u64) -> f64 {
+    pub(super) fn gap_probability(self, gap: u64) -> f64 {
         let normal = self.normal as f64 + 1.0;
         (normal / (self.affected as f64 + normal)).powf(gap as f64)
     }
@@ -68,7 +70,7 @@ pub(super) fn divide(course: &Course<'_>, whole: Period) -> Vec<Period> {
         let boundary = candidates
             .map(|offset| period.start + offset)
             .filter(|it| period.start < *it && *it < period.end)
-            .find(|it| !goes_on(course, &(period.start..*it), &(*it..period.end)));
+            .find(|it| !continues_in(course, &(period.start..*it), &(*it..period.end)));
         match boundary {
             Some(index) => pending.extend([index..period.end, period.start..index]),
             None => periods.push(period),
@@ -89,7 +91,7 @@ fn spells_and_gaps(course: &Course<'_>, period: &Period) -> Vec<Counts> {
 }
 
 /// Whether most agents of `earlier` still had the symptom in `later`. Their backoff makes it rarer, but has not ended it.
-fn goes_on(course: &Course<'_>, earlier: &Period, later: &Period) -> bool {
+fn continues_in(course: &Course<'_>, earlier: &Period, later: &Period) -> bool {
     let carried_over = course.carried_over(earlier, later);
     let still_waiting = course.spells(earlier).iter().map(|it| it.unrecovered);
     let unrecovered = still_waiting.fold(carried_over, u64::saturating_add);
@@ -114,7 +116,7 @@ pub(super) fn burst(parts: &[Counts]) -> Option<Range<usize>> {
     let evidence = inside.log_likelihood() + outside.log_likelihood() - all.log_likelihood();
     let is_burst = outside.affected > 0
         && inside.share() >= BURST_FACTOR * outside.share()
-        && evidence > (parts.len() as f64 / CHANCE_MAX).ln();
+        && evidence > (parts.len() as f64 / SIGNIFICANCE_LEVEL).ln();
     is_burst.then_some(range)
 }
 
@@ -143,7 +145,7 @@ fn unlikely_gap(parts: &[Counts]) -> Option<usize> {
     let all = Counts::total(parts);
     let gaps = parts.iter().skip(1).step_by(2).map(|it| it.normal);
     let (gap, spells_before) = gaps.zip(1..).max()?;
-    let is_unlikely = all.affected as f64 * all.chance_of_gap(gap) < CHANCE_MAX;
+    let is_unlikely = all.affected as f64 * all.gap_probability(gap) < SIGNIFICANCE_LEVEL;
     // A few short stalls have too few requests for that test, but hit most of those in their spells.
     let spells: Vec<_> = parts.iter().step_by(2).copied().collect();
     let in_spells = Counts::total(&spells);
@@ -155,7 +157,7 @@ fn unlikely_gap(parts: &[Counts]) -> Option<usize> {
 /// Some times that follow each other at a regular distance.
 pub(super) struct Rhythm {
     /// Indexes into the times.
-    pub(super) members: Vec<usize>,
+    pub(super) indexes: Vec<usize>,
     pub(super) every: Micros,
 }
 
@@ -165,35 +167,35 @@ pub(super) fn rhythm(times: &[Micros]) -> Option<Rhythm> {
     let pairs = (0..starts).flat_map(|first| (first + 1..starts).map(move |it| (first, it)));
     let longest = pairs
         .filter_map(|(first, second)| follow(times, first, second))
-        .max_by_key(|it| it.members.len())?;
+        .max_by_key(|it| it.indexes.len())?;
     let needed = times.len().clamp(3, 4).max(times.len().div_ceil(2));
-    (longest.members.len() >= needed).then_some(longest)
+    (longest.indexes.len() >= needed).then_some(longest)
 }
 
 /// Continues the distance between two times as far as possible.
 fn follow(times: &[Micros], first: usize, second: usize) -> Option<Rhythm> {
-    let mut members = vec![first, second];
+    let mut indexes = vec![first, second];
     let mut last = second;
     let every = loop {
-        let every = times[last].since(times[first]).0 / (members.len() as u64 - 1);
+        let every = times[last].since(times[first]).0 / (indexes.len() as u64 - 1);
         let deviation = |index: &usize| times[*index].since(times[last]).0.abs_diff(every);
         match (last + 1..times.len()).min_by_key(deviation) {
             Some(next) if deviation(&next) <= 2 * tolerance(every) => last = next,
             _ => break every,
         }
-        members.push(last);
+        indexes.push(last);
     };
-    let mut distances = members
+    let mut distances = indexes
         .windows(2)
         .map(|it| times[it[1]].since(times[it[0]]));
     let is_regular = distances.all(|it| it.0.abs_diff(every) <= tolerance(every));
     is_regular.then_some(Rhythm {
-        members,
+        indexes,
         every: Micros(every),
     })
 }
 
 /// How far the distance between two repetitions may be from their mean distance, in microseconds.
 fn tolerance(every: u64) -> u64 {
-    (every / 10).max(1_500_000).min(every / 4)
+    (every / 10).max(TOLERANCE_MIN.0).min(every / 4)
 }
