@@ -249,9 +249,11 @@ impl FromStr for EntityTag {
         let is_printable = text.bytes().all(|byte| matches!(byte, b' '..=b'~'));
         // Surrounding whitespace is not part of a header value.
         let is_well_formed = text.trim() == text && (1..=TAG_BYTES_MAX).contains(&text.len());
-        (is_printable && is_well_formed)
-            .then(|| Self(text.to_owned()))
-            .ok_or(InvalidEntityTag)
+        if is_printable && is_well_formed {
+            Ok(Self(text.to_owned()))
+        } else {
+            Err(InvalidEntityTag)
+        }
     }
 }
 

@@ -53,6 +53,9 @@ use crate::time::{Timestamp, UnixSeconds};
 
 pub use crate::deprecated::in_dialect::*;
 
+/// The length of a nonce, which has 128 bits.
+const NONCE_HEX_DIGITS: usize = 32;
+
 /// A validated dialect. `Default` is this protocol, and a clone is cheap.
 ///
 /// Deserializing validates it. To learn which key is invalid, deserialize a [`DialectFile`] and use `try_from`.
@@ -202,18 +205,15 @@ impl Dialect {
             extras.key_id = key.key_id().to_string();
         }
         if self.header_with(HeaderField::BodyHash).is_some() {
-            extras.body_hash = self
-                .0
-                .file
-                .body_hash_encoding
-                .encode(Sha256Hex::of(request.body).as_bytes());
+            let hash = Sha256Hex::of(request.body);
+            extras.body_hash = self.0.file.body_hash_encoding.encode(hash.as_bytes());
         }
         if self.header_with(HeaderField::Nonce).is_some() {
             // An agent never signs the same request twice (SIGN-5), so this is unique without a random source.
-            extras.nonce =
-                Sha256Hex::of(&[key.to_string().into_bytes(), self.signed_bytes(request)].concat())
-                    .to_string();
-            extras.nonce.truncate(32);
+            let key_and_request =
+                [key.to_string().into_bytes(), self.signed_bytes(request)].concat();
+            extras.nonce = Sha256Hex::of(&key_and_request).to_string();
+            extras.nonce.truncate(NONCE_HEX_DIGITS);
         }
         extras
     }
@@ -272,10 +272,12 @@ impl Dialect {
         let seconds = match self.0.file.header_time_format {
             TimeFormat::UnixSeconds => return UnixSeconds::parse(text),
             TimeFormat::UnixMilliseconds => {
-                text.parse::<u64>()
-                    .ok()
-                    .filter(|ms| ms.to_string() == text)?
-                    / 1000
+                let ms: u64 = text.parse().ok()?;
+                // Parsing also accepts a sign and leading zeros, which are not allowed here.
+                if ms.to_string() != text {
+                    return None;
+                }
+                ms / 1000
             }
             TimeFormat::Rfc3339 => text
                 .parse::<Timestamp>()
@@ -321,13 +323,8 @@ impl Dialect {
     pub fn to_wire(&self, message: Message, canonical: Vec<u8>) -> Vec<u8> {
         let canonical = self.without_omitted(message, canonical);
         let translated = self.plan(message).and_then(|plan| {
-            translate(
-                plan,
-                std::str::from_utf8(&canonical).ok()?,
-                Mode::Write,
-                None,
-            )
-            .ok()?
+            let text = std::str::from_utf8(&canonical).ok()?;
+            translate(plan, text, Mode::Write, None).ok()?
         });
         translated.unwrap_or(canonical)
     }

@@ -44,9 +44,16 @@ const MANIFEST_ALPHABET: &str = "pbx-….yaml, 63 at most of A-Z a-z 0-9 . _ -, 
 const SNAPSHOT_ALPHABET: &str =
     "1 to 200 of A-Z a-z 0-9 . _ -, beginning with a letter or digit, without \"..\"";
 
-/// Truncates a value to 80 characters for use in an error message.
+const ID_BYTES_MAX: usize = 64;
+const NAME_BYTES_MAX: usize = 63;
+const SNAPSHOT_NAME_BYTES_MAX: usize = 200;
+const TOKEN_CHARS_MAX: usize = 512;
+/// The length to which an error message cuts the input that it quotes.
+const QUOTED_CHARS_MAX: usize = 80;
+
+/// Truncates a value for use in an error message.
 pub(crate) fn truncate_for_error(value: &str) -> &str {
-    match value.char_indices().nth(80) {
+    match value.char_indices().nth(QUOTED_CHARS_MAX) {
         Some((end, _)) => &value[..end],
         None => value,
     }
@@ -62,7 +69,7 @@ const MANIFEST_PATTERN: &str = "^pbx-[A-Za-z0-9._-]{0,54}[.]yaml$";
 const SNAPSHOT_PATTERN: &str = "^[A-Za-z0-9][A-Za-z0-9._-]{0,199}$";
 
 fn is_id(text: &str) -> bool {
-    (1..=64).contains(&text.len())
+    (1..=ID_BYTES_MAX).contains(&text.len())
         && text
             .bytes()
             .all(|b| b.is_ascii_alphanumeric() || b == b'_' || b == b'-')
@@ -78,7 +85,7 @@ fn is_name_within(text: &str, length_max: usize) -> bool {
 }
 
 pub(crate) fn is_name(text: &str) -> bool {
-    is_name_within(text, 63)
+    is_name_within(text, NAME_BYTES_MAX)
 }
 
 fn is_manifest_name(text: &str) -> bool {
@@ -86,7 +93,7 @@ fn is_manifest_name(text: &str) -> bool {
 }
 
 fn is_snapshot_name(text: &str) -> bool {
-    is_name_within(text, 200)
+    is_name_within(text, SNAPSHOT_NAME_BYTES_MAX)
 }
 
 macro_rules! text_newtype {
@@ -120,7 +127,11 @@ macro_rules! text_newtype {
                 if $check(text) {
                     Ok(Self(Arc::from(text)))
                 } else {
-                    Err(InvalidId { what: $what, value: truncate_for_error(text).to_owned(), alphabet: $alphabet })
+                    Err(InvalidId {
+                        what: $what,
+                        value: truncate_for_error(text).to_owned(),
+                        alphabet: $alphabet,
+                    })
                 }
             }
 
@@ -169,8 +180,10 @@ macro_rules! text_newtype {
 
         impl<'de> Deserialize<'de> for $Name {
             fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-                deserializer
-                    .deserialize_str(crate::string_enum::StrVisitor { expecting: $what, read: |text: &str| Self::new(text) })
+                deserializer.deserialize_str(crate::string_enum::StrVisitor {
+                    expecting: $what,
+                    read: |text: &str| Self::new(text),
+                })
             }
         }
 
@@ -332,8 +345,8 @@ impl EnrollmentToken {
     /// Validates `text`. The error does not include it.
     pub fn new(text: impl Into<String>) -> Result<Self, InvalidEnrollmentToken> {
         let text = Zeroizing::new(text.into());
-        let is_valid =
-            (1..=512).contains(&text.chars().count()) && !text.chars().any(char::is_control);
+        let is_valid = (1..=TOKEN_CHARS_MAX).contains(&text.chars().count())
+            && !text.chars().any(char::is_control);
         if is_valid {
             Ok(Self(text))
         } else {

@@ -394,10 +394,9 @@ pub(crate) fn find_unsealed_secret(document: &Value, patterns: SecretPaths) -> O
 /// such a point by 8 gives the identity, so every shared secret is zero. libsodium uses a list of
 /// encodings for the same check.
 fn is_low_order(public: &[u8; 32]) -> bool {
-    MontgomeryPoint(*public)
-        .mul_bits_be([true, false, false, false].into_iter())
-        .to_bytes()
-        == [0; 32]
+    const EIGHT_IN_BITS: [bool; 4] = [true, false, false, false];
+    let product = MontgomeryPoint(*public).mul_bits_be(EIGHT_IN_BITS.into_iter());
+    product.to_bytes() == [0; 32]
 }
 
 /// Adapts the caller's RNG to the older `rand_core` version that `crypto_box` uses.

@@ -38,6 +38,7 @@ pub fn canonical(
     body_hash: &Sha256Hex,
 ) -> Vec<u8> {
     let prefix = dialect.signed_prefix();
+    // The rest is a timestamp of at most 20 digits, three line feeds and 64 hex digits.
     let mut bytes = Vec::with_capacity(prefix.len() + method.len() + path.len() + 20 + 3 + 64);
     bytes.extend_from_slice(prefix.as_bytes());
     bytes.extend_from_slice(method.as_bytes());

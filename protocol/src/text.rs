@@ -2,6 +2,9 @@
 
 use std::fmt::Write as _;
 
+/// The length to which a message cuts a header value that it quotes.
+const QUOTED_BYTES_MAX: usize = 160;
+
 /// Escapes control characters as JSON does, so that the text stays on one line and cannot control a terminal.
 pub fn escape_controls(text: &str) -> String {
     let mut escaped = String::with_capacity(text.len());
@@ -76,7 +79,7 @@ pub fn printable(text: &str) -> String {
 /// Names the destination of a redirect.
 pub fn describe_redirect(status: u16, headers: &[(&str, &[u8])]) -> Option<String> {
     let location = header(headers, "location").filter(|_| (300..400).contains(&status))?;
-    Some(format!("redirected to {}", excerpt(&mask_url(&location))))
+    Some(format!("redirected to {}", quote(&mask_url(&location))))
 }
 
 /// Names the compression of a body that could not be parsed.
@@ -85,17 +88,20 @@ pub fn describe_compression(headers: &[(&str, &[u8])]) -> Option<String> {
         .filter(|coding| !coding.is_empty() && !coding.eq_ignore_ascii_case("identity"))?;
     Some(format!(
         "the body is compressed (Content-Encoding: {}); turn off response compression in the server or its proxy",
-        excerpt(&coding)
+        quote(&coding)
     ))
 }
 
 fn header(headers: &[(&str, &[u8])], name: &str) -> Option<String> {
-    let (_, value) = headers.iter().find(|it| it.0.eq_ignore_ascii_case(name))?;
+    let (_, value) = headers
+        .iter()
+        .find(|(key, _)| key.eq_ignore_ascii_case(name))?;
     Some(String::from_utf8_lossy(value).trim().to_owned())
 }
 
-fn excerpt(text: &str) -> String {
-    escape_controls(&text[..text.floor_char_boundary(160)])
+/// The start of a header value, in a form that is safe to print.
+fn quote(text: &str) -> String {
+    escape_controls(&text[..text.floor_char_boundary(QUOTED_BYTES_MAX)])
 }
 
 #[cfg(test)]

@@ -17,6 +17,9 @@ pub use crate::deprecated::in_time::*;
 /// Civil time is used because `jiff::Timestamp` ends a day before [`Timestamp::MAX`].
 const EPOCH: Date = date(1970, 1, 1);
 
+/// Where the fraction or the time zone of an RFC 3339 timestamp starts.
+const FRACTION_OFFSET: usize = "0000-00-00T00:00:00".len();
+
 /// The timestamp of a signature: whole seconds since 1970 (SIGN-3).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct UnixSeconds(pub u64);
@@ -102,6 +105,7 @@ impl fmt::Display for Timestamp {
         // measurably slower.
         let time = self.civil();
         let mut text = *b"0000-00-00T00:00:00.000Z";
+        // Writes a number over the zeros that end just before the offset `end`.
         let mut put = |end: usize, mut number: i64| {
             for digit in text[..end]
                 .iter_mut()
@@ -120,10 +124,11 @@ impl fmt::Display for Timestamp {
         put(19, time.second().into());
         let ms = self.0.rem_euclid(1000);
         put(23, ms);
-        if ms == 0 {
-            text[19] = b'Z';
+        if ms != 0 {
+            return formatter.pad(ascii(&text));
         }
-        formatter.pad(ascii(if ms == 0 { &text[..20] } else { &text }))
+        text[FRACTION_OFFSET] = b'Z';
+        formatter.pad(ascii(&text[..=FRACTION_OFFSET]))
     }
 }
 
@@ -151,12 +156,12 @@ fn read_rfc3339(text: &[u8]) -> Option<i64> {
         })
     };
     let has_byte = |index: usize, byte: u8| text.get(index) == Some(&byte);
-    if !(has_byte(4, b'-')
+    let has_separators = has_byte(4, b'-')
         && has_byte(7, b'-')
         && has_byte(10, b'T')
         && has_byte(13, b':')
-        && has_byte(16, b':'))
-    {
+        && has_byte(16, b':');
+    if !has_separators {
         return None;
     }
     let date = Date::new(
@@ -168,7 +173,7 @@ fn read_rfc3339(text: &[u8]) -> Option<i64> {
     let hour = number(11, 2)?;
     let minute = number(14, 2)?;
     let second = number(17, 2)?;
-    let (ms, rest) = read_fraction(text.get(19..)?)?;
+    let (ms, rest) = read_fraction(text.get(FRACTION_OFFSET..)?)?;
     let leap_second = second == 60 && hour == 23 && minute == 59;
     let in_range = hour < 24
         && minute < 60

@@ -152,7 +152,8 @@ impl ReleaseKeys {
             Some((cached, manifest)) if cached == signed => manifest.clone(),
             _ => {
                 let manifest = self.open(signed)?;
-                last.insert((signed.clone(), manifest)).1.clone()
+                *last = Some((signed.clone(), manifest.clone()));
+                manifest
             }
         };
         if manifest.version != *expected {
@@ -198,10 +199,11 @@ impl ReleaseKeys {
             .signatures
             .iter()
             .filter_map(|signature| <[u8; 64]>::try_from(&*signature.sig).ok());
-        if !signatures.any(|signature| {
+        let is_signed = signatures.any(|signature| {
             let signature = Signature(signature);
             self.keys.iter().any(|key| key.verify(&bytes, &signature))
-        }) {
+        });
+        if !is_signed {
             return Err(ManifestRejected::Signature);
         }
         let manifest = match &self.dialect {

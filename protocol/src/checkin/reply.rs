@@ -5,7 +5,7 @@ use std::fmt;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
-use super::snapshot::RawSnapshot;
+use super::snapshot::{RawSnapshot, SnapshotPartError};
 use super::{EntityTag, RESPONSE_BYTES_MAX};
 use crate::text::{describe_compression, describe_redirect};
 
@@ -102,7 +102,10 @@ pub fn read_reply(status: u16, headers: &[(&str, &[u8])], body: &[u8]) -> Reply 
                 tag: header("etag").and_then(|tag| tag.parse().ok()),
                 snapshot,
             },
-            Err(message) => error_reply(None, describe_compression(headers).or(Some(message))),
+            Err(error) => {
+                let message = describe_compression(headers).unwrap_or_else(|| error.to_string());
+                error_reply(None, Some(message))
+            }
         },
         300..=399 => {
             let redirect = describe_redirect(status, headers);
@@ -126,19 +129,27 @@ pub fn read_reply(status: u16, headers: &[(&str, &[u8])], body: &[u8]) -> Reply 
 /// Appended to errors that suggest that the server is not a Manager.
 const WRONG_URL_HINT: &str = "is MANAGER_URL the Manager's address?";
 
-fn parse_snapshot(body: &[u8]) -> Result<RawSnapshot, String> {
+/// The reason why the body of a 200 is not a snapshot.
+#[derive(Debug, thiserror::Error)]
+enum BodyError {
+    #[error("its body has {bytes} bytes; at most {RESPONSE_BYTES_MAX} are read")]
+    TooLarge { bytes: usize },
+    /// The message has the hint because a Manager serves its documentation page for any unknown path.
+    #[error("its body is not a snapshot ({0}): {WRONG_URL_HINT}")]
+    NoEnvelope(serde_json::Error),
+    #[error("its body has no `data`")]
+    NoData,
+    #[error(transparent)]
+    InvalidData(#[from] SnapshotPartError),
+}
+
+fn parse_snapshot(body: &[u8]) -> Result<RawSnapshot, BodyError> {
     if body.len() > RESPONSE_BYTES_MAX {
-        return Err(format!(
-            "its body has {} bytes; at most {RESPONSE_BYTES_MAX} are read",
-            body.len()
-        ));
+        return Err(BodyError::TooLarge { bytes: body.len() });
     }
-    let envelope: Envelope = serde_json::from_slice(body).map_err(|error| {
-        // A Manager serves its documentation page for any unknown path.
-        format!("its body is not a snapshot ({error}): {WRONG_URL_HINT}")
-    })?;
-    let data = envelope.data.ok_or("its body has no `data`")?;
-    RawSnapshot::new(data).map_err(|error| error.to_string())
+    let envelope: Envelope = serde_json::from_slice(body).map_err(BodyError::NoEnvelope)?;
+    let data = envelope.data.ok_or(BodyError::NoData)?;
+    Ok(RawSnapshot::new(data)?)
 }
 
 #[cfg(test)]

@@ -181,8 +181,10 @@ pub(super) struct PortalName(pub(super) String);
 
 impl<'de> Deserialize<'de> for PortalName {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        const EXPECTING: &str =
+            r#"a string; put a key with dots in quotes, as in "k3s.token" = "joinToken""#;
         deserializer.deserialize_str(StrVisitor {
-            expecting: r#"a string; put a key with dots in quotes, as in "k3s.token" = "joinToken""#,
+            expecting: EXPECTING,
             read: |text: &str| text.parse().map(Self),
         })
     }
@@ -201,7 +203,13 @@ fn values_schema(_: &mut SchemaGenerator) -> Schema {
 }
 
 fn renames_schema(tables: impl Iterator<Item = (&'static str, Vec<String>)>) -> Schema {
-    let table = |keys| json!({"type": "object", "propertyNames": {"enum": keys}, "additionalProperties": {"type": "string"}});
+    let table = |keys| {
+        json!({
+            "type": "object",
+            "propertyNames": {"enum": keys},
+            "additionalProperties": {"type": "string"},
+        })
+    };
     let tables: Map<String, Value> = tables
         .map(|(name, keys)| (name.to_owned(), table(keys)))
         .collect();
@@ -250,21 +258,57 @@ impl From<InvalidDialectSetting> for DialectError {
 /// Error fields whose names the `member_*` keys cannot use.
 const RESERVED_ERROR_FIELDS: [&str; 5] = ["type", "title", "status", "detail", "release"];
 
+/// A setting that renames one header, or one field of an error.
+#[derive(Clone, Copy)]
+pub(super) struct NameSetting<'a> {
+    /// The key in the dialect file.
+    pub(super) key: &'static str,
+    /// The name in the default dialect.
+    pub(super) canonical: &'static str,
+    /// The portal's name.
+    pub(super) name: &'a str,
+}
+
 impl DialectFile {
-    /// The `member_*` keys: the key, the canonical field and the value.
-    pub(super) fn members(&self) -> [(&'static str, &'static str, &str); 3] {
+    /// The `member_*` settings.
+    pub(super) fn error_field_names(&self) -> [NameSetting<'_>; 3] {
         [
-            ("member_code", "code", &self.member_code),
-            (
-                "member_portal_time",
-                "portal_time",
-                &self.member_portal_time,
-            ),
-            (
-                "member_retry_after_seconds",
-                "retry_after_seconds",
-                &self.member_retry_after_seconds,
-            ),
+            NameSetting {
+                key: "member_code",
+                canonical: "code",
+                name: &self.member_code,
+            },
+            NameSetting {
+                key: "member_portal_time",
+                canonical: "portal_time",
+                name: &self.member_portal_time,
+            },
+            NameSetting {
+                key: "member_retry_after_seconds",
+                canonical: "retry_after_seconds",
+                name: &self.member_retry_after_seconds,
+            },
+        ]
+    }
+
+    /// The `header_*` settings that name a header.
+    fn header_names(&self) -> [NameSetting<'_>; 3] {
+        [
+            NameSetting {
+                key: "header_agent_id",
+                canonical: "Pbx-Agent-Id",
+                name: &self.header_agent_id,
+            },
+            NameSetting {
+                key: "header_timestamp",
+                canonical: "Pbx-Timestamp",
+                name: &self.header_timestamp,
+            },
+            NameSetting {
+                key: "header_signature",
+                canonical: "Pbx-Signature",
+                name: &self.header_signature,
+            },
         ]
     }
 
@@ -289,27 +333,35 @@ impl DialectFile {
             let reason = "it cannot have a placeholder; move that part to each path in [paths]";
             return reject("base_path", &self.base_path, reason);
         }
-        let headers = [
-            ("header_agent_id", "Pbx-Agent-Id", &self.header_agent_id),
-            ("header_timestamp", "Pbx-Timestamp", &self.header_timestamp),
-            ("header_signature", "Pbx-Signature", &self.header_signature),
-        ];
-        for (key, default, name) in headers {
+        let headers = self.header_names();
+        for NameSetting {
+            key,
+            canonical,
+            name,
+        } in headers
+        {
             if !is_header_name(name) {
                 return reject(key, name, "it must be a header name");
             }
-            let duplicates = headers.iter().filter(|it| it.2.eq_ignore_ascii_case(name));
-            if name != default && duplicates.count() > 1 {
+            let duplicates = headers
+                .iter()
+                .filter(|it| it.name.eq_ignore_ascii_case(name));
+            if name != canonical && duplicates.count() > 1 {
                 return reject(key, name, "another header has that name");
             }
         }
-        let members = self.members();
-        for (key, default, name) in members {
+        let fields = self.error_field_names();
+        for NameSetting {
+            key,
+            canonical,
+            name,
+        } in fields
+        {
             if name.is_empty() || RESERVED_ERROR_FIELDS.contains(&name) {
                 let reason = "it must not be empty, nor type, title, status, detail or release";
                 return reject(key, name, reason);
             }
-            if name != default && members.iter().filter(|it| it.2 == name).count() > 1 {
+            if name != canonical && fields.iter().filter(|it| it.name == name).count() > 1 {
                 return reject(key, name, "another field has that name");
             }
         }
@@ -318,11 +370,13 @@ impl DialectFile {
             return reject("error_content_type", &self.error_content_type, reason);
         }
         if self.bundle_encoding == Encoding::Hex {
-            let reason = "a bundle of 128 KiB would exceed the size limit of a request; use base64 or base64url";
+            let reason = "a bundle of 128 KiB would exceed the size limit of a request; \
+                          use base64 or base64url";
             return reject("bundle_encoding", "hex", reason);
         }
         if !self.sealed_form.has_one_box() {
-            let reason = "it must contain {box} exactly once, where the sealed box goes; sealing cannot be turned off";
+            let reason = "it must contain {box} exactly once, where the sealed box goes; \
+                          sealing cannot be turned off";
             return Err(DialectError::new(&["sealed_form"], reason));
         }
         Ok(())

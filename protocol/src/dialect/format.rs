@@ -122,10 +122,11 @@ impl Default for SealedForm {
 impl SealedForm {
     pub(super) fn has_one_box(&self) -> bool {
         let count = |text: &String| text.matches(BOX).count();
-        1 == match self {
+        let boxes: usize = match self {
             Self::String(template) => count(template),
             Self::Object(fields) => fields.values().map(count).sum(),
-        }
+        };
+        boxes == 1
     }
 
     pub(super) fn write(&self, encoding: Encoding, sealed: &[u8]) -> Value {

@@ -70,8 +70,36 @@ pub struct HeaderTemplate {
     name: String,
     template: String,
     prefix: String,
-    /// Each field, with the text that follows it.
-    fields: Vec<(HeaderField, String)>,
+    fields: Vec<TemplateField>,
+}
+
+/// A placeholder in a template.
+#[derive(Debug)]
+struct TemplateField {
+    field: HeaderField,
+    /// The literal text that follows it.
+    suffix: String,
+}
+
+/// The reason why a header's name or template is invalid.
+#[derive(Debug, thiserror::Error)]
+enum HeaderError {
+    #[error("there are more than {HEADERS_MAX} headers")]
+    TooMany,
+    #[error("it must be a header name")]
+    InvalidName,
+    #[error("{name} belongs to the HTTP client; use another name")]
+    ReservedName { name: String },
+    #[error("another header has that name")]
+    DuplicateName,
+    #[error("it must be one line of ASCII, without spaces at its ends")]
+    InvalidText,
+    #[error("unknown placeholder; use {}", PLACEHOLDERS.map(|(name, _)| name).join(", "))]
+    UnknownPlaceholder,
+    #[error("{placeholder} occurs twice in the headers; remove one")]
+    DuplicatePlaceholder { placeholder: &'static str },
+    #[error("the end of {placeholder} is ambiguous; put a separator such as ; after it")]
+    AmbiguousEnd { placeholder: &'static str },
 }
 
 impl HeaderTemplate {
@@ -84,12 +112,12 @@ impl HeaderTemplate {
     }
 
     pub fn has(&self, field: HeaderField) -> bool {
-        self.fields.iter().any(|it| it.0 == field)
+        self.fields.iter().any(|it| it.field == field)
     }
 
     /// Whether the header is a single field, without any text.
     pub fn is_plain(&self) -> bool {
-        self.prefix.is_empty() && matches!(&self.fields[..], [(_, text)] if text.is_empty())
+        self.prefix.is_empty() && matches!(&self.fields[..], [only] if only.suffix.is_empty())
     }
 
     pub fn write<'a>(&self, values: HeaderValues<'a>) -> Cow<'a, str> {
@@ -102,14 +130,14 @@ impl HeaderTemplate {
             HeaderField::BodyHash => &values.extras.body_hash,
         };
         if self.is_plain() {
-            value(self.fields[0].0).into()
+            value(self.fields[0].field).into()
         } else {
-            self.fields
-                .iter()
-                .fold(self.prefix.clone(), |line, (field, text)| {
-                    line + value(*field) + text
-                })
-                .into()
+            let mut line = self.prefix.clone();
+            for TemplateField { field, suffix } in &self.fields {
+                line += value(*field);
+                line += suffix;
+            }
+            line.into()
         }
     }
 
@@ -117,43 +145,45 @@ impl HeaderTemplate {
     pub fn read<'a>(&self, wanted: HeaderField, line: &'a str) -> Option<&'a str> {
         let mut rest = line.strip_prefix(&self.prefix)?;
         let mut found = None;
-        for (number, (field, text)) in (1..).zip(&self.fields) {
-            let value;
-            (value, rest) = if number == self.fields.len() {
-                (rest.strip_suffix(text)?, "")
+        for (number, TemplateField { field, suffix }) in (1..).zip(&self.fields) {
+            let (value, after) = if number == self.fields.len() {
+                (rest.strip_suffix(suffix)?, "")
             } else {
-                rest.split_once(text)?
+                rest.split_once(suffix)?
             };
+            rest = after;
             if *field == HeaderField::Nonce
                 && (value.is_empty() || !value.bytes().all(is_token_byte))
             {
                 return None;
             }
-            found = found.or((*field == wanted).then_some(value));
+            if *field == wanted && found.is_none() {
+                found = Some(value);
+            }
         }
         found
     }
 
-    fn parse(name: &str, template: &str, others: &[Self]) -> Result<Self, String> {
-        let require = |condition: bool, reason: &str| {
-            condition.then_some(()).ok_or_else(|| reason.to_owned())
-        };
-        require(others.len() < HEADERS_MAX, "there are more than 16 headers")?;
-        require(is_header_name(name), "it must be a header name")?;
-        require(
-            !TRANSPORT_HEADERS
-                .iter()
-                .any(|it| it.eq_ignore_ascii_case(name)),
-            &format!("{name} belongs to the HTTP client; use another name"),
-        )?;
-        require(
-            !others.iter().any(|it| it.name.eq_ignore_ascii_case(name)),
-            "another header has that name",
-        )?;
-        require(
-            template.bytes().all(|it| matches!(it, b' '..=b'~')) && template.trim() == template,
-            "it must be one line of ASCII, without spaces at its ends",
-        )?;
+    fn parse(name: &str, template: &str, others: &[Self]) -> Result<Self, HeaderError> {
+        if others.len() >= HEADERS_MAX {
+            return Err(HeaderError::TooMany);
+        }
+        if !is_header_name(name) {
+            return Err(HeaderError::InvalidName);
+        }
+        let is_same_name = |other: &str| other.eq_ignore_ascii_case(name);
+        if TRANSPORT_HEADERS.into_iter().any(is_same_name) {
+            return Err(HeaderError::ReservedName {
+                name: name.to_owned(),
+            });
+        }
+        if others.iter().any(|other| is_same_name(&other.name)) {
+            return Err(HeaderError::DuplicateName);
+        }
+        let is_printable = template.bytes().all(|byte| matches!(byte, b' '..=b'~'));
+        if !is_printable || template.trim() != template {
+            return Err(HeaderError::InvalidText);
+        }
         let text_before =
             |rest: &str| rest[..rest.find(['{', '}']).unwrap_or(rest.len())].to_owned();
         let mut header = Self {
@@ -166,29 +196,20 @@ impl HeaderTemplate {
         while !rest.is_empty() {
             let &(placeholder, field) = PLACEHOLDERS
                 .iter()
-                .find(|it| rest.starts_with(it.0))
-                .ok_or_else(|| {
-                    format!(
-                        "unknown placeholder; use {}",
-                        PLACEHOLDERS.map(|it| it.0).join(", ")
-                    )
-                })?;
-            require(
-                !others.iter().chain([&header]).any(|it| it.has(field)),
-                &format!("{placeholder} occurs twice in the headers; remove one"),
-            )?;
-            let text = text_before(&rest[placeholder.len()..]);
-            rest = &rest[placeholder.len() + text.len()..];
+                .find(|(placeholder, _)| rest.starts_with(placeholder))
+                .ok_or(HeaderError::UnknownPlaceholder)?;
+            if header.has(field) || others.iter().any(|other| other.has(field)) {
+                return Err(HeaderError::DuplicatePlaceholder { placeholder });
+            }
+            let suffix = text_before(&rest[placeholder.len()..]);
+            rest = &rest[placeholder.len() + suffix.len()..];
             let can_contain = |byte: u8| {
                 is_token_byte(byte) || (field == HeaderField::Timestamp && b":.".contains(&byte))
             };
-            require(
-                rest.is_empty() || !text.bytes().all(can_contain),
-                &format!(
-                    "the end of {placeholder} is ambiguous; put a separator such as ; after it"
-                ),
-            )?;
-            header.fields.push((field, text));
+            if !rest.is_empty() && suffix.bytes().all(can_contain) {
+                return Err(HeaderError::AmbiguousEnd { placeholder });
+            }
+            header.fields.push(TemplateField { field, suffix });
         }
         Ok(header)
     }
@@ -208,16 +229,20 @@ pub(super) fn compile(file: &DialectFile) -> Result<Vec<HeaderTemplate>, Dialect
         ("header_signature", &file.header_signature, "{signature}"),
     ];
     let mut headers = Vec::new();
-    for (key, name, placeholder) in plain.into_iter().filter(|it| !is_placed(it.2)) {
+    for (key, name, placeholder) in plain {
+        if is_placed(placeholder) {
+            continue;
+        }
         headers.push(
             HeaderTemplate::parse(name, placeholder, &headers)
                 .map_err(|reason| DialectError::new(&[key], reason))?,
         );
     }
     for (name, template) in &file.headers {
-        if DIGEST_HEADERS
+        let is_digest = DIGEST_HEADERS
             .iter()
-            .any(|it| it.eq_ignore_ascii_case(name))
+            .any(|it| it.eq_ignore_ascii_case(name));
+        if is_digest
             && template.contains("{body_sha256}")
             && file.body_hash_encoding != Encoding::Base64
         {

@@ -80,7 +80,8 @@ impl Message {
 
     /// The name in a dialect file, as in `[fields.sync_request]`.
     pub const fn name(self) -> &'static str {
-        self.entry().0
+        let (name, _) = self.entry();
+        name
     }
 
     /// The canonical path of every field, parents first. `addons[].name` is a field of each item of a list.
@@ -117,7 +118,8 @@ impl Message {
     }
 
     pub(super) const fn fields(self) -> Fields {
-        self.entry().1
+        let (_, fields) = self.entry();
+        fields
     }
 
     const fn entry(self) -> (&'static str, Fields) {

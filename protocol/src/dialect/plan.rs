@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 
-use super::file::{DialectError, DialectFile};
+use super::file::{DialectError, DialectFile, NameSetting};
 use super::format::{Encoding, SealedForm, TimeFormat};
 use super::messages::{Fields, Kind, Message, enums};
 
@@ -34,20 +34,33 @@ impl Side {
 
 /// A value for each [`Side`].
 #[derive(Debug, Clone, Default)]
-pub(super) struct Pair<T>([T; 2]);
+pub(super) struct Pair<T> {
+    canonical: T,
+    wire: T,
+}
 
 impl<T> std::ops::Index<Side> for Pair<T> {
     type Output = T;
 
     fn index(&self, side: Side) -> &T {
-        &self.0[side as usize]
+        match side {
+            Side::Canonical => &self.canonical,
+            Side::Wire => &self.wire,
+        }
     }
 }
 
 impl<T: PartialEq> Pair<T> {
     fn differs(&self) -> bool {
-        self.0[0] != self.0[1]
+        self.canonical != self.wire
     }
+}
+
+/// How a sealed value is written.
+#[derive(Debug, PartialEq)]
+pub(super) struct SealedFormat {
+    pub(super) form: SealedForm,
+    pub(super) encoding: Encoding,
 }
 
 /// The fields of a message or of a list's item. A field can move anywhere within its scope.
@@ -83,7 +96,7 @@ pub(super) enum Conversion {
     Enum(Vec<Pair<String>>),
     Time(Pair<TimeFormat>),
     Bytes(Pair<Encoding>),
-    Sealed(Pair<(SealedForm, Encoding)>),
+    Sealed(Pair<SealedFormat>),
 }
 
 impl Conversion {
@@ -128,7 +141,7 @@ pub(super) fn compile(file: &DialectFile) -> Result<Vec<Option<Scope>>, DialectE
                 "a message cannot move into a list; remove []",
             ));
         }
-        let scope = compiler.scope(message.fields(), "", &[], (&root, key))?;
+        let scope = compiler.scope(message.fields(), "", &[], Placement { path: &root, key })?;
         Ok(scope.changes().then_some(scope))
     };
     Message::ALL.iter().map(plan).collect()
@@ -159,8 +172,8 @@ fn check_keys(
     known: &[(&str, Vec<String>)],
 ) -> Result<(), DialectError> {
     for (table, renames) in tables {
-        let Some((_, keys)) = known.iter().find(|it| it.0 == table) else {
-            let names: Vec<&str> = known.iter().map(|it| it.0).collect();
+        let Some((_, keys)) = known.iter().find(|(name, _)| name == table) else {
+            let names: Vec<&str> = known.iter().map(|(name, _)| *name).collect();
             let reason = format!("unknown table; use one of {}", names.join(", "));
             return Err(DialectError::new(&[section, table], reason));
         };
@@ -213,14 +226,14 @@ fn values(file: &DialectFile, name: &str) -> Vec<Pair<String>> {
     };
     let all = enums()
         .into_iter()
-        .filter(|it| it.0 == name)
-        .flat_map(|it| it.1);
+        .filter(|(known, _)| *known == name)
+        .flat_map(|(_, values)| values);
     all.map(|canonical| {
         let wire = renames
             .get(&canonical)
             .map_or(&canonical, |it| &it.0)
             .clone();
-        Pair([canonical, wire])
+        Pair { canonical, wire }
     })
     .collect()
 }
@@ -234,8 +247,13 @@ pub(super) fn format_path(path: &[String]) -> String {
     path.join(".").replace(".[]", ITEM)
 }
 
-/// The wire path of an object from the message's root, and the setting that chose it.
-type Parent<'a> = (&'a [String], Option<Vec<String>>);
+/// Where an object is in the portal's message.
+struct Placement<'a> {
+    /// The wire path from the message's root.
+    path: &'a [String],
+    /// The setting that chose this path.
+    key: Option<Vec<String>>,
+}
 
 struct Compiler<'a> {
     file: &'a DialectFile,
@@ -245,16 +263,18 @@ struct Compiler<'a> {
 impl Compiler<'_> {
     /// The setting that renames a field, and the wire path that it gives.
     fn rename(&self, canonical: &str) -> Result<Option<(Vec<String>, Path)>, DialectError> {
-        let member =
-            self.file.members().into_iter().find(|it| {
-                self.message == Message::Error && it.1 == canonical && it.2 != canonical
-            });
+        // A field of an error can also be renamed by its `member_*` setting.
+        let setting = self.file.error_field_names().into_iter().find(|setting| {
+            self.message == Message::Error
+                && setting.canonical == canonical
+                && setting.name != canonical
+        });
         let table = self.file.fields.get(self.message.name());
         let Some(wire) = table.and_then(|table| table.get(canonical)) else {
-            return Ok(member.map(|(key, _, name)| (vec![key.to_owned()], vec![name.to_owned()])));
+            return Ok(setting.map(|it| (vec![it.key.to_owned()], vec![it.name.to_owned()])));
         };
         let key = ["fields", self.message.name(), canonical];
-        if let Some((other, ..)) = member {
+        if let Some(NameSetting { key: other, .. }) = setting {
             return Err(DialectError::new(
                 &key,
                 format!("{other} renames this field too; remove one of them"),
@@ -270,7 +290,9 @@ impl Compiler<'_> {
                 ));
             }
             path.push(name.to_owned());
-            path.extend((name != step).then(|| ITEM.to_owned()));
+            if name != step {
+                path.push(ITEM.to_owned());
+            }
         }
         if path.len() > PATH_DEPTH_MAX {
             return Err(DialectError::new(
@@ -316,7 +338,7 @@ impl Compiler<'_> {
         table: Fields,
         prefix: &str,
         wire_prefix: &[String],
-        parent: Parent<'_>,
+        parent: Placement<'_>,
     ) -> Result<Scope, DialectError> {
         let mut fields = Vec::new();
         self.add(&mut fields, table, (prefix, wire_prefix), &[], &parent)?;
@@ -332,11 +354,15 @@ impl Compiler<'_> {
                 }
             }
         }
-        let deepest_first = Pair([Side::Canonical, Side::Wire].map(|side| {
+        let order_on = |side: Side| {
             let mut order: Vec<usize> = (0..fields.len()).rev().collect();
             order.sort_by_key(|index| Reverse(fields[*index].path[side].len()));
             order
-        }));
+        };
+        let deepest_first = Pair {
+            canonical: order_on(Side::Canonical),
+            wire: order_on(Side::Wire),
+        };
         Ok(Scope {
             fields,
             deepest_first,
@@ -351,7 +377,7 @@ impl Compiler<'_> {
         table: Fields,
         (prefix, wire_prefix): (&str, &[String]),
         object: &[String],
-        parent: &Parent<'_>,
+        parent: &Placement<'_>,
     ) -> Result<(), DialectError> {
         for &(name, kind) in table {
             let canonical = [object, &[name.to_owned()]].concat();
@@ -359,8 +385,8 @@ impl Compiler<'_> {
             let (key, wire) = match self.rename(&full)? {
                 Some((key, wire)) => (Some(key), wire),
                 None => (
-                    parent.1.clone(),
-                    [parent.0, &[self.file.field_naming.apply(name)]].concat(),
+                    parent.key.clone(),
+                    [parent.path, &[self.file.field_naming.apply(name)]].concat(),
                 ),
             };
             let relative = wire.strip_prefix(wire_prefix);
@@ -378,8 +404,18 @@ impl Compiler<'_> {
             };
             let index = fields.len();
             fields.push(Field {
-                path: Pair([canonical.clone(), relative.to_vec()]),
-                conversion: self.conversion(kind, &full, (&wire, key.clone()))?,
+                path: Pair {
+                    canonical: canonical.clone(),
+                    wire: relative.to_vec(),
+                },
+                conversion: self.conversion(
+                    kind,
+                    &full,
+                    Placement {
+                        path: &wire,
+                        key: key.clone(),
+                    },
+                )?,
                 key: key.clone(),
                 is_optional_object: matches!(kind, Kind::Optional(_)),
             });
@@ -389,7 +425,7 @@ impl Compiler<'_> {
                     inner,
                     (prefix, wire_prefix),
                     &canonical,
-                    &(&wire, key),
+                    &Placement { path: &wire, key },
                 )?;
                 let is_flattened = !fields[index + 1..]
                     .iter()
@@ -404,15 +440,24 @@ impl Compiler<'_> {
         &self,
         kind: Kind,
         full: &str,
-        wire: Parent<'_>,
+        wire: Placement<'_>,
     ) -> Result<Conversion, DialectError> {
         let file = self.file;
-        let base64 = |encoding| Conversion::Bytes(Pair([Encoding::Base64, encoding]));
+        let base64 = |wire| {
+            Conversion::Bytes(Pair {
+                canonical: Encoding::Base64,
+                wire,
+            })
+        };
         let conversion = match kind {
             Kind::Plain | Kind::Object(_) | Kind::Optional(_) => Conversion::Copy,
             Kind::List(Kind::Object(table)) => {
-                let items = [wire.0, &[ITEM.to_owned()]].concat();
-                let scope = self.scope(table, &format!("{full}[]."), &items, (&items, wire.1))?;
+                let items = [wire.path, &[ITEM.to_owned()]].concat();
+                let placement = Placement {
+                    path: &items,
+                    key: wire.key,
+                };
+                let scope = self.scope(table, &format!("{full}[]."), &items, placement)?;
                 Conversion::List(Box::new(Conversion::Item(scope)))
             }
             Kind::List(item) => Conversion::List(Box::new(self.conversion(*item, full, wire)?)),
@@ -420,16 +465,28 @@ impl Compiler<'_> {
                 Conversion::Map(Box::new(self.conversion(Kind::Sealed, full, wire)?))
             }
             Kind::Enum(name) => Conversion::Enum(values(file, name)),
-            Kind::Time => Conversion::Time(Pair([TimeFormat::Rfc3339, file.body_time_format])),
+            Kind::Time => Conversion::Time(Pair {
+                canonical: TimeFormat::Rfc3339,
+                wire: file.body_time_format,
+            }),
             Kind::Key => base64(file.key_encoding),
             Kind::Signature => base64(file.proof_encoding.unwrap_or(file.signature_encoding)),
             Kind::Envelope => base64(file.envelope_encoding),
             Kind::Bundle => base64(file.bundle_encoding),
-            Kind::Hash => Conversion::Bytes(Pair([Encoding::Hex, file.hash_encoding])),
-            Kind::Sealed => Conversion::Sealed(Pair([
-                (SealedForm::default(), Encoding::Base64),
-                (file.sealed_form.clone(), file.sealed_encoding),
-            ])),
+            Kind::Hash => Conversion::Bytes(Pair {
+                canonical: Encoding::Hex,
+                wire: file.hash_encoding,
+            }),
+            Kind::Sealed => Conversion::Sealed(Pair {
+                canonical: SealedFormat {
+                    form: SealedForm::default(),
+                    encoding: Encoding::Base64,
+                },
+                wire: SealedFormat {
+                    form: file.sealed_form.clone(),
+                    encoding: file.sealed_encoding,
+                },
+            }),
         };
         Ok(if conversion.changes() {
             conversion

@@ -55,6 +55,27 @@ const PLACEHOLDERS: [(&str, Segment); 11] = [
     ("{key_id}", Segment::KeyId),
 ];
 
+/// The reason why a template of the signed string is invalid.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum SignedStringError {
+    #[error("{placeholder} occurs twice; remove one")]
+    DuplicatePlaceholder { placeholder: &'static str },
+    #[error("{text:?} is not a placeholder; use {}", PLACEHOLDERS.map(|(name, _)| name).join(", "))]
+    UnknownPlaceholder { text: String },
+    #[error(r#"it has a backslash followed by n; for a line feed, write "\n" in double quotes"#)]
+    LiteralBackslashN,
+    #[error("a signature must cover method, path, timestamp and body; add {placeholders}")]
+    MissingPart { placeholders: &'static str },
+    #[error(
+        r#""@path" does not cover the query in RFC 9421; add the component "@query": ?{{query}}"#
+    )]
+    UnsignedQuery,
+    #[error(
+        "the end of {part} is ambiguous, so one signature could fit two requests; separate the parts with \"\\n\" or \"|\""
+    )]
+    AmbiguousEnd { part: &'static str },
+}
+
 #[derive(Debug)]
 pub(super) struct SignedString {
     parts: Vec<Segment>,
@@ -64,27 +85,24 @@ pub(super) struct SignedString {
 
 impl SignedString {
     /// `has_query` is whether any request of the dialect has a query.
-    pub(super) fn parse(file: &DialectFile, has_query: bool) -> Result<Self, String> {
+    pub(super) fn parse(file: &DialectFile, has_query: bool) -> Result<Self, SignedStringError> {
         let mut parts = Vec::new();
         let mut rest = file.signed_string.as_str();
         while !rest.is_empty() {
             let text = &rest[..rest.find(['{', '}']).unwrap_or(rest.len())];
-            let (length, part) = match PLACEHOLDERS.iter().find(|it| rest.starts_with(it.0)) {
+            let placeholder = PLACEHOLDERS.iter().find(|(name, _)| rest.starts_with(name));
+            let (length, part) = match placeholder {
                 Some((name, part)) if parts.contains(part) => {
-                    return Err(format!("{name} occurs twice; remove one"));
+                    return Err(SignedStringError::DuplicatePlaceholder { placeholder: name });
                 }
                 Some((name, part)) => (name.len(), part.clone()),
                 None if text.is_empty() => {
                     let unknown = rest.split_inclusive('}').next().unwrap_or(rest);
-                    return Err(format!(
-                        "{:?} is not a placeholder; use {}",
-                        crate::id::truncate_for_error(unknown),
-                        PLACEHOLDERS.map(|it| it.0).join(", ")
-                    ));
+                    return Err(SignedStringError::UnknownPlaceholder {
+                        text: crate::id::truncate_for_error(unknown).to_owned(),
+                    });
                 }
-                None if text.contains(r"\n") => {
-                    return Err(r#"it has a backslash followed by n; for a line feed, write "\n" in double quotes"#.to_owned());
-                }
+                None if text.contains(r"\n") => return Err(SignedStringError::LiteralBackslashN),
                 None => (text.len(), Segment::Text(text.to_owned())),
             };
             // RFC 9421 defines this component as the whole path of the request's URL.
@@ -108,16 +126,14 @@ impl SignedString {
                 "{body_sha256} or {body}",
             ),
         ];
-        for (any, names) in required {
-            if !any.iter().any(|part| parts.contains(part)) {
-                return Err(format!(
-                    "a signature must cover method, path, timestamp and body; add {names}"
-                ));
+        for (alternatives, placeholders) in required {
+            if !alternatives.iter().any(|part| parts.contains(part)) {
+                return Err(SignedStringError::MissingPart { placeholders });
             }
         }
         let has_separate_query = parts.contains(&Segment::Query);
         if has_query && !has_separate_query && file.signed_string.contains("\"@path\": ") {
-            return Err(r#""@path" does not cover the query in RFC 9421; add the component "@query": ?{query}"#.to_owned());
+            return Err(SignedStringError::UnsignedQuery);
         }
         check_unambiguous(&parts, file, has_query && !has_separate_query)?;
         Ok(Self {
@@ -184,7 +200,7 @@ fn check_unambiguous(
     parts: &[Segment],
     file: &DialectFile,
     is_query_in_path: bool,
-) -> Result<(), String> {
+) -> Result<(), SignedStringError> {
     let is_escaped = |byte: u8| byte.is_ascii_alphanumeric() || b"._-~%".contains(&byte);
     let is_in_query = |byte: u8| is_escaped(byte) || b"=&+".contains(&byte);
     let can_contain = |part: &Segment, byte: u8| match part {
@@ -248,11 +264,9 @@ fn check_unambiguous(
                 &rest[..rest.len() - 1]
             }
             [first, ..] => {
-                let name = PLACEHOLDERS.iter().find(|it| it.1 == *first);
-                return Err(format!(
-                    "the end of {} is ambiguous, so one signature could fit two requests; separate the parts with \"\\n\" or \"|\"",
-                    name.map_or("a part", |it| it.0)
-                ));
+                let placeholder = PLACEHOLDERS.iter().find(|(_, segment)| segment == first);
+                let part = placeholder.map_or("a part", |(name, _)| name);
+                return Err(SignedStringError::AmbiguousEnd { part });
             }
         };
     }

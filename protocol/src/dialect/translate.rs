@@ -111,7 +111,8 @@ impl<'a> Node<'a> {
             }
             None => return None,
         };
-        entries[index].1.descend(rest, create)
+        let (_, child) = &mut entries[index];
+        child.descend(rest, create)
     }
 
     /// Removes every value at `path`.
@@ -132,7 +133,9 @@ impl<'a> Node<'a> {
             Self::Object(entries) => {
                 out.push(b'{');
                 for (index, (key, value)) in entries.iter().enumerate() {
-                    out.extend((index > 0).then_some(b','));
+                    if index > 0 {
+                        out.push(b',');
+                    }
                     serde_json::to_writer(&mut *out, key).expect("a string always encodes");
                     out.push(b':');
                     value.write(out);
@@ -142,7 +145,9 @@ impl<'a> Node<'a> {
             Self::List(items) => {
                 out.push(b'[');
                 for (index, item) in items.iter().enumerate() {
-                    out.extend((index > 0).then_some(b','));
+                    if index > 0 {
+                        out.push(b',');
+                    }
                     item.write(out);
                 }
                 out.push(b']');
@@ -233,10 +238,13 @@ impl Mode {
                     }
                     (result, _) => result?,
                 };
-                if let (Some(value), Some((name, parent))) = (value, field.path[to].split_last())
-                    // A null that was moved out of an absent object does not create that object.
-                    && let Some(entries) = target.descend(parent, self == Self::Write || !value.is_null())
-                {
+                let (Some(value), Some((name, parent))) = (value, field.path[to].split_last())
+                else {
+                    continue;
+                };
+                // A null that was moved out of an absent object does not create that object.
+                let creates_parent = self == Self::Write || !value.is_null();
+                if let Some(entries) = target.descend(parent, creates_parent) {
                     entries.push((name.into(), value));
                 }
             }
@@ -312,7 +320,8 @@ impl Mode {
         if let Conversion::Object { is_flattened } = field.conversion {
             self.check_unknown(scope, &field.path[Side::Canonical], &mut value)?;
             let is_empty = value.as_object().is_some_and(|it| it.is_empty());
-            return Ok((!(self == Self::Write && is_flattened && is_empty)).then_some(value));
+            let is_omitted = self == Self::Write && is_flattened && is_empty;
+            return Ok((!is_omitted).then_some(value));
         }
         match self.convert(&field.conversion, value) {
             Ok(value) => Ok(Some(value)),
@@ -374,8 +383,8 @@ impl Mode {
                 .ok_or_else(|| format!("a string in {}", encodings[from])),
             Conversion::Sealed(forms) => {
                 let value = node.value();
-                match forms[from].0.read(forms[from].1, &value) {
-                    Some(sealed) => Ok(forms[to].0.write(forms[to].1, &sealed)),
+                match forms[from].form.read(forms[from].encoding, &value) {
+                    Some(sealed) => Ok(forms[to].form.write(forms[to].encoding, &sealed)),
                     // The parser reports a string here as an unsealed secret, and rejects only its document (SEAL-2).
                     None if self == Self::Write || value.is_string() => return Ok(node),
                     None => Ok("not sealed".into()),

@@ -108,12 +108,22 @@ fn error_at(bytes: &[u8], offset: usize, fault: SyntaxFault) -> Syntax {
 /// allocation.
 const NAMES_CAPACITY: usize = 32;
 
+/// The most field names of an object that are compared pairwise instead of being sorted.
+const PAIRWISE_NAMES_MAX: usize = 32;
+
 /// After an error, `offset` points to the offending byte.
 struct Scanner<'a> {
     text: &'a str,
     offset: usize,
-    /// The field names of all open objects with their offsets, innermost object last.
-    names: Vec<(Cow<'a, str>, usize)>,
+    /// The field names of all open objects, innermost object last.
+    names: Vec<FieldName<'a>>,
+}
+
+/// Sorts by the name, and equal names by their position.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct FieldName<'a> {
+    name: Cow<'a, str>,
+    offset: usize,
 }
 
 type ScanResult<T = ()> = Result<T, SyntaxFault>;
@@ -157,7 +167,10 @@ impl<'a> Scanner<'a> {
                 return Err(self.expected("a field name"));
             }
             let name = self.string()?;
-            self.names.push((name, name_offset));
+            self.names.push(FieldName {
+                name,
+                offset: name_offset,
+            });
             self.skip_whitespace();
             if !self.consume(b':') {
                 return Err(self.expected("a colon"));
@@ -179,19 +192,19 @@ impl<'a> Scanner<'a> {
     /// avoid quadratic time.
     fn close_object(&mut self, first_name: usize) -> ScanResult {
         let names = &mut self.names[first_name..];
-        let duplicate = if names.len() <= 32 {
+        let duplicate = if names.len() <= PAIRWISE_NAMES_MAX {
             (1..names.len()).find(|index| {
                 names[..*index]
                     .iter()
-                    .any(|(before, _)| *before == names[*index].0)
+                    .any(|before| before.name == names[*index].name)
             })
         } else {
             names.sort_unstable();
-            (1..names.len()).find(|index| names[index - 1].0 == names[*index].0)
+            (1..names.len()).find(|index| names[index - 1].name == names[*index].name)
         };
         if let Some(duplicate) = duplicate {
-            let (name, name_offset) = &names[duplicate];
-            self.offset = *name_offset;
+            let FieldName { name, offset } = &names[duplicate];
+            self.offset = *offset;
             return Err(SyntaxFault::Doubled(
                 crate::id::truncate_for_error(name).to_owned(),
             ));

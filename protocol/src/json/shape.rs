@@ -167,7 +167,9 @@ fn without_value(error: &serde_json::Error) -> String {
         None => &message,
     };
     for kind in ["invalid type: string ", "invalid value: string "] {
-        if let (true, Some(expected)) = (message.starts_with(kind), message.rfind(", expected ")) {
+        if message.starts_with(kind)
+            && let Some(expected) = message.rfind(", expected ")
+        {
             return format!("{}{}", kind.trim_end(), &message[expected..]);
         }
     }

@@ -116,7 +116,7 @@ impl RequestWriter {
         if let Some((last, rest)) = &mut self.last
             && is_repeat(report, last)
         {
-            // Others hold the new report too, so keeping it takes no memory.
+            // The new report is referenced elsewhere anyway, so storing it in place of the old one takes no extra memory.
             *last = Arc::clone(report);
             return join_sequence(report.sequence, rest);
         }
