@@ -58,7 +58,7 @@ impl Build {
         // binaries, so as plain wrappers they reuse all other crates.
         let variable = match self {
             Self::Lab | Self::Static => "RUSTC_WRAPPER",
-            _ => "RUSTC_WORKSPACE_WRAPPER",
+            Self::Plain | Self::Fuzz => "RUSTC_WORKSPACE_WRAPPER",
         };
         cargo.env(variable, project.root.join("xtask/rustc").join(name));
         cargo

@@ -55,6 +55,7 @@ fn debian_arch(target: &str) -> &'static str {
 fn cross_cpu(target: &str) -> Option<&str> {
     target.split('-').next().filter(|_| target != TARGET)
 }
+
 /// Debian requires an address, and the project has none.
 const MAINTAINER: &str = "pbx-lab <maintainers@pbx-lab.invalid>";
 /// Size limit for an agent binary.
@@ -68,8 +69,7 @@ pub(crate) struct Agent {
     version_args: &'static [&'static str],
     /// The install path of the binary.
     binary: &'static str,
-    /// Files and directories in `agent/packaging/`, as (source, install path, mode).
-    files: &'static [(&'static str, &'static str, u32)],
+    files: &'static [PackagedFile],
     /// The directory of the Debian maintainer scripts.
     scripts: &'static str,
     /// The prefix of the Debian version.
@@ -79,24 +79,47 @@ pub(crate) struct Agent {
     description: &'static str,
 }
 
+/// A file, or a directory of files, that a package installs.
+#[derive(Debug)]
+struct PackagedFile {
+    /// The path in `agent/packaging/`.
+    source: &'static str,
+    destination: &'static str,
+    mode: u32,
+}
+
+/// The names of the two archives of an agent.
+struct Archives {
+    tarball: String,
+    debian_package: String,
+}
+
 /// The agent for k3s nodes.
 pub(crate) const PBX_AGENT: Agent = Agent {
     name: "pbx-agent",
     version_args: &["version"],
     binary: "usr/lib/pbx-agent/pbx-agent",
     files: &[
-        (
-            "pbx-agent.service",
-            "usr/lib/pbx-agent/pbx-agent.service",
-            0o644,
-        ),
-        ("install", "usr/lib/pbx-agent/install", 0o755),
-        (
-            "cloud-init.yaml",
-            "usr/lib/pbx-agent/cloud-init.yaml",
-            0o644,
-        ),
-        ("launcher", "usr/bin/pbx-agent", 0o755),
+        PackagedFile {
+            source: "pbx-agent.service",
+            destination: "usr/lib/pbx-agent/pbx-agent.service",
+            mode: 0o644,
+        },
+        PackagedFile {
+            source: "install",
+            destination: "usr/lib/pbx-agent/install",
+            mode: 0o755,
+        },
+        PackagedFile {
+            source: "cloud-init.yaml",
+            destination: "usr/lib/pbx-agent/cloud-init.yaml",
+            mode: 0o644,
+        },
+        PackagedFile {
+            source: "launcher",
+            destination: "usr/bin/pbx-agent",
+            mode: 0o755,
+        },
     ],
     scripts: "deb",
     epoch: "",
@@ -110,17 +133,21 @@ pub(crate) const OPENSOURCE_AGENT: Agent = Agent {
     version_args: &["--version"],
     binary: "usr/bin/opensource-agent",
     files: &[
-        (
-            "opensource/opensource-agent.service",
-            "usr/lib/systemd/system/opensource-agent.service",
-            0o644,
-        ),
-        (
-            "opensource/opensource-agent.timer",
-            "usr/lib/systemd/system/opensource-agent.timer",
-            0o644,
-        ),
-        ("opensource/share", "usr/share/opensource-agent", 0o644),
+        PackagedFile {
+            source: "opensource/opensource-agent.service",
+            destination: "usr/lib/systemd/system/opensource-agent.service",
+            mode: 0o644,
+        },
+        PackagedFile {
+            source: "opensource/opensource-agent.timer",
+            destination: "usr/lib/systemd/system/opensource-agent.timer",
+            mode: 0o644,
+        },
+        PackagedFile {
+            source: "opensource/share",
+            destination: "usr/share/opensource-agent",
+            mode: 0o644,
+        },
     ],
     scripts: "opensource/deb",
     // The Node agent has the same package name and versions like 2026.7.4, to which apt would otherwise upgrade.
@@ -160,7 +187,9 @@ pub(crate) fn static_binary(project: &Project, agent: &Agent) -> Result<PathBuf>
 fn build_agent(project: &Project, name: &str, target: &str) -> Result<PathBuf> {
     eprintln!("xtask: building a static {name} for {target} …");
     // The linker runs in the workspace's root.
-    let mut flags = "-C target-feature=+crt-static -C symbol-mangling-version=v0 -C link-arg=-Txtask/rustc/static.ld".to_owned();
+    let mut flags = "-C target-feature=+crt-static -C symbol-mangling-version=v0 \
+                     -C link-arg=-Txtask/rustc/static.ld"
+        .to_owned();
     let mut failure = format!("{name} does not build");
     if let Some(cpu) = cross_cpu(target) {
         flags.push_str(&format!(" -C linker={cpu}-linux-gnu-gcc"));
@@ -282,7 +311,8 @@ pub(crate) fn run(project: &Project, options: &Options, out: &mut dyn Write) -> 
         packed.extend(pack(project, agent, options, &dist_dir, out)?);
     }
     if options.target == TARGET && !options.agents_only && !options.quick {
-        packed.extend(tools::build_and_pack(project, &dist_dir)?);
+        let tools = tools::build_and_pack(project, &dist_dir)?;
+        packed.extend([tools.bare_loadgen, tools.archive]);
     }
     // Keep the checksums of files that earlier runs built for other targets.
     let earlier = fs::read_to_string(dist_dir.join("SHA256SUMS")).unwrap_or_default();
@@ -362,7 +392,7 @@ fn pack(
     let version = parse_version(&version_output)?;
     let bare = format!("{name}-{version}-linux-{}", debian_arch(target));
     fs::copy(&binary, dist_dir.join(&bare)).with_context(|| format!("write {bare}"))?;
-    let [tarball, package] = pack_binary(
+    let archives = pack_binary(
         project,
         agent,
         &binary,
@@ -371,7 +401,7 @@ fn pack(
         dist_dir,
         options.quick,
     )?;
-    Ok([bare, tarball, package])
+    Ok([bare, archives.tarball, archives.debian_package])
 }
 
 /// Packages a static binary of this machine for a test, and returns the path of the Debian package.
@@ -379,7 +409,7 @@ pub(crate) fn test_package(project: &Project, agent: &Agent, binary: &Path) -> R
     let directory = project.target.join("xtask/package");
     let version = stdout_of(binary, TARGET, agent.version_args)?;
     fs::create_dir_all(&directory)?;
-    let [_, package] = pack_binary(
+    let archives = pack_binary(
         project,
         agent,
         binary,
@@ -388,7 +418,7 @@ pub(crate) fn test_package(project: &Project, agent: &Agent, binary: &Path) -> R
         &directory,
         true,
     )?;
-    Ok(directory.join(package))
+    Ok(directory.join(archives.debian_package))
 }
 
 /// In Debian's order `1.4.0-rc.1` is later than `1.4.0`, and `1.4.0~rc.1` is earlier.
@@ -405,7 +435,7 @@ fn pack_binary(
     target: &str,
     dist_dir: &Path,
     quick: bool,
-) -> Result<[String; 2]> {
+) -> Result<Archives> {
     let name = agent.name;
     let arch = debian_arch(target);
 
@@ -423,7 +453,12 @@ fn pack_binary(
     };
     install(Path::new(agent.binary), 0o755, &fs::read(binary)?)?;
     let packaging = project.root.join("agent/packaging");
-    for (source, destination, mode) in agent.files {
+    for PackagedFile {
+        source,
+        destination,
+        mode,
+    } in agent.files
+    {
         for file in files(&packaging.join(source))? {
             let relative = file.strip_prefix(packaging.join(source))?;
             // Joining an empty path would add a trailing slash.
@@ -483,7 +518,10 @@ fn pack_binary(
     project
         .run("package", &mut deb)?
         .ensure_success("dpkg-deb failed")?;
-    Ok([tarball, package])
+    Ok(Archives {
+        tarball,
+        debian_package: package,
+    })
 }
 
 /// Lists the files under `path` recursively, or `path` itself if it is a file.

@@ -41,9 +41,28 @@ pub(crate) struct Project {
     /// The directory for tools that xtask installs.
     pub(crate) tools: PathBuf,
     pub(crate) logs: PathBuf,
-    /// Commands are stopped when the stopwatch reaches the duration.
-    pub(crate) time_limit: Option<(Stopwatch, Duration)>,
+    pub(crate) time_limit: Option<TimeLimit>,
     pub(crate) silent_max: Duration,
+}
+
+/// The time after which commands are stopped.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct TimeLimit {
+    stopwatch: Stopwatch,
+    duration: Duration,
+}
+
+impl TimeLimit {
+    pub(crate) fn from_now(duration: Duration) -> Self {
+        Self {
+            stopwatch: Stopwatch::start(),
+            duration,
+        }
+    }
+
+    fn remaining(self) -> Duration {
+        self.duration.saturating_sub(self.stopwatch.elapsed())
+    }
 }
 
 /// Measures wall time for progress messages and time budgets.
@@ -118,9 +137,7 @@ impl Project {
     }
 
     pub(crate) fn time_left(&self) -> Duration {
-        self.time_limit.map_or(Duration::MAX, |(clock, limit)| {
-            limit.saturating_sub(clock.elapsed())
-        })
+        self.time_limit.map_or(Duration::MAX, TimeLimit::remaining)
     }
 
     /// The target directory of commands that generate no code. It has its own lock, so they do not block builds.

@@ -217,7 +217,12 @@ fn llvm_profdata(project: &Project) -> Result<PathBuf> {
     let matching = candidates
         .into_iter()
         .find(|it| llvm_major(it, "--version").as_ref() == Some(&major));
-    matching.with_context(|| format!("no llvm-profdata of LLVM {major}: run `rustup component add llvm-tools`, or put one into PATH"))
+    matching.with_context(|| {
+        format!(
+            "no llvm-profdata of LLVM {major}: run `rustup component add llvm-tools`, \
+             or put one into PATH"
+        )
+    })
 }
 
 #[cfg(test)]

@@ -40,19 +40,13 @@ pub(crate) enum Timers {
 }
 
 pub(crate) fn run(project: &Project, options: &Options, out: &mut impl Write) -> Result<()> {
-    let directory = build(
-        project,
-        &options
-            .updates
-            .iter()
-            .map(String::as_str)
-            .collect::<Vec<_>>(),
-        if options.real_timers {
-            Timers::Real
-        } else {
-            Timers::Scaled
-        },
-    )?;
+    let updates: Vec<_> = options.updates.iter().map(String::as_str).collect();
+    let timers = if options.real_timers {
+        Timers::Real
+    } else {
+        Timers::Scaled
+    };
+    let directory = build(project, &updates, timers)?;
     Ok(writeln!(
         out,
         "try: loadgen run storm-426 --agents 6 --builds {}",

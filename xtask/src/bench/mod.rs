@@ -25,6 +25,8 @@ use crate::tools;
 use measurements::{BACKGROUND_LOAD, MEASUREMENTS, Measurement, Subject};
 
 const PAGE: &str = "docs/benchmarks.md";
+/// The machine counts as idle while other programs use at most this share of its CPUs.
+const IDLE_PERCENT_MAX: f64 = 5.0;
 
 /// Options of `cargo xtask bench`.
 #[derive(Debug, Args)]
@@ -152,10 +154,8 @@ fn run_once(command: &mut Command, measurement: &Measurement) -> Result<Run> {
         );
     }
     eprintln!("xtask: {name} {run:?}");
-    if run
-        .get(BACKGROUND_LOAD)
-        .is_some_and(|percent| *percent > 5.0)
-    {
+    let background_percent = run.get(BACKGROUND_LOAD);
+    if background_percent.is_some_and(|percent| *percent > IDLE_PERCENT_MAX) {
         eprintln!("xtask: other programs were busy during this run; repeat it on an idle machine");
     }
     Ok(run)

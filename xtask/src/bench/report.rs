@@ -17,21 +17,32 @@ fn heading(measurement: &Measurement) -> String {
     format!("\n## {}\n", measurement.title)
 }
 
-/// The lowest, the median and the highest value of a figure, if any run reported it.
-fn spread(runs: &[Run], name: &str) -> Option<[f64; 3]> {
+/// The values of one metric over several runs.
+struct Spread {
+    lowest: f64,
+    median: f64,
+    highest: f64,
+}
+
+/// Returns `None` if no run reported the metric.
+fn spread(runs: &[Run], name: &str) -> Option<Spread> {
     let mut values: Vec<f64> = runs
         .iter()
         .filter_map(|run| run.get(name).copied())
         .collect();
     values.sort_by(f64::total_cmp);
-    Some([*values.first()?, values[values.len() / 2], *values.last()?])
+    Some(Spread {
+        lowest: *values.first()?,
+        median: values[values.len() / 2],
+        highest: *values.last()?,
+    })
 }
 
 fn is_missed(metric: &Metric, runs: &[Run]) -> bool {
     metric
         .limit
         .zip(spread(runs, metric.name))
-        .is_some_and(|(limit, [_, median, _])| median > limit)
+        .is_some_and(|(limit, values)| values.median > limit)
 }
 
 /// The labels of the figures that exceed their limits.
@@ -56,7 +67,9 @@ pub(super) fn section(measurement: &Measurement, provenance: &Provenance, runs: 
         let Some(values) = spread(runs, metric.name) else {
             continue;
         };
-        let [lowest, mut median, highest] = values.map(|value| format_value(value, metric.unit));
+        let lowest = format_value(values.lowest, metric.unit);
+        let mut median = format_value(values.median, metric.unit);
+        let highest = format_value(values.highest, metric.unit);
         // Rounding must not hide a narrow miss.
         let limit = metric.limit.map(|limit| format_value(limit, metric.unit));
         if is_missed(metric, runs) && limit.as_ref() == Some(&median) {
@@ -82,7 +95,7 @@ pub(super) fn section(measurement: &Measurement, provenance: &Provenance, runs: 
         "\n{}\n\n`cargo xtask bench {}` at {provenance}.",
         measurement.method, measurement.name
     );
-    if let Some([.., highest]) = spread(runs, BACKGROUND_LOAD) {
+    if let Some(Spread { highest, .. }) = spread(runs, BACKGROUND_LOAD) {
         let _ = write!(
             text,
             " Other programs used up to {} of the CPUs.",
@@ -100,14 +113,14 @@ fn stage_table(runs: &[Run]) -> String {
     if columns.is_empty() {
         return String::new();
     }
-    let columns = columns.into_iter().collect::<Vec<_>>();
-    let mut stages = stages.into_iter().collect::<Vec<_>>();
+    let columns: Vec<_> = columns.into_iter().collect();
+    let mut stages: Vec<_> = stages.into_iter().collect();
     let row = |stage: &str| -> Vec<f64> {
         let cells = columns
             .iter()
             .map(|it| spread(runs, &format!("{it}/{stage}")));
         cells
-            .map(|it| it.map_or(0.0, |[_, median, _]| (median / 1e3).round()))
+            .map(|it| it.map_or(0.0, |values| (values.median / 1e3).round()))
             .collect()
     };
     stages.sort_by(|a, b| f64::total_cmp(&row(b).iter().sum(), &row(a).iter().sum()));

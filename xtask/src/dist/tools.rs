@@ -18,8 +18,14 @@ pub(crate) struct Tools {
     pub(crate) release: PathBuf,
 }
 
+/// The names of the files that [`Tools::pack`] writes.
+pub(crate) struct PackedTools {
+    pub(crate) bare_loadgen: String,
+    pub(crate) archive: String,
+}
+
 /// Like [`Tools::pack`], with release builds.
-pub(super) fn build_and_pack(project: &Project, dist_dir: &Path) -> Result<[String; 2]> {
+pub(super) fn build_and_pack(project: &Project, dist_dir: &Path) -> Result<PackedTools> {
     let tools = Tools {
         loadgen: LOADGEN.build_with_pgo(project)?,
         portal: MOCK_PORTAL.build(project)?,
@@ -29,13 +35,13 @@ pub(super) fn build_and_pack(project: &Project, dist_dir: &Path) -> Result<[Stri
 }
 
 impl Tools {
-    /// Returns the names of the bare `loadgen` and of the archive. With `quick` it hardly compresses.
+    /// Writes the bare `loadgen` and the archive. With `quick` it hardly compresses.
     pub(crate) fn pack(
         &self,
         project: &Project,
         dist_dir: &Path,
         quick: bool,
-    ) -> Result<[String; 2]> {
+    ) -> Result<PackedTools> {
         let version = stdout_of(&self.loadgen, TARGET, &["--version"])?;
         let suffix = format!("{}-linux-{}", parse_version(&version)?, debian_arch(TARGET));
         let bare = format!("loadgen-{suffix}");
@@ -59,6 +65,9 @@ impl Tools {
             &name,
             quick,
         )?;
-        Ok([bare, archive])
+        Ok(PackedTools {
+            bare_loadgen: bare,
+            archive,
+        })
     }
 }

@@ -266,7 +266,7 @@ const fn node_lifecycle(
         total: 12,
         per_part: 1,
     };
-    lifecycle(("pbx-agent", "node"), name, test, description, cases)
+    lifecycle("pbx-agent", "node", name, test, description, cases)
 }
 
 /// The same for `opensource-agent`.
@@ -279,11 +279,12 @@ const fn site_lifecycle(
         total: 24,
         per_part: 3,
     };
-    lifecycle(("opensource-agent", "site"), name, test, description, cases)
+    lifecycle("opensource-agent", "site", name, test, description, cases)
 }
 
 const fn lifecycle(
-    (package, target): (&'static str, &'static str),
+    package: &'static str,
+    target: &'static str,
     name: &'static str,
     test: &'static str,
     description: &'static str,
@@ -308,8 +309,14 @@ const fn lifecycle(
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Part {
     pub(super) test: &'static ExtendedTest,
-    /// The first case and the number of cases.
-    pub(super) cases: Option<(u64, u64)>,
+    pub(super) cases: Option<CaseRange>,
+}
+
+/// The consecutive cases that one part covers.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct CaseRange {
+    pub(super) first: u64,
+    pub(super) count: u64,
 }
 
 impl Part {
@@ -317,7 +324,9 @@ impl Part {
     pub(super) fn name(&self) -> String {
         match self.cases {
             None => self.test.name.to_owned(),
-            Some((first, count)) => format!("{}-{first}-{}", self.test.name, first + count - 1),
+            Some(CaseRange { first, count }) => {
+                format!("{}-{first}-{}", self.test.name, first + count - 1)
+            }
         }
     }
 }
@@ -330,7 +339,8 @@ impl ExtendedTest {
             Some(Cases { total, per_part }) => (0..total.div_ceil(per_part))
                 .map(|index| {
                     let first = index * per_part;
-                    part(Some((first, per_part.min(total - first))))
+                    let count = per_part.min(total - first);
+                    part(Some(CaseRange { first, count }))
                 })
                 .collect(),
         }
@@ -363,7 +373,8 @@ mod tests {
         };
         let parts = TEST.parts();
         let cases: Vec<_> = parts.iter().filter_map(|part| part.cases).collect();
-        assert_eq!(cases, [(0, 10), (10, 10), (20, 5)]);
+        let range = |first, count| CaseRange { first, count };
+        assert_eq!(cases, [range(0, 10), range(10, 10), range(20, 5)]);
         assert_eq!(parts[2].name(), "p-20-24");
     }
 }

@@ -28,7 +28,7 @@ use crate::fuzz::{Fuzzer, TARGETS};
 use crate::mutants::{MUTANTS, MutantRunner, explore};
 use crate::project::{Project, Stopwatch, parallel_map};
 use crate::report::Provenance;
-use catalog::{CargoTest, EXTENDED_TESTS, ExtendedTest, HERDS, Part, Profile, Workload};
+use catalog::{CargoTest, CaseRange, EXTENDED_TESTS, ExtendedTest, HERDS, Part, Profile, Workload};
 
 const PAGE: &str = "docs/testing.md";
 /// The `timeout` for one part.
@@ -203,7 +203,7 @@ fn run_part(
     label: &str,
 ) -> Result<Counts> {
     let path = prepared.cache_dir.join(format!("{}.json", part.name()));
-    if let (false, Ok(text)) = (again, fs::read_to_string(&path)) {
+    if !again && let Ok(text) = fs::read_to_string(&path) {
         eprintln!("xtask: {label} already passed");
         return serde_json::from_str::<Value>(&text)
             .ok()
@@ -241,7 +241,7 @@ fn run_cargo_test(
         .arg(binary)
         .args(["--exact", test.name]);
     command.envs(test.env_var);
-    if let Some((first, count)) = part.cases {
+    if let Some(CaseRange { first, count }) = part.cases {
         command.env("PBX_LAB_FIRST_SEED", first.to_string());
         command.env("PBX_LAB_SEEDS", count.to_string());
     }
@@ -256,7 +256,7 @@ fn run_cargo_test(
 
 /// Runs the part's mutants in every scenario.
 fn run_mutants(runner: &MutantRunner<'_>, part: &Part) -> Result<Counts> {
-    let (first, count) = part.cases.unwrap_or_default();
+    let CaseRange { first, count } = part.cases.unwrap_or_default();
     let mutants = MUTANTS.iter().skip(first as usize).take(count as usize);
     let mut runs = 0;
     let mut failures = Vec::new();
@@ -275,7 +275,7 @@ fn run_mutants(runner: &MutantRunner<'_>, part: &Part) -> Result<Counts> {
 
 /// Runs every scenario without a mutant, for the part's seeds.
 fn run_baseline(runner: &MutantRunner<'_>, part: &Part) -> Result<Counts> {
-    let (first, count) = part.cases.unwrap_or_default();
+    let CaseRange { first, count } = part.cases.unwrap_or_default();
     let mut runs = 0;
     let mut failures = Vec::new();
     for scenario in runner.scenarios() {
@@ -293,7 +293,7 @@ fn run_baseline(runner: &MutantRunner<'_>, part: &Part) -> Result<Counts> {
 const FUZZ_SECONDS: u32 = 60;
 
 fn run_fuzzer(project: &Project, fuzzer: &Fuzzer, part: &Part) -> Result<Counts> {
-    let (number, _) = part.cases.unwrap_or_default();
+    let number = part.cases.unwrap_or_default().first;
     let target = TARGETS[number as usize];
     let runs = fuzzer.run(project, target, FUZZ_SECONDS)?;
     Ok(Counts::from([(format!("inputs of `{target}`"), runs)]))
@@ -304,7 +304,7 @@ const LIVE_AGENTS: u64 = 1_000;
 
 /// Runs one scenario of `scenarios/herds/` with `loadgen run`.
 fn run_live(project: &Project, loadgen: &Path, part: &Part) -> Result<Counts> {
-    let (number, _) = part.cases.unwrap_or_default();
+    let number = part.cases.unwrap_or_default().first;
     let herd = HERDS[number as usize];
     let mut run = Command::new(loadgen);
     run.arg("run")

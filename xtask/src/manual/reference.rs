@@ -34,12 +34,12 @@ fn arguments(help: &Help, earlier: &[Help]) -> Vec<String> {
     let mut remaining: Vec<_> = help.arguments.iter().collect();
     let mut shared = Vec::new();
     for other in earlier {
-        let same = remaining.extract_if(.., |it| {
-            it.name.starts_with('-') && other.arguments.contains(it)
+        let same = remaining.extract_if(.., |argument| {
+            argument.name.starts_with('-') && other.arguments.contains(argument)
         });
         let flags: Vec<_> = same
-            .map(|it| {
-                let flag = it.name.split(['<', '[']).next().unwrap_or_default();
+            .map(|argument| {
+                let flag = argument.name.split(['<', '[']).next().unwrap_or_default();
                 format!("`{}`", flag.trim_end())
             })
             .collect();

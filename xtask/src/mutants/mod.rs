@@ -128,11 +128,17 @@ impl Mutant {
         let is_expected = |failure: &&Failure| {
             detected_by.matches(failure) || allowed.clone().any(|check| check.matches(failure))
         };
-        let (_, unexpected): (Vec<_>, Vec<_>) = failures.iter().partition(is_expected);
-        (!unexpected.is_empty()).then(|| {
-            let unexpected = format_failures(unexpected);
-            format!("{name} in {scenario}: checks other than {detected_by} failed unexpectedly; {unexpected}")
-        })
+        let unexpected: Vec<_> = failures
+            .iter()
+            .filter(|failure| !is_expected(failure))
+            .collect();
+        if unexpected.is_empty() {
+            return None;
+        }
+        let unexpected = format_failures(unexpected);
+        Some(format!(
+            "{name} in {scenario}: checks other than {detected_by} failed unexpectedly; {unexpected}"
+        ))
     }
 }
 
@@ -243,6 +249,8 @@ pub(crate) struct MutantRunner<'a> {
 
 /// The `timeout` for one command, which may cover 50 seeds. A mutant can loop forever.
 const RUN_SECONDS_MAX: &str = "600";
+/// A seed that a random fault missed is repeated with this many times the agents.
+const LARGER_FLEET_SCALE: u64 = 4;
 
 impl<'a> MutantRunner<'a> {
     pub(crate) fn build(project: &'a Project) -> Result<Self> {
@@ -313,7 +321,11 @@ impl<'a> MutantRunner<'a> {
             }
         };
         // Hundreds of results would take hundreds of kilobytes each.
-        fs::remove_dir_all(&out).or_else(|error| if out.exists() { Err(error) } else { Ok(()) })?;
+        if let Err(error) = fs::remove_dir_all(&out)
+            && out.exists()
+        {
+            return Err(error.into());
+        }
         Ok(mutant.mismatch(scenario, &failures))
     }
 
@@ -328,7 +340,9 @@ impl<'a> MutantRunner<'a> {
         let mut failures = Vec::new();
         for mut summary in self.run_seeds(scenario, first, count, 1)? {
             if let Some(seed) = seed_missed_by_random_fault(&summary) {
-                summary = self.run_seeds(scenario, seed, 1, 4)?.remove(0);
+                summary = self
+                    .run_seeds(scenario, seed, 1, LARGER_FLEET_SCALE)?
+                    .remove(0);
             }
             if summary["exit_code"] != 0 {
                 failures.push(format!("{}: {}", summary["command"], summary["reason"]));

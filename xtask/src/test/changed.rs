@@ -105,8 +105,8 @@ mod tests {
     fn selected(files: &[&str]) -> Vec<&'static Tier> {
         let mut tiers: Vec<_> = TIERS
             .iter()
-            .filter(|it| {
-                it.selection != Selection::ByName && !matches!(it.subject, Subject::Inputs)
+            .filter(|tier| {
+                tier.selection != Selection::ByName && !matches!(tier.subject, Subject::Inputs)
             })
             .filter(|it| files.iter().any(|file| it.subject.contains(file)))
             .collect();

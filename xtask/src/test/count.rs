@@ -1,5 +1,6 @@
 //! Parses test counts and build artifacts from tool output, without I/O.
 
+use anyhow::{Result, ensure};
 use serde_json::Value;
 
 /// The number of tests that a tier reported.
@@ -15,7 +16,7 @@ pub(super) struct Count {
 ///
 /// # Errors
 /// Fails if a test was ignored, because every test must run in some tier.
-pub(super) fn cargo_test(text: &str) -> Result<Count, String> {
+pub(super) fn cargo_test(text: &str) -> Result<Count> {
     let mut unit = 0;
     let mut behaviour = 0;
     let mut doc = 0;
@@ -35,9 +36,7 @@ pub(super) fn cargo_test(text: &str) -> Result<Count, String> {
             ignored += number_before(result, "ignored");
         }
     }
-    if ignored > 0 {
-        return Err(format!("{ignored} tests were ignored"));
-    }
+    ensure!(ignored == 0, "{ignored} tests were ignored");
     let description = format!("{unit} unit, {behaviour} behaviour, {doc} documentation");
     Ok(Count {
         passed: unit + behaviour + doc,
@@ -63,18 +62,20 @@ pub(super) fn summary_line(text: &str) -> Option<Count> {
 /// Counts the artifacts in cargo's JSON messages that belong to crates under `root` and include a
 /// file ending in `suffix`.
 pub(super) fn own_artifacts(json: &str, root: &str, suffix: &str) -> usize {
-    let has_suffix = |m: &Value| {
-        let files = m["filenames"].as_array().map_or(&[][..], Vec::as_slice);
+    let has_suffix = |message: &Value| {
+        let files = message["filenames"]
+            .as_array()
+            .map_or(&[][..], Vec::as_slice);
         files
             .iter()
             .any(|f| f.as_str().is_some_and(|f| f.ends_with(suffix)))
     };
     messages(json)
         .filter(|m| m["reason"] == "compiler-artifact")
-        .filter(|m| {
-            m["manifest_path"]
+        .filter(|message| {
+            message["manifest_path"]
                 .as_str()
-                .is_some_and(|p| p.starts_with(root))
+                .is_some_and(|path| path.starts_with(root))
         })
         .filter(|m| m["target"]["kind"][0] != "custom-build" && has_suffix(m))
         .count()
@@ -90,10 +91,10 @@ pub(crate) fn diagnostics(json: &str) -> String {
 /// Extracts the executables, as (name, path), from cargo's JSON messages.
 pub(crate) fn executables(json: &str) -> Vec<(String, String)> {
     messages(json)
-        .filter_map(|m| {
+        .filter_map(|message| {
             Some((
-                m["target"]["name"].as_str()?.to_owned(),
-                m["executable"].as_str()?.to_owned(),
+                message["target"]["name"].as_str()?.to_owned(),
+                message["executable"].as_str()?.to_owned(),
             ))
         })
         .collect()
@@ -111,10 +112,10 @@ pub(super) fn number_before(text: &str, word: &str) -> usize {
         .split([' ', ';', ',', '.'])
         .filter(|w| !w.is_empty())
         .collect();
-    let number = words
-        .windows(2)
-        .find(|w| w[1] == word)
-        .and_then(|w| w[0].parse().ok());
+    let mut pairs = words.iter().zip(words.iter().skip(1));
+    let number = pairs
+        .find(|(_, next)| **next == word)
+        .and_then(|(number, _)| number.parse().ok());
     number.unwrap_or(0)
 }
 
@@ -138,7 +139,8 @@ mod tests {
     #[test]
     fn ignored_test_is_an_error() {
         let text = "test result: ok. 12 passed; 0 failed; 1 ignored; 0 measured; 0 filtered out\n";
-        assert_eq!(cargo_test(text), Err("1 tests were ignored".to_owned()));
+        let error = cargo_test(text).unwrap_err();
+        assert_eq!(error.to_string(), "1 tests were ignored");
     }
 
     #[test]

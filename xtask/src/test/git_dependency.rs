@@ -72,7 +72,7 @@ pub(super) fn check(project: &Project) -> Result<Outcome> {
     let output = project
         .run("git-dependency", &mut test)?
         .ensure_success("the package's tests failed")?;
-    let count = count::cargo_test(&output.text).map_err(anyhow::Error::msg)?;
+    let count = count::cargo_test(&output.text)?;
     Ok(Outcome::Ran(count))
 }
 
@@ -109,14 +109,12 @@ impl MockPortal {
         ]);
         let mut portal = Self(serve.stdout(Stdio::piped()).spawn()?);
         let mut line = String::new();
-        BufReader::new(
-            portal
-                .0
-                .stdout
-                .as_mut()
-                .context("no pipe from the mock portal")?,
-        )
-        .read_line(&mut line)?;
+        let stdout = portal
+            .0
+            .stdout
+            .as_mut()
+            .context("no pipe from the mock portal")?;
+        BufReader::new(stdout).read_line(&mut line)?;
         let ready = serde_json::from_str(&line).context("the mock portal did not start")?;
         Ok((portal, ready))
     }

@@ -165,7 +165,10 @@ pub(super) fn commit(root: &Path, revision: &str) -> Result<String> {
         .args(["rev-parse", "--verify", "--end-of-options"])
         .arg(format!("{revision}^{{commit}}"));
     let commit = stdout(&mut git).with_context(|| {
-        format!("`{revision}` is not a commit of this checkout; name another, or run `git fetch --unshallow`")
+        format!(
+            "`{revision}` is not a commit of this checkout; name another, \
+             or run `git fetch --unshallow`"
+        )
     })?;
     Ok(commit.trim().to_owned())
 }

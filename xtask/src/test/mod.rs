@@ -28,7 +28,7 @@ use anyhow::{Result, bail};
 use clap::Args;
 use clap::builder::FalseyValueParser;
 
-use crate::project::{Project, Stopwatch};
+use crate::project::{Project, Stopwatch, TimeLimit};
 use catalog::{Selection, TIERS, Tier};
 pub(crate) use changed::{is_a_subject, unmatched_subjects};
 use count::Count;
@@ -97,7 +97,7 @@ pub(crate) fn run(project: &Project, options: &Options, out: &mut dyn Write) -> 
     let project = &Project {
         time_limit: options
             .minutes
-            .map(|it| (Stopwatch::start(), Duration::from_mins(it.into()))),
+            .map(|it| TimeLimit::from_now(Duration::from_mins(it.into()))),
         ..project.clone()
     };
     let passes = Passes::open(options.passes.clone())?;
@@ -156,21 +156,15 @@ pub(crate) fn run(project: &Project, options: &Options, out: &mut dyn Write) -> 
         writeln!(out, "left out; name them to run them: {}", names(&left_out))?;
     }
     if options.tiers.is_empty() && options.uses_cache() {
-        let by_name = left_out
+        let by_name: Vec<_> = left_out
             .into_iter()
-            .filter(|tier| tier.selection == Selection::ByName);
-        writeln!(
-            out,
-            "run only when named: {}",
-            names(&by_name.into_iter().collect::<Vec<_>>())
-        )?;
+            .filter(|tier| tier.selection == Selection::ByName)
+            .collect();
+        writeln!(out, "run only when named: {}", names(&by_name))?;
     }
     // A tier that was named must run, as in CI.
-    summary(
-        &lines,
-        options.ci || !options.with.is_empty() || !options.tiers.is_empty(),
-        out,
-    )
+    let are_required = options.ci || !options.with.is_empty() || !options.tiers.is_empty();
+    summary(&lines, are_required, out)
 }
 
 impl Options {
@@ -447,13 +441,13 @@ mod tests {
         );
         assert_eq!(run(&project, &tier, "true"), (0, false));
         assert_eq!(run(&project, &tier, "false"), (1, true));
-        project.time_limit = Some((Stopwatch::start(), Duration::from_secs(1)));
+        project.time_limit = Some(TimeLimit::from_now(Duration::from_secs(1)));
         assert_eq!(
             run(&project, &tier, "trap 'exit 0' INT; sleep 600"),
             (0, true),
             "cut off"
         );
-        project.time_limit = Some((Stopwatch::start(), Duration::from_mins(10)));
+        project.time_limit = Some(TimeLimit::from_now(Duration::from_mins(10)));
         assert_eq!(run(&project, &tier, "false"), (1, true), "failed in time");
         tier.minutes = 11;
         assert_eq!(run(&project, &tier, "true"), (0, true), "did not fit");

@@ -215,7 +215,7 @@ pub(super) fn binstall(project: &Project) -> Result<Outcome> {
         release: Build::Plain.binary(project, "pbx-release")?,
     };
     let dist = tempfile::tempdir_in(&project.target)?;
-    let [_, archive] = binaries.pack(project, dist.path(), true)?;
+    let archive = binaries.pack(project, dist.path(), true)?.archive;
     let binstall = tools::cargo_binstall(project)?;
     let directory = binstall
         .parent()
@@ -275,13 +275,11 @@ fn with_loadgen(
     arguments: &[&str],
 ) -> Result<Outcome> {
     let find = "PATH=$PATH:/usr/sbin; for name; do command -v $name || exit; done";
-    if !project
-        .run(
-            "find programs",
-            Command::new("sh").args(["-c", find, "sh"]).args(programs),
-        )?
-        .success
-    {
+    let probe = project.run(
+        "find programs",
+        Command::new("sh").args(["-c", find, "sh"]).args(programs),
+    )?;
+    if !probe.success {
         return Ok(Outcome::NotRun(format!("install {}", programs.join(", "))));
     }
     let mut pytest = Command::new(tools::python(project, environment)?);

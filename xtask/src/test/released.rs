@@ -42,7 +42,8 @@ pub(super) fn check(project: &Project) -> Result<Outcome> {
                 .with_context(|| format!("the released crate {} is gone", old.name))?;
             let program = PROGRAMS.contains(&old.name.as_str()).then_some("src");
             for directory in ["tests", "examples"].into_iter().chain(program) {
-                let [from, to] = [&old, new].map(|it| it.manifest_path.with_file_name(directory));
+                let from = old.manifest_path.with_file_name(directory);
+                let to = new.manifest_path.with_file_name(directory);
                 // A manifest may name examples that the release did not have.
                 if from.exists() || directory == "tests" {
                     replace(from.as_ref(), to.as_ref())?;
@@ -89,7 +90,7 @@ fn parse_shipped_scenarios(project: &Project) -> Result<()> {
     let output = project
         .run("released scenarios", &mut test)?
         .ensure_success("the released parser rejects a shipped scenario")?;
-    let count = count::cargo_test(&output.text).map_err(anyhow::Error::msg)?;
+    let count = count::cargo_test(&output.text)?;
     ensure!(
         count.passed > 0,
         "the test of the shipped scenarios did not run"

@@ -37,16 +37,17 @@ fn next(running: &[Group], pending: &[Group]) -> Option<usize> {
     })
 }
 
+fn groups(tiers: &[&Tier]) -> Vec<Group> {
+    tiers.iter().map(|tier| tier.group).collect()
+}
+
 /// How long [`run_all`] takes, if each tier takes its declared minutes.
 pub(super) fn minutes(mut pending: Vec<&Tier>) -> u64 {
     let mut now = 0;
     let mut running: Vec<(u64, Group)> = Vec::new();
     loop {
         let busy: Vec<_> = running.iter().map(|(_, group)| *group).collect();
-        if let Some(index) = next(
-            &busy,
-            &pending.iter().map(|it| it.group).collect::<Vec<_>>(),
-        ) {
+        if let Some(index) = next(&busy, &groups(&pending)) {
             let tier = pending.remove(index);
             running.push((now + tier.minutes, tier.group));
         } else if let Some(&(end, group)) = running.iter().min() {
@@ -65,10 +66,7 @@ pub(super) fn run_all<T: Send>(mut pending: Vec<&Tier>, run: impl Fn(&Tier) -> T
     let (sender, ended) = channel();
     std::thread::scope(|scope| {
         while !(pending.is_empty() && running.is_empty()) {
-            if let Some(index) = next(
-                &running,
-                &pending.iter().map(|it| it.group).collect::<Vec<_>>(),
-            ) {
+            if let Some(index) = next(&running, &groups(&pending)) {
                 let tier = pending.remove(index);
                 let sender = &sender;
                 let run = &run;

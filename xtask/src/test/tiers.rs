@@ -235,6 +235,7 @@ pub(super) fn deny(project: &Project) -> Result<Outcome> {
     }
     features::check(project)?;
     Ok(Outcome::Ran(Count {
+        // The two further checks are those of aws-lc-rs and of the features.
         passed: passed + 2,
         failed: 0,
         description: format!("{verdict}, aws-lc-rs in the load generator only"),
@@ -259,7 +260,7 @@ pub(super) fn unit_and_behaviour(project: &Project) -> Result<Outcome> {
     let output = project.run("unit+behaviour", &mut test)?;
     let parsed = count::cargo_test(&output.text);
     if output.success {
-        return parsed.map(Outcome::Ran).map_err(anyhow::Error::msg);
+        return parsed.map(Outcome::Ran);
     }
     show_failures(&output.text);
     match parsed {
@@ -415,7 +416,7 @@ pub(super) fn real_node(project: &Project) -> Result<Outcome> {
         show_failures(&output.text);
     }
     let parsed = count::cargo_test(&(output.text + &testcontainers_example(project)?.text));
-    let outcome = Outcome::Ran(parsed.map_err(anyhow::Error::msg)?);
+    let outcome = Outcome::Ran(parsed?);
     let mut k3s = Build::Plain.cargo(project, "build");
     project
         .run("build k3s example", k3s.args(["--example", "k3s"]))?

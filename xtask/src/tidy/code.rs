@@ -7,7 +7,7 @@
 use std::ops::RangeInclusive;
 use std::str::FromStr;
 
-use proc_macro2::{Delimiter, Punct, Spacing, TokenStream, TokenTree};
+use proc_macro2::{Delimiter, LexError, Punct, Spacing, TokenStream, TokenTree};
 
 /// A tokenized Rust file.
 #[derive(Debug, Default)]
@@ -60,8 +60,8 @@ impl SourcePath {
 
 impl Code {
     /// Tokenizes a file. `all_test` marks the whole file as test code.
-    pub(crate) fn parse(text: &str, all_test: bool) -> Result<Self, String> {
-        let stream = TokenStream::from_str(text).map_err(|e| e.to_string())?;
+    pub(crate) fn parse(text: &str, all_test: bool) -> Result<Self, LexError> {
+        let stream = TokenStream::from_str(text)?;
         let mut code = Self::default();
         if all_test {
             code.test_lines.push(1..=usize::MAX);
@@ -187,10 +187,15 @@ impl Code {
         let mut at = 0;
         let mut test_item = None;
         while at < trees.len() {
-            if let Some((inner, body, width)) = attribute(&trees[at..]) {
+            if let Some(Attribute {
+                is_inner,
+                body,
+                width,
+            }) = attribute(&trees[at..])
+            {
                 let line = trees[at].span().start().line;
                 if marks_test(&body) {
-                    if inner {
+                    if is_inner {
                         // `#![cfg(test)]`: everything that follows in this scope.
                         self.test_lines.push(line..=usize::MAX);
                         return self.flatten(trees[at + width..].iter().cloned().collect(), true);
@@ -269,18 +274,28 @@ impl Code {
     }
 }
 
-/// Parses a leading `#[…]` or `#![…]`. Returns whether it is an inner attribute, its body, and its
-/// length in token trees.
-fn attribute(trees: &[TokenTree]) -> Option<(bool, TokenStream, usize)> {
-    let hash = |t: &TokenTree| matches!(t, TokenTree::Punct(p) if p.as_char() == '#');
-    let bang = |t: &TokenTree| matches!(t, TokenTree::Punct(p) if p.as_char() == '!');
-    let body = |t: &TokenTree| match t {
-        TokenTree::Group(g) if g.delimiter() == Delimiter::Bracket => Some(g.stream()),
-        _ => None,
-    };
-    match trees {
-        [a, b, c, ..] if hash(a) && bang(b) => body(c).map(|s| (true, s, 3)),
-        [a, b, ..] if hash(a) => body(b).map(|s| (false, s, 2)),
+/// A `#[…]` or `#![…]`.
+struct Attribute {
+    is_inner: bool,
+    body: TokenStream,
+    /// Its length in token trees.
+    width: usize,
+}
+
+/// Parses the attribute at the start of `trees`, if there is one.
+fn attribute(trees: &[TokenTree]) -> Option<Attribute> {
+    let is_punct = |tree: &TokenTree, wanted: char| matches!(tree, TokenTree::Punct(punct) if punct.as_char() == wanted);
+    if !is_punct(trees.first()?, '#') {
+        return None;
+    }
+    let is_inner = is_punct(trees.get(1)?, '!');
+    let width = if is_inner { 3 } else { 2 };
+    match trees.get(width - 1)? {
+        TokenTree::Group(group) if group.delimiter() == Delimiter::Bracket => Some(Attribute {
+            is_inner,
+            body: group.stream(),
+            width,
+        }),
         _ => None,
     }
 }

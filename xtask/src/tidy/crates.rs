@@ -50,23 +50,29 @@ const SAME_LAYER_ALLOWED: &[(&str, &str)] = &[
     ("fleet-kubernetes", "fleet"),
 ];
 
-/// Dependencies that are forbidden regardless of layers, as (dependent, dependency, reason).
-const FORBIDDEN: &[(&str, &str, &str)] = &[
-    (
-        "agent-core",
-        "scenario",
-        "an agent must not know that it is being tested",
-    ),
-    (
-        "portal-core",
-        "agent-core",
-        "they may share only the protocol crate, or the mock could share the agent's bugs",
-    ),
-    (
-        "agent-core",
-        "portal-core",
-        "they may share only the protocol crate, or the mock could share the agent's bugs",
-    ),
+/// A dependency that is forbidden regardless of layers.
+struct Forbidden {
+    dependent: &'static str,
+    dependency: &'static str,
+    reason: &'static str,
+}
+
+const FORBIDDEN: &[Forbidden] = &[
+    Forbidden {
+        dependent: "agent-core",
+        dependency: "scenario",
+        reason: "an agent must not know that it is being tested",
+    },
+    Forbidden {
+        dependent: "portal-core",
+        dependency: "agent-core",
+        reason: "they may share only the protocol crate, or the mock could share the agent's bugs",
+    },
+    Forbidden {
+        dependent: "agent-core",
+        dependency: "portal-core",
+        reason: "they may share only the protocol crate, or the mock could share the agent's bugs",
+    },
 ];
 
 /// Crates that run tasks, open sockets or start threads. Layers 0 to 2 must not depend on them.
@@ -120,31 +126,27 @@ pub(super) fn check_layers(tree: &Tree) -> Findings {
             let Some(dependency_layer) = layer(dependency) else {
                 continue;
             };
-            let pair = (krate.name.as_str(), dependency.as_str());
+            let name = krate.name.as_str();
+            let pair = (name, dependency.as_str());
             let dashboard = krate.dir.starts_with("dashboards/");
-            if let Some((.., reason)) = FORBIDDEN.iter().find(|(a, b, _)| (*a, *b) == pair) {
-                findings.report(
-                    &manifest,
-                    0,
-                    format!("{} uses {}: {reason}", pair.0, pair.1),
-                );
+            let forbidden = FORBIDDEN
+                .iter()
+                .find(|rule| rule.dependent == name && rule.dependency == dependency);
+            if let Some(Forbidden { reason, .. }) = forbidden {
+                findings.report(&manifest, 0, format!("{name} uses {dependency}: {reason}"));
             } else if dependency_layer >= own && !SAME_LAYER_ALLOWED.contains(&pair) {
                 findings.report(
                     &manifest,
                     0,
                     format!(
-                        "{} (layer {own}) uses {} (layer {dependency_layer}): a crate may use only lower layers",
-                        pair.0, pair.1
+                        "{name} (layer {own}) uses {dependency} (layer {dependency_layer}): a crate may use only lower layers"
                     ),
                 );
             } else if dashboard && dependency != "record" {
                 findings.report(
                     &manifest,
                     0,
-                    format!(
-                        "{} uses {}: a dashboard may depend only on record",
-                        pair.0, pair.1
-                    ),
+                    format!("{name} uses {dependency}: a dashboard may depend only on record"),
                 );
             }
         }
@@ -158,7 +160,7 @@ pub(super) fn check_runtimes(tree: &Tree) -> Findings {
     for krate in tree
         .crates
         .iter()
-        .filter(|c| layer(&c.name).is_some_and(|f| f <= HIGHEST_PURE_LAYER))
+        .filter(|c| layer(&c.name).is_some_and(|layer| layer <= HIGHEST_PURE_LAYER))
     {
         findings.inspected += krate.transitive_dependencies.len();
         for runtime in RUNTIMES

@@ -108,11 +108,8 @@ pub(crate) fn run(root: &Path, out: &mut dyn std::io::Write) -> Result<usize> {
     let mut failed = Vec::new();
     for check in CHECKS {
         let findings = (check.run)(&tree);
-        let status = if findings.violations.is_empty() && findings.inspected > 0 {
-            "ok"
-        } else {
-            "FAILED"
-        };
+        let has_passed = findings.violations.is_empty() && findings.inspected > 0;
+        let status = if has_passed { "ok" } else { "FAILED" };
         writeln!(
             out,
             "{:<13} {status:<6} {:>5} checked: {}",
@@ -121,7 +118,7 @@ pub(crate) fn run(root: &Path, out: &mut dyn std::io::Write) -> Result<usize> {
         for violation in &findings.violations {
             writeln!(out, "  {violation}")?;
         }
-        if status != "ok" {
+        if !has_passed {
             failed.push(check.name);
         }
     }

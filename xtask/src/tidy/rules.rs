@@ -117,13 +117,11 @@ fn ids(text: &str, families: &BTreeSet<&str>) -> Vec<String> {
         } else {
             Vec::new()
         };
-        for w in names.windows(2) {
-            let family = w[0].to_ascii_uppercase();
-            if families.contains(family.as_str())
-                && !w[1].is_empty()
-                && w[1].chars().all(|c| c.is_ascii_digit())
-            {
-                matches.push(format!("{family}-{}", w[1]));
+        for (family, number) in names.iter().zip(names.iter().skip(1)) {
+            let family = family.to_ascii_uppercase();
+            let is_number = !number.is_empty() && number.chars().all(|c| c.is_ascii_digit());
+            if families.contains(family.as_str()) && is_number {
+                matches.push(format!("{family}-{number}"));
             }
         }
     }

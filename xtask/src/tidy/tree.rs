@@ -9,6 +9,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result, bail};
 use cargo_metadata::{DependencyKind, Metadata, MetadataCommand, PackageId};
+use proc_macro2::LexError;
 
 use super::code::Code;
 
@@ -25,7 +26,7 @@ pub(crate) struct File {
     pub(crate) path: String,
     pub(crate) text: String,
     /// Set for `.rs`.
-    pub(crate) code: Option<Result<Code, String>>,
+    pub(crate) code: Option<Result<Code, LexError>>,
 }
 
 /// A workspace crate.

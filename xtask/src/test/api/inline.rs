@@ -9,8 +9,14 @@ use serde_json::{Map, Value};
 /// The distance between the IDs of two crates in the result.
 const IDS_PER_CRATE: u64 = 1 << 24;
 
-/// An item's path and kind, which identify it in every crate's file.
-type Name = String;
+/// An entry of the `paths` table of a crate's file.
+struct Item {
+    id: u64,
+    /// Its kind and path, which identify it in every crate's file.
+    name: String,
+    /// Whether this crate defines it.
+    is_own: bool,
+}
 
 /// Adds the items of `parts` to `facade`, as if it defined them.
 pub(super) fn inline(facade: Value, parts: Vec<Value>) -> Result<Value> {
@@ -18,8 +24,8 @@ pub(super) fn inline(facade: Value, parts: Vec<Value>) -> Result<Value> {
     let offsets = (0..).map(|number| number * IDS_PER_CRATE);
     let mut definitions = BTreeMap::new();
     for (krate, offset) in crates.iter().zip(offsets.clone()) {
-        let own = names(krate).filter(|(_, _, is_own)| *is_own);
-        definitions.extend(own.map(|(id, name, _)| (name, id + offset)));
+        let own = items(krate).filter(|item| item.is_own);
+        definitions.extend(own.map(|item| (item.name, item.id + offset)));
     }
 
     let mut merged = crates[0].clone();
@@ -28,9 +34,9 @@ pub(super) fn inline(facade: Value, parts: Vec<Value>) -> Result<Value> {
         merged[table] = Map::new().into();
     }
     for (krate, offset) in crates.iter().zip(offsets) {
-        let references: BTreeMap<u64, u64> = names(krate)
-            .filter(|(_, _, is_own)| !is_own)
-            .filter_map(|(id, name, _)| Some((id, *definitions.get(&name)?)))
+        let references: BTreeMap<u64, u64> = items(krate)
+            .filter(|item| !item.is_own)
+            .filter_map(|item| Some((item.id, *definitions.get(&item.name)?)))
             .collect();
         let new_id = |id: u64| references.get(&id).copied().unwrap_or(id + offset);
         for table in tables {
@@ -53,12 +59,15 @@ pub(super) fn inline(facade: Value, parts: Vec<Value>) -> Result<Value> {
     Ok(merged)
 }
 
-/// Each item with a path: its ID, its name, and whether `krate` defines it.
-fn names(krate: &Value) -> impl Iterator<Item = (u64, Name, bool)> {
+fn items(krate: &Value) -> impl Iterator<Item = Item> {
     let paths = krate["paths"].as_object().into_iter().flatten();
     paths.filter_map(|(id, item)| {
         let name = format!("{} {}", item["kind"], item["path"]);
-        Some((id.parse().ok()?, name, item["crate_id"] == 0))
+        Some(Item {
+            id: id.parse().ok()?,
+            name,
+            is_own: item["crate_id"] == 0,
+        })
     })
 }
 
