@@ -109,6 +109,7 @@ fn build_id(root: &Path, sources: &BTreeSet<PathBuf>) -> Result<String> {
             hasher.write(&content);
         }
     }
+    // The upper 48 bits of the hash give 12 hexadecimal digits.
     Ok(format!("{:012x}", hasher.finish() >> 16))
 }
 

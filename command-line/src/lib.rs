@@ -103,10 +103,12 @@ fn mask_invalid_value(error: &mut clap::Error) {
 fn print_masked(error: &clap::Error) -> io::Result<()> {
     let text = error.render().to_string();
     let masked = mask_urls(&text);
-    match (masked == text, error.use_stderr()) {
-        (true, _) => error.print(),
-        (false, true) => io::stderr().write_all(masked.as_bytes()),
-        (false, false) => io::stdout().write_all(masked.as_bytes()),
+    if masked == text {
+        error.print()
+    } else if error.use_stderr() {
+        io::stderr().write_all(masked.as_bytes())
+    } else {
+        io::stdout().write_all(masked.as_bytes())
     }
 }
 
@@ -287,8 +289,10 @@ fn sections(text: &str) -> Roff {
             _ => None,
         };
         let is_indented = line.starts_with(' ');
-        if std::mem::replace(&mut is_verbatim, is_indented) != is_indented {
+        if is_verbatim != is_indented {
+            // In roff, `nf` starts preserving line breaks, and `fi` stops it.
             roff.control(if is_indented { "nf" } else { "fi" }, []);
+            is_verbatim = is_indented;
         }
         match heading {
             Some(heading) => roff.control("SH", [heading]),

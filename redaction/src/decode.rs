@@ -4,8 +4,32 @@
 
 use std::ops::Range;
 
-/// For example, a URL in a JSON string in an HTML page.
+/// The most layers of escapes that are removed. Three cover a URL in a JSON string in an HTML page.
 const NESTING_MAX: usize = 3;
+
+/// The end of an escape such as `&#x10FFFF;` or `\u{10FFFF}` is sought within this many bytes.
+const DELIMITED_ESCAPE_BYTES_MAX: usize = 12;
+
+/// A way to write bytes as digits.
+#[derive(Clone, Copy)]
+struct DigitEncoding {
+    /// The value of a digit, or `None` for any other byte.
+    digit: fn(u8) -> Option<u32>,
+    bits_per_digit: usize,
+    /// The fewest digits that encode a whole number of bytes. A run is decoded from each of that many starts.
+    alignments: usize,
+}
+
+const HEX: DigitEncoding = DigitEncoding {
+    digit: |byte| char::from(byte).to_digit(16),
+    bits_per_digit: 4,
+    alignments: 2,
+};
+const BASE64: DigitEncoding = DigitEncoding {
+    digit: base64_digit,
+    bits_per_digit: 6,
+    alignments: 4,
+};
 
 const NAMED: [(&[u8], char); 15] = [
     (b"&amp;", '&'),
@@ -25,12 +49,12 @@ const NAMED: [(&[u8], char); 15] = [
     (br"\t", '\t'),
 ];
 
-/// The places in `text` at which `find` matches, before or after escapes are removed.
+/// The ranges of `text` at which `find` matches, before or after escapes are removed.
 pub fn find_unescaped(text: &str, find: impl Fn(&[u8]) -> Vec<Range<usize>>) -> Vec<Range<usize>> {
     let mut found = Vec::new();
     for layer in Decoded::layers(text.as_bytes()) {
-        let places = find(&layer.bytes).into_iter();
-        found.extend(places.map(|place| layer.origin(place)));
+        let ranges = find(&layer.bytes).into_iter();
+        found.extend(ranges.map(|range| layer.origin(range)));
     }
     found
 }
@@ -61,7 +85,10 @@ impl Decoded {
     }
 
     fn unescaped(&self) -> Option<Self> {
-        (0..self.bytes.len()).find_map(|at| escape(&self.bytes[at..]))?;
+        let has_escape = (0..self.bytes.len()).any(|at| escape(&self.bytes[at..]).is_some());
+        if !has_escape {
+            return None;
+        }
         let mut next = Self::default();
         let mut at = 0;
         while let Some(&byte) = self.bytes.get(at) {
@@ -81,9 +108,12 @@ impl Decoded {
 
     /// Each run of base64 or hex digits that can hold `bytes_min`, decoded at every alignment.
     pub(super) fn binary_words(&self, bytes_min: usize) -> impl Iterator<Item = Self> {
-        let hex: fn(u8) -> Option<u32> = |it| char::from(it).to_digit(16);
-        let encodings = [(hex, 4, 2), (base64_digit, 6, 4)].into_iter();
-        encodings.flat_map(move |(digit, bits, alignments)| {
+        [HEX, BASE64].into_iter().flat_map(move |encoding| {
+            let DigitEncoding {
+                digit,
+                bits_per_digit,
+                alignments,
+            } = encoding;
             let words = self.bytes.split(move |it| digit(*it).is_none());
             let ranges = words.scan(0, |start, word| {
                 let range = *start..*start + word.len();
@@ -92,8 +122,8 @@ impl Decoded {
             });
             ranges
                 .flat_map(move |it| (0..alignments).map(move |skip| it.start + skip..it.end))
-                .filter(move |it| it.len() * bits >= bytes_min * 8)
-                .map(move |it| self.decode_digits(it, digit, bits))
+                .filter(move |it| it.len() * bits_per_digit >= bytes_min * 8)
+                .map(move |it| self.decode_digits(it, digit, bits_per_digit))
         })
     }
 
@@ -130,7 +160,8 @@ impl Decoded {
         let mut buffer = 0_u32;
         let mut filled = 0;
         for digit in self.bytes[range.clone()].iter().filter_map(|it| digit(*it)) {
-            (buffer, filled) = ((buffer << bits) | digit, filled + bits);
+            buffer = (buffer << bits) | digit;
+            filled += bits;
             if filled >= 8 {
                 filled -= 8;
                 let at = range.start + word.bytes.len() * 8 / bits;
@@ -153,7 +184,9 @@ fn word_length(text: &[u8]) -> usize {
 
 /// The value and the length of the word at the start of `text`, if it is a byte in decimal or hexadecimal.
 fn byte_literal(text: &[u8]) -> Option<(u8, usize)> {
-    text.first().filter(|byte| byte.is_ascii_digit())?;
+    if !text.first()?.is_ascii_digit() {
+        return None;
+    }
     let word = str::from_utf8(&text[..word_length(text)]).ok()?;
     let byte = match word.strip_prefix("0x") {
         Some(digits) => u8::from_str_radix(digits, 16),
@@ -181,7 +214,10 @@ fn escape(text: &[u8]) -> Option<(Vec<u8>, usize)> {
     };
     let byte = |at: usize| Some((vec![number(at..at + 2, 16)?.try_into().ok()?], at + 2));
     let delimited = |start: usize, radix, last: u8| {
-        let end = text.iter().take(12).position(|it| *it == last)?;
+        let end = text
+            .iter()
+            .take(DELIMITED_ESCAPE_BYTES_MAX)
+            .position(|it| *it == last)?;
         Some((char::from_u32(number(start..end, radix)?)?, end + 1))
     };
     let (char, length) = match text {
@@ -198,7 +234,7 @@ fn escape(text: &[u8]) -> Option<(Vec<u8>, usize)> {
         [b'&', b'#', b'x' | b'X', ..] => delimited(3, 16, b';')?,
         [b'&', b'#', ..] => delimited(2, 10, b';')?,
         [b'&' | b'\'' | b'\\', ..] => {
-            let (name, char) = NAMED.iter().find(|it| text.starts_with(it.0))?;
+            let (name, char) = NAMED.iter().find(|(name, _)| text.starts_with(name))?;
             (*char, name.len())
         }
         _ => return None,

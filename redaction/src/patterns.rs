@@ -69,14 +69,14 @@ impl Patterns {
         self.hashes.len()
     }
 
-    /// The places of all patterns, in the order of their starts. They may overlap.
+    /// The ranges of all patterns, in the order of their starts. They may overlap.
     pub fn find(&self, text: &[u8]) -> Vec<Range<usize>> {
         self.candidates(text)
             .filter(|range| self.is_at(text, range))
             .collect()
     }
 
-    /// The places whose first bytes are those of a pattern. They may reach beyond the end of `text`.
+    /// The ranges whose first bytes are those of a pattern. They may reach beyond the end of `text`.
     pub(super) fn candidates(&self, text: &[u8]) -> impl Iterator<Item = Range<usize>> {
         let stride = self.stride();
         let mask = self.sample_mask();

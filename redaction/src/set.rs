@@ -108,7 +108,7 @@ impl SecretSet {
         replace_ranges(text, self.find(text), replacement)
     }
 
-    /// The places of all secrets. They may overlap.
+    /// The ranges of all secrets. They may overlap.
     pub fn find(&self, text: &str) -> Vec<Range<usize>> {
         self.find_before_cut(text, text.len())
     }
@@ -150,11 +150,11 @@ impl SecretSet {
 
     /// `bytes` are the folded ones of `text`.
     fn find_long(&self, text: &Decoded, bytes: &[u8], cut: usize) -> Vec<Range<usize>> {
-        let places = self.long.candidates(bytes).filter_map(|range| {
+        let ranges = self.long.candidates(bytes).filter_map(|range| {
             let origin = text.origin(range.start..range.end.min(bytes.len()));
             (origin.end > cut || self.long.is_at(bytes, &range)).then_some(origin)
         });
-        places.collect()
+        ranges.collect()
     }
 
     fn find_short(&self, text: &Decoded, bytes: &[u8]) -> Vec<Range<usize>> {

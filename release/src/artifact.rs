@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io::{BufRead as _, BufReader, Read as _};
+use std::ops::Range;
 use std::path::Path;
 
 use agent_core::internal::release::UKI_HEADER_BYTES_MAX;
@@ -10,6 +11,11 @@ use protocol::hash::Sha256Hex;
 use protocol::id::Arch;
 use sha2::{Digest as _, Sha256};
 use url::Url;
+
+/// The position of `e_machine` in an ELF header, and its values for the supported architectures.
+const E_MACHINE: Range<usize> = 18..20;
+const EM_X86_64: u16 = 62;
+const EM_AARCH64: u16 = 183;
 
 pub(crate) struct Artifact {
     pub(crate) size: u64,
@@ -48,10 +54,10 @@ impl Artifact {
     /// Whether this is a script, or an ELF file whose `e_machine` is `arch`.
     pub(crate) fn is_executable_on(&self, arch: Arch) -> bool {
         let machine: u16 = match arch {
-            Arch::Amd64 => 62,
-            Arch::Arm64 => 183,
+            Arch::Amd64 => EM_X86_64,
+            Arch::Arm64 => EM_AARCH64,
         };
-        let is_native = self.headers.get(18..20) == Some(&machine.to_le_bytes());
+        let is_native = self.headers.get(E_MACHINE) == Some(&machine.to_le_bytes());
         self.headers.starts_with(b"#!") || self.headers.starts_with(b"\x7fELF") && is_native
     }
 }

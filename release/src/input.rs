@@ -10,6 +10,8 @@ use serde::de::DeserializeOwned;
 use zeroize::Zeroizing;
 
 const BYTES_MAX: u64 = 1 << 20;
+/// A key file fits into a buffer of this size. Growing the buffer would leave a copy of the key that is never zeroed.
+const KEY_FILE_CAPACITY: usize = 4096;
 
 /// Parses a file, or stdin for `-`. An error names the file.
 pub(crate) fn bytes<T>(path: &Path, parse: impl FnOnce(&[u8]) -> Result<T>) -> Result<T> {
@@ -19,8 +21,7 @@ pub(crate) fn bytes<T>(path: &Path, parse: impl FnOnce(&[u8]) -> Result<T>) -> R
         } else {
             Box::new(File::open(path)?)
         };
-        // A key file fits without a reallocation, which would leave a copy.
-        let mut bytes = Zeroizing::new(Vec::with_capacity(4096));
+        let mut bytes = Zeroizing::new(Vec::with_capacity(KEY_FILE_CAPACITY));
         source.take(BYTES_MAX + 1).read_to_end(&mut bytes)?;
         ensure!(
             bytes.len() as u64 <= BYTES_MAX,

@@ -16,6 +16,8 @@ use zeroize::Zeroizing;
 use crate::input;
 
 const PRIVATE: &str = "PRIVATE KEY";
+/// The permission bits for everyone but a file's owner.
+const GROUP_AND_OTHERS: u32 = 0o077;
 
 /// Whether text has the PEM label of a private key, or the fixed start of an Ed25519 key's base64.
 pub(crate) fn contains_private_key(text: &str) -> bool {
@@ -57,10 +59,10 @@ pub(crate) fn read_private(path: &Path) -> Result<SigningKey> {
     let key = input::bytes(path, |content| {
         Ok(parse_pem(&key_file_text(content)?)?.into_private()?)
     })?;
-    if path
+    let is_exposed = path
         .metadata()
-        .is_ok_and(|it| it.is_file() && it.permissions().mode() & 0o077 != 0)
-    {
+        .is_ok_and(|it| it.is_file() && it.permissions().mode() & GROUP_AND_OTHERS != 0);
+    if is_exposed {
         crate::report(&format!(
             "warning: other users have access to {}; run `chmod 600` on it",
             path.display()

@@ -138,22 +138,40 @@ fn ensure_unique<'a>(description: &str, values: impl Iterator<Item = &'a str>) -
     Ok(())
 }
 
+/// An agent binary in the `--dist` directory.
+struct Binary {
+    path: PathBuf,
+    version: AgentVersion,
+    arch: Arch,
+}
+
+impl Binary {
+    /// Returns `None` unless the file is named `pbx-agent-VERSION-linux-ARCH`.
+    fn from_name(path: PathBuf) -> Option<Self> {
+        let name = file_name(&path).ok()?.strip_prefix("pbx-agent-")?;
+        let (version, arch) = name.rsplit_once("-linux-")?;
+        Some(Self {
+            version: version.parse().ok()?,
+            arch: arch.parse().ok()?,
+            path,
+        })
+    }
+}
+
 fn agent(options: &Options) -> Result<AgentRelease> {
     let dist = options.dist.display();
     let mut binaries = Vec::new();
     for entry in fs::read_dir(&options.dist).with_context(|| format!("--dist {dist}"))? {
-        let path = entry?.path();
-        if let Some((version, arch)) = parse_binary_name(&path)
-            && options
-                .agent_version
-                .as_ref()
-                .is_none_or(|it| *it == version)
-        {
-            binaries.push((path, version, arch));
+        let Some(binary) = Binary::from_name(entry?.path()) else {
+            continue;
+        };
+        let wanted = options.agent_version.as_ref();
+        if wanted.is_none_or(|version| *version == binary.version) {
+            binaries.push(binary);
         }
     }
-    binaries.sort_by(|a, b| a.0.cmp(&b.0));
-    let Some((_, version, _)) = binaries.first() else {
+    binaries.sort_by(|one, other| one.path.cmp(&other.path));
+    let Some(Binary { version, .. }) = binaries.first() else {
         let version = options
             .agent_version
             .as_ref()
@@ -161,7 +179,12 @@ fn agent(options: &Options) -> Result<AgentRelease> {
         bail!("{dist} has no pbx-agent-{version}-linux-ARCH; run `cargo xtask dist`");
     };
     let mut artifacts = Vec::new();
-    for (path, other, arch) in &binaries {
+    for Binary {
+        path,
+        version: other,
+        arch,
+    } in &binaries
+    {
         ensure!(
             other == version,
             "{dist} has agents {version} and {other}; choose one with --agent-version"
@@ -178,12 +201,6 @@ fn agent(options: &Options) -> Result<AgentRelease> {
         version: version.clone(),
         artifacts,
     })
-}
-
-fn parse_binary_name(path: &Path) -> Option<(AgentVersion, Arch)> {
-    let name = file_name(path).ok()?.strip_prefix("pbx-agent-")?;
-    let (version, arch) = name.rsplit_once("-linux-")?;
-    Some((version.parse().ok()?, arch.parse().ok()?))
 }
 
 fn image(options: &Options, path: &Path) -> Result<ImageArtifact> {
