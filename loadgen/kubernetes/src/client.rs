@@ -105,8 +105,8 @@ pub(crate) fn build(config: Config) -> Result<Client, ConfigError> {
 /// kube's own SOCKS5 support lacks the credentials and the default port, both of which `kubectl` has.
 fn with_proxy(config: &Config, proxy: &Uri) -> Result<Client, BoxError> {
     let (address, credentials) = split_proxy(proxy);
-    let credentials = credentials.map(|it| {
-        let (user, password) = it.split_once(':').unwrap_or((it, ""));
+    let credentials = credentials.map(|user_info| {
+        let (user, password) = user_info.split_once(':').unwrap_or((user_info, ""));
         [user, password].map(|text| percent_decode_str(text).decode_utf8_lossy().into_owned())
     });
     let mut tcp = HttpConnector::new();

@@ -166,8 +166,8 @@ impl Cluster {
     async fn create(&self, object: &Value, pointer: &str) -> Result<Value, ApiError> {
         match self.post(object, false).await {
             Err(error) if error.cause == Cause::Exists => {
-                let [kind, name] = [&object["kind"], &object["metadata"]["name"]];
-                let [kind, name] = [kind, name].map(|it| it.as_str().unwrap_or_default());
+                let kind = object["kind"].as_str().unwrap_or_default();
+                let name = object["metadata"]["name"].as_str().unwrap_or_default();
                 match self.get(kind, name).await {
                     Ok(existing) if existing.pointer(pointer) == object.pointer(pointer) => {
                         Ok(existing)
@@ -319,8 +319,8 @@ impl Cluster {
     /// # Errors
     /// If the API server rejects an object.
     pub async fn start_job(&self, job: &Value, dependents: Vec<Value>) -> Result<(), String> {
-        let [name, uid] =
-            ["name", "uid"].map(|key| job["metadata"][key].as_str().unwrap_or_default());
+        let name = job["metadata"]["name"].as_str().unwrap_or_default();
+        let uid = job["metadata"]["uid"].as_str().unwrap_or_default();
         for mut object in dependents {
             set_owner(&mut object, "batch/v1", "Job", name, uid);
             let kind = object["kind"].as_str().unwrap_or_default();
@@ -353,9 +353,10 @@ impl Cluster {
         let jobs = self.api("Job");
         let options = DeleteParams::foreground();
         let delete = async || self.send(jobs.delete(run, &options)).await;
-        match retry(Tolerance::SHORT, |_| {}, delete).await {
-            Err(error) if error.cause != Cause::Gone => return Err(error.to_string()),
-            _ => {}
+        if let Err(error) = retry(Tolerance::SHORT, |_| {}, delete).await
+            && error.cause != Cause::Gone
+        {
+            return Err(error.to_string());
         }
         // The grace period is for storing a result. A sidecar that ignores SIGTERM would now use it up.
         let selector = ListParams::default().labels(&format!("{LABEL}={run},job-name={run}"));

@@ -9,7 +9,8 @@ use kube::core::Status;
 use tokio::time::Instant;
 
 /// A failed request.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, thiserror::Error)]
+#[error("{message}")]
 pub(crate) struct ApiError {
     pub(crate) cause: Cause,
     message: String,
@@ -62,12 +63,6 @@ impl From<Status> for ApiError {
             ),
             _ => Self::new(cause, message),
         }
-    }
-}
-
-impl fmt::Display for ApiError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.message)
     }
 }
 

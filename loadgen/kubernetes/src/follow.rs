@@ -123,12 +123,14 @@ impl Follower<'_> {
             }
         }
         for (index, condition) in conditions.iter_mut().enumerate() {
-            if let (Condition::Finished(parts), false) =
-                (&*condition, self.results.contains_key(&index))
+            if let Condition::Finished(parts) = &*condition
+                && !self.results.contains_key(&index)
             {
                 let text = cluster.read_result(run, index, *parts).await;
                 match text.and_then(|it| RunResult::read(&it).map_err(ApiError::invalid)) {
-                    Ok(result) => drop(self.results.insert(index, result)),
+                    Ok(result) => {
+                        self.results.insert(index, result);
+                    }
                     Err(error) if matches!(error.cause, Cause::Gone | Cause::Invalid) => {
                         *condition = Condition::Lost(format!("cannot read its result: {error}"));
                     }
@@ -139,7 +141,7 @@ impl Follower<'_> {
         let lost = conditions
             .iter()
             .enumerate()
-            .filter_map(|(index, it)| match it {
+            .filter_map(|(index, condition)| match condition {
                 Condition::Lost(reason) => Some(format!("shard {index} is lost: {reason}")),
                 _ => None,
             });
@@ -162,10 +164,10 @@ impl Follower<'_> {
             }
             return Ok(None);
         }
-        if conditions
+        let have_all_ended = conditions
             .iter()
-            .all(|it| matches!(it, Condition::Finished(_) | Condition::Lost(_)))
-        {
+            .all(|it| matches!(it, Condition::Finished(_) | Condition::Lost(_)));
+        if have_all_ended {
             return Ok(Some(lost));
         }
         let stop = lost
@@ -216,19 +218,18 @@ impl Follower<'_> {
             state.ready_shards(),
             state.shards.len()
         );
-        let pending = conditions
-            .iter()
-            .enumerate()
-            .find_map(|(index, it)| match it {
-                Condition::Pending(reason) => Some(format!("; shard {index}: {reason}")),
-                _ => None,
-            });
+        let pending =
+            conditions
+                .iter()
+                .enumerate()
+                .find_map(|(index, condition)| match condition {
+                    Condition::Pending(reason) => Some(format!("; shard {index}: {reason}")),
+                    _ => None,
+                });
         text.extend(pending);
         // Only the Job's events say why it cannot create a pod, such as a quota or an admission policy.
-        if let Some(uid) = self
-            .job_uid
-            .as_ref()
-            .filter(|_| pods.len() < state.shards.len())
+        if let Some(uid) = &self.job_uid
+            && pods.len() < state.shards.len()
         {
             let warnings =
                 ListParams::default().fields(&format!("involvedObject.uid={uid},type=Warning"));

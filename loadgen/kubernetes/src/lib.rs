@@ -21,6 +21,7 @@ mod proxy;
 mod quantity;
 mod quota;
 mod relay;
+mod shard_error;
 mod silence;
 mod state;
 mod steps;

@@ -118,9 +118,9 @@ fn pending_reason(pod: &Value) -> String {
         .as_array()
         .into_iter()
         .flatten();
-    let init = init.find(|it| it["ready"] != true).map(|it| {
-        let reason = explanation(&it["state"]["waiting"]).map(|it| format!(" ({it})"));
-        let name = it["name"].as_str().unwrap_or_default();
+    let init = init.find(|it| it["ready"] != true).map(|container| {
+        let reason = explanation(&container["state"]["waiting"]).map(|it| format!(" ({it})"));
+        let name = container["name"].as_str().unwrap_or_default();
         format!(
             "its pod waits for the container {name}{}",
             reason.unwrap_or_default()

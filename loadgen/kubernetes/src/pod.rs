@@ -6,7 +6,7 @@ use std::time::Duration;
 use agent_core::port::Clock as _;
 use agent_drive::SystemClock;
 use fleet::distributed::{Assignment, Peers, Progress, Start};
-use fleet::run::{NotStarted, Options, Run};
+use fleet::run::{Options, Run};
 use protocol::time::Timestamp;
 use record::Micros;
 use record::internal::RunResult;
@@ -21,6 +21,7 @@ use crate::error::{ApiError, Cause, Outage, Tolerance};
 use crate::manifest::{result_name, secret_name};
 use crate::parts;
 use crate::relay::Relay;
+use crate::shard_error::ShardError;
 use crate::silence::{Heartbeats, ObservedTime};
 use crate::state::{Phase, START, STOP, State, Status, Totals};
 use crate::steps::Steps;
@@ -43,6 +44,8 @@ const TERMINATING: Tolerance = Tolerance {
 /// After this silence of another shard, the run is stopped. A command that follows the run does that sooner.
 const SILENT_SECONDS: u64 = 120;
 const ERROR_CHARS_MAX: usize = 4_000;
+/// How much longer than `--start-timeout` a shard waits, so that the command that follows the run reports the timeout first, with its cause.
+const START_GRACE_SECONDS: u64 = 10;
 
 /// A shard's connection to the run's state.
 struct Shard<'a> {
@@ -78,12 +81,16 @@ pub fn run_shard(
 ) -> Result<(), String> {
     let _context = runtime.enter();
     let mut terminated = pin!(terminated);
+    let first_contact = retry(FIRST_CONTACT, log, async || cluster.state(run, index).await);
     let state = runtime.block_on(async {
         tokio::select! {
-            state = retry(FIRST_CONTACT, log, async || cluster.state(run, index).await) => state.map_err(|it| it.to_string()),
-            () = &mut terminated => Err("Kubernetes terminated the pod before it could read the run".to_owned()),
+            state = first_contact => Some(state),
+            () = &mut terminated => None,
         }
-    })?;
+    });
+    let state = state
+        .ok_or("Kubernetes terminated the pod before it could read the run")?
+        .map_err(|error| error.to_string())?;
     match state.shards.get(index) {
         None => return Err(format!("the run has no shard {index}")),
         Some(Some(status)) => {
@@ -114,7 +121,7 @@ pub fn run_shard(
     };
     let outcome = shard
         .work(runtime, options)
-        .map_err(|it| format!("{it:.ERROR_CHARS_MAX$}"));
+        .map_err(|error| format!("{:.ERROR_CHARS_MAX$}", error.to_string()));
     runtime.block_on(async {
         if let Err(error) = &outcome {
             shard
@@ -124,6 +131,7 @@ pub fn run_shard(
         shard
             .enter(outcome.clone().map_or_else(Phase::Failed, Phase::Finished))
             .await
+            .map_err(|error| error.to_string())
     })?;
     outcome.map(drop)
 }
@@ -132,16 +140,11 @@ fn now_ms() -> i64 {
     SystemClock::start().now().wall.unix_ms()
 }
 
-fn reasons(error: NotStarted) -> String {
-    let (NotStarted::Usage(lines) | NotStarted::Preflight(lines)) = error;
-    lines.join("; ")
-}
-
 impl Shard<'_> {
     /// Returns the number of ConfigMaps with the result. Synchronous, because a prepared run must not be dropped in a task.
-    fn work(&mut self, runtime: &Runtime, options: Options) -> Result<usize, String> {
+    fn work(&mut self, runtime: &Runtime, options: Options) -> Result<usize, ShardError> {
         let assignment = runtime.block_on(self.assignment(&options))?;
-        let scenario = assignment.parse_scenario().map_err(|it| it.to_string())?;
+        let scenario = assignment.parse_scenario()?;
         let goal = assignment.goal();
         let prepared = runtime.block_on(async {
             let preparing = spawn_blocking(move || assignment.prepare_shard(options));
@@ -149,15 +152,11 @@ impl Shard<'_> {
                 self.tick(false).await;
                 self.check_stop()?;
             }
-            preparing
-                .await
-                .map_err(|it| it.to_string())?
-                .map_err(reasons)
+            preparing.await?.map_err(ShardError::from)
         })?;
-        prepared
-            .preflight()
-            .iter()
-            .for_each(|line| (self.log)(line));
+        for line in prepared.preflight() {
+            (self.log)(line);
+        }
         let at = runtime.block_on(self.agree_on_start())?;
         (self.log)(&format!("starting at {at}"));
         let relay = Relay::new(
@@ -166,12 +165,10 @@ impl Shard<'_> {
             goal,
         );
         let (peers, receiver) = watch::channel(Peers::default());
-        let run = prepared
-            .start(Start {
-                at,
-                peers: Some(receiver),
-            })
-            .map_err(reasons)?;
+        let run = prepared.start(Start {
+            at,
+            peers: Some(receiver),
+        })?;
         runtime.block_on(async {
             let result = self
                 .exchange_progress(&scenario, run, &peers, relay)
@@ -180,12 +177,13 @@ impl Shard<'_> {
         })
     }
 
-    async fn assignment(&mut self, options: &Options) -> Result<Assignment, String> {
+    async fn assignment(&mut self, options: &Options) -> Result<Assignment, ShardError> {
         let required = &self.state.spec.version;
         if let Some(version) = options.versions.values().find(|it| *it != required) {
-            return Err(format!(
-                "the image has loadgen {version}, and the run needs {required}; rebuild the image"
-            ));
+            return Err(ShardError::WrongVersion {
+                actual: version.clone(),
+                required: required.clone(),
+            });
         }
         self.enter(Phase::Preparing).await?;
         let cluster = self.cluster;
@@ -197,24 +195,19 @@ impl Shard<'_> {
             let reserved = self
                 .retry(async || cluster.get("ConfigMap", &name).await)
                 .await;
-            reserved.map_err(|it| {
-                format!("there is no place for the result: {it}; check the namespace's quota")
-            })?;
+            reserved.map_err(|source| ShardError::ResultNotReserved { source })?;
         }
         let names = (0..self.state.spec.secrets[index]).map(|part| secret_name(run, index, part));
         let text = self
             .retry(async || cluster.read_parts("Secret", names.clone()).await)
             .await?;
-        // The error could quote a token.
-        serde_json::from_slice(&text).map_err(|_| {
-            "cannot read the shard's Secret; build the image from this loadgen's source".to_owned()
-        })
+        serde_json::from_slice(&text).map_err(|_| ShardError::UnreadableSecret)
     }
 
-    async fn agree_on_start(&mut self) -> Result<Timestamp, String> {
+    async fn agree_on_start(&mut self) -> Result<Timestamp, ShardError> {
         self.enter(Phase::Ready).await?;
-        // The command that follows the run normally reports a timeout first, and with the cause.
-        let deadline = self.time.seconds() + self.state.spec.start_timeout_seconds + 10;
+        let deadline =
+            self.time.seconds() + self.state.spec.start_timeout_seconds + START_GRACE_SECONDS;
         let mut proposed = None;
         while self.time.seconds() < deadline {
             self.check_stop()?;
@@ -236,12 +229,12 @@ impl Shard<'_> {
             match self.state.start {
                 None => self.tick(false).await,
                 Some(start) if start.unix_ms() - now_ms() > START_LEAD_MS + CLOCK_SKEW_MS_MAX => {
-                    return Err("this node's clock is behind that of shard 0; synchronize the nodes' clocks".to_owned());
+                    return Err(ShardError::ClockBehind);
                 }
                 Some(start) => return Ok(start),
             }
         }
-        Err("the other shards were not ready within --start-timeout".to_owned())
+        Err(ShardError::StartTimeout)
     }
 
     /// Exchanges progress with the other shards until the run has ended.
@@ -251,7 +244,7 @@ impl Shard<'_> {
         run: Run,
         peers: &watch::Sender<Peers>,
         mut relay: Relay<'_>,
-    ) -> Result<RunResult, String> {
+    ) -> Result<RunResult, ShardError> {
         self.status.phase = Phase::Running;
         let snapshots = run.snapshots();
         let mut progress = Progress::default();
@@ -298,10 +291,11 @@ impl Shard<'_> {
         if relay.update(&mut self.status, self.log) {
             self.tick(true).await;
         }
-        Ok(running.await.map_err(|it| it.to_string())?.0)
+        let (result, _) = running.await?;
+        Ok(result)
     }
 
-    async fn store(&mut self, result: &RunResult) -> Result<usize, String> {
+    async fn store(&mut self, result: &RunResult) -> Result<usize, ShardError> {
         let duration = Micros::from_seconds(self.state.spec.duration_seconds);
         let has_ended_early = match &result.capacity {
             None => result.run.window.until < duration,
@@ -319,7 +313,7 @@ impl Shard<'_> {
         let state = self.state.clone();
         self.retry(async || cluster.write_result(run, &state, index, &parts).await)
             .await
-            .map_err(|it| format!("cannot store the result: {it}"))?;
+            .map_err(|source| ShardError::ResultNotStored { source })?;
         Ok(parts.len())
     }
 
@@ -358,7 +352,7 @@ impl Shard<'_> {
     async fn retry<T>(
         &mut self,
         request: impl AsyncFn() -> Result<T, ApiError>,
-    ) -> Result<T, String> {
+    ) -> Result<T, ApiError> {
         // The run may have outlasted an outage.
         self.outage = Outage::default();
         loop {
@@ -368,7 +362,7 @@ impl Shard<'_> {
                     return Ok(response);
                 }
                 Err(error) if self.tolerates(&error) => self.wait().await,
-                Err(error) => return Err(error.to_string()),
+                Err(error) => return Err(error),
             }
         }
     }
@@ -447,8 +441,11 @@ impl Shard<'_> {
             })
     }
 
-    fn check_stop(&self) -> Result<(), String> {
-        self.stop.clone().map_or(Ok(()), Err)
+    fn check_stop(&self) -> Result<(), ShardError> {
+        match self.stop.clone() {
+            Some(reason) => Err(ShardError::Stopped { reason }),
+            None => Ok(()),
+        }
     }
 
     /// Stops the run, unless it is stopping already.
@@ -462,7 +459,7 @@ impl Shard<'_> {
         }
     }
 
-    async fn enter(&mut self, phase: Phase) -> Result<(), String> {
+    async fn enter(&mut self, phase: Phase) -> Result<(), ApiError> {
         self.status.phase = phase;
         self.status.heartbeat += 1;
         let cluster = self.cluster;
