@@ -2,6 +2,7 @@
 
 mod arguments;
 mod compare;
+mod error;
 mod evaluate;
 mod methods;
 mod names;
@@ -19,7 +20,7 @@ use record::internal::CheckCounts;
 use record::internal::Invariant;
 
 use self::evaluate::is_true;
-use self::syntax::{Mistake, Node, Parser};
+use self::syntax::{ExpressionError, Node, Parser};
 use crate::form::leaf::Name;
 use crate::form::{Located, Reader, Slot, form};
 use crate::share::Share;
@@ -27,6 +28,11 @@ use crate::validation::sanitize;
 
 const CHECKS_MAX: usize = 50;
 const EXPRESSION_CHARS_MAX: usize = 1_000;
+/// Keeps a rounding error from raising the required count: 0.7 of 10 responses are 7, not 8.
+const ROUNDING_TOLERANCE: f64 = 1e-9;
+/// Shown in place of the period if a check has no data.
+const NOTHING_SELECTED: &str = "it selected no response; only the simulated agents of a live run are checked, \
+    so use `loadgen run`, or widen its `endpoint` and `when`";
 
 form! {
     /// A check on the responses of a live run (docs/response-checks.md).
@@ -93,6 +99,7 @@ pub(crate) fn parse_checks(
             allow_empty: raw.allow_empty.or(false)?,
         })
     };
+    // All checks are parsed before the first failure is returned, so that every error is reported.
     let checks: Vec<_> = raw.or(Vec::new())?.into_iter().map(parse).collect();
     checks.into_iter().collect()
 }
@@ -104,10 +111,10 @@ fn validate(source: &Located<String>, reader: &mut Reader) {
     }
     match Parser::default().parse(&source.value) {
         Ok(_) => {}
-        Err(Mistake::Unknown(kind, name, known)) => {
+        Err(ExpressionError::UnknownName { kind, name, known }) => {
             reader.report_unknown(source, kind, &sanitize(&name), known);
         }
-        Err(Mistake::Other(message)) => reader.report_at(source, message, None),
+        Err(ExpressionError::Other(message)) => reader.report_at(source, message, None),
     }
 }
 
@@ -139,23 +146,23 @@ impl ResponseCheck {
     pub(crate) fn evaluate(&self, counts: Option<&CheckCounts>) -> Evaluation {
         let counts = counts.cloned().unwrap_or_default();
         let total = counts.passed.saturating_add(counts.failed);
-        // The epsilon keeps 0.7 of 10 at 7.
-        let required = (self.at_least.get() * total as f64 - 1e-9).ceil() as u64;
+        let required = (self.at_least.get() * total as f64 - ROUNDING_TOLERANCE).ceil() as u64;
         let bound = Bound::AtLeast(Quantity::Count(required));
         let figure = (total > 0).then_some(Quantity::Count(counts.passed));
         let verdict = bound.verdict(figure);
         let first = counts.first_failure.filter(|_| verdict == Verdict::Fail);
+        let period = if total == 0 {
+            NOTHING_SELECTED
+        } else {
+            "whole run"
+        };
         Evaluation {
             text: self.text(),
             verdict,
             figure,
             of: figure.map(|_| total),
             bound,
-            place: match total {
-                0 => "it selected no response; only the simulated agents of a live run are checked, so use `loadgen run`, or widen its `endpoint` and `when`",
-                _ => "whole run",
-            }
-            .to_owned(),
+            place: period.to_owned(),
             broke: first.and_then(|(at, agent, cause)| {
                 Some(ViolationDetails::new(Some(at), (vec![agent], 1))?.with_cause(Some(cause)))
             }),
@@ -308,13 +315,13 @@ mod tests {
 
     use super::*;
 
-    fn parse(check: &str) -> Result<Vec<ResponseCheck>, String> {
+    fn parse(check: &str) -> Result<Vec<ResponseCheck>, crate::ValidationErrors> {
         let text = format!(
             "name = 's'\nduration = '1m'\npopulation = [{{ name = 'n', count = 1 }}]\n\
              expect = [{{ enrolled = {{ exactly = 'all' }} }}]\n[[check]]\nname = 'c'\n{check}"
         );
         let scenario = Scenario::parse("s", &text);
-        scenario.map(|it| it.checks).map_err(|it| it.to_string())
+        scenario.map(|it| it.checks)
     }
 
     #[test]
@@ -429,7 +436,7 @@ mod tests {
                 "two checks",
             ),
         ] {
-            let error = parse(check).unwrap_err();
+            let error = parse(check).unwrap_err().to_string();
             assert!(error.contains(expected), "{check}: {error}");
         }
     }

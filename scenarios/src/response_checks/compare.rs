@@ -5,6 +5,7 @@ use std::cmp::Ordering;
 use minijinja::Value;
 use minijinja::value::ValueKind;
 
+use super::error::EvaluationError;
 use crate::version::Version;
 
 /// The type of a value, as messages name it.
@@ -24,15 +25,18 @@ pub(super) fn is_list(value: &Value) -> bool {
     matches!(value.kind(), ValueKind::Seq | ValueKind::Iterable)
 }
 
-pub(super) fn not_boolean(value: &Value) -> String {
-    format!(
-        "gives {} instead of true or false; compare it, or add `is defined`",
-        type_name(value)
-    )
+pub(super) fn not_boolean(value: &Value) -> EvaluationError {
+    EvaluationError::NotBoolean {
+        actual_type: type_name(value),
+    }
 }
 
 /// `None` if `test` is not a comparison.
-pub(super) fn apply(test: &str, left: &Value, right: &Value) -> Option<Result<bool, String>> {
+pub(super) fn apply(
+    test: &str,
+    left: &Value,
+    right: &Value,
+) -> Option<Result<bool, EvaluationError>> {
     Some(match test {
         "==" | "eq" | "equalto" => equal(left, right),
         "!=" | "ne" => equal(left, right).map(|it| !it),
@@ -46,7 +50,7 @@ pub(super) fn apply(test: &str, left: &Value, right: &Value) -> Option<Result<bo
     })
 }
 
-fn mismatch(left: &Value, right: &Value) -> String {
+fn mismatch(left: &Value, right: &Value) -> EvaluationError {
     let has = |kind| left.kind() == kind || right.kind() == kind;
     let remedy = if has(ValueKind::Undefined) {
         "use `is defined` or `default`"
@@ -59,11 +63,11 @@ fn mismatch(left: &Value, right: &Value) -> String {
     } else {
         "compare one of its items, or its `| length`"
     };
-    format!(
-        "compares {} with {}; {remedy}",
-        type_name(left),
-        type_name(right)
-    )
+    EvaluationError::TypeMismatch {
+        left_type: type_name(left),
+        right_type: type_name(right),
+        remedy,
+    }
 }
 
 fn items(list: &Value) -> impl Iterator<Item = Value> {
@@ -71,7 +75,7 @@ fn items(list: &Value) -> impl Iterator<Item = Value> {
 }
 
 /// Any value may be compared with null.
-fn equal(left: &Value, right: &Value) -> Result<bool, String> {
+fn equal(left: &Value, right: &Value) -> Result<bool, EvaluationError> {
     let is_comparable = type_name(left) == type_name(right) || left.is_none() || right.is_none();
     if !is_comparable || left.is_undefined() || right.is_undefined() {
         return Err(mismatch(left, right));
@@ -87,7 +91,7 @@ fn equal(left: &Value, right: &Value) -> Result<bool, String> {
     Ok(items(left).count() == items(right).count())
 }
 
-fn order(left: &Value, right: &Value) -> Result<Ordering, String> {
+fn order(left: &Value, right: &Value) -> Result<Ordering, EvaluationError> {
     if is_list(left) && is_list(right) {
         let mut orders = items(left)
             .zip(items(right))
@@ -113,13 +117,13 @@ fn order(left: &Value, right: &Value) -> Result<Ordering, String> {
     // 1.10 is above 1.9 as a version, and below it as a number.
     let is_number = |text: &str| text.parse::<f64>().is_ok();
     if is_number(left_text) && is_number(right_text) && as_versions != left.cmp(right) {
-        return Err("orders numbers as text; convert both with `| float`, or write a version with three parts".to_owned());
+        return Err(EvaluationError::OrderedAsText);
     }
     Ok(as_versions)
 }
 
 /// Fails if minijinja, which orders all text by its characters, would put numbers or versions in the wrong order.
-pub(super) fn check_sortable(values: impl Iterator<Item = Value>) -> Result<(), String> {
+pub(super) fn check_sortable(values: impl Iterator<Item = Value>) -> Result<(), EvaluationError> {
     let mut texts: Vec<_> = values
         .filter(|value| value.as_str().and_then(Version::parse).is_some())
         .collect();
@@ -127,10 +131,10 @@ pub(super) fn check_sortable(values: impl Iterator<Item = Value>) -> Result<(), 
     if texts.is_sorted_by(|left, right| order(left, right).is_ok_and(Ordering::is_le)) {
         return Ok(());
     }
-    Err("sorts numbers or versions as text; convert numbers with `| map('float')`, or compare versions with `| select('gt', VERSION)`".to_owned())
+    Err(EvaluationError::SortedAsText)
 }
 
-fn contains(container: &Value, item: &Value) -> Result<bool, String> {
+fn contains(container: &Value, item: &Value) -> Result<bool, EvaluationError> {
     if let (Some(text), Some(part)) = (container.as_str(), item.as_str()) {
         return Ok(text.contains(part));
     }
@@ -152,5 +156,8 @@ fn contains(container: &Value, item: &Value) -> Result<bool, String> {
             Err(cause) => error = Some(cause),
         }
     }
-    error.filter(|_| !has_same_type).map_or(Ok(false), Err)
+    match error {
+        Some(error) if !has_same_type => Err(error),
+        _ => Ok(false),
+    }
 }

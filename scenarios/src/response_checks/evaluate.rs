@@ -9,6 +9,7 @@ use minijinja::value::{Kwargs, ValueKind};
 use minijinja::{Environment, Error, ErrorKind, Expression, State, UndefinedBehavior, Value};
 
 use super::compare::{self, is_list, type_name};
+use super::error::EvaluationError;
 use super::methods;
 use super::syntax::{Node, Operation};
 
@@ -19,7 +20,6 @@ const BYTES_PER_FUEL: usize = 64;
 const BYTES_MAX: usize = 8 << 20;
 const ITEM_BYTES: usize = 32;
 const INDENT_MAX: usize = 8;
-const TOO_COSTLY: &str = "exceeds its cost limit";
 
 static ENVIRONMENT: LazyLock<Environment<'static>> = LazyLock::new(|| {
     let mut environment = Environment::new();
@@ -32,9 +32,9 @@ static OPERATORS: LazyLock<BTreeMap<&str, Expression<'static, 'static>>> = LazyL
     let sources = [
         "-a", "a + b", "a - b", "a * b", "a / b", "a // b", "a % b", "a ** b", "a ~ b", "a[b:c:d]",
     ];
-    let compile = |it| {
+    let compile = |source| {
         LazyLock::force(&ENVIRONMENT)
-            .compile_expression(it)
+            .compile_expression(source)
             .expect("the operators are valid")
     };
     sources.map(|it| (it, compile(it))).into()
@@ -48,7 +48,10 @@ pub(super) fn is_test(name: &str) -> bool {
     minijinja::tests::is_test(&ENVIRONMENT.empty_state(), name)
 }
 
-pub(super) fn is_true(node: &Node, variables: &BTreeMap<&str, Value>) -> Result<bool, String> {
+pub(super) fn is_true(
+    node: &Node,
+    variables: &BTreeMap<&str, Value>,
+) -> Result<bool, EvaluationError> {
     let mut evaluator = Evaluator {
         variables,
         state: None,
@@ -60,33 +63,18 @@ pub(super) fn is_true(node: &Node, variables: &BTreeMap<&str, Value>) -> Result<
     }
 }
 
-fn missing(path: Option<String>) -> String {
-    let path = path.map(|it| format!(", `{it}`")).unwrap_or_default();
-    format!(
-        "uses a missing field or header{path}; test it with `is defined`, or add `| default(…)`"
-    )
+fn inapplicable(name: &str, operands: &[Value]) -> EvaluationError {
+    EvaluationError::Inapplicable {
+        name: name.to_owned(),
+        operand_types: operands.iter().map(type_name).collect(),
+    }
 }
 
-fn inapplicable(name: &str, operands: &[Value]) -> String {
-    let types = operands
-        .iter()
-        .map(type_name)
-        .collect::<Vec<_>>()
-        .join(" and ");
-    format!(
-        "cannot be evaluated: `{name}` does not accept the {} that it got ({types}); test or convert the value first",
-        if operands.len() == 1 {
-            "value"
-        } else {
-            "values"
-        }
-    )
-}
-
-fn describe(error: &Error, name: &str, operands: &[Value]) -> String {
+/// Replaces an error of minijinja, whose message could quote the response.
+fn classify(error: &Error, name: &str, operands: &[Value]) -> EvaluationError {
     match error.kind() {
-        ErrorKind::UndefinedError => missing(None),
-        ErrorKind::OutOfFuel => TOO_COSTLY.to_owned(),
+        ErrorKind::UndefinedError => EvaluationError::Missing { path: None },
+        ErrorKind::OutOfFuel => EvaluationError::TooCostly,
         _ => inapplicable(name, operands),
     }
 }
@@ -118,31 +106,36 @@ fn argument(operands: &[Value], name: &str, position: Option<usize>) -> Option<V
 
 struct Evaluator<'a> {
     variables: &'a BTreeMap<&'a str, Value>,
-    /// Most checks only compare, and need none.
+    /// Created on first use, because most checks only compare values and never call minijinja.
     state: Option<State<'static, 'static>>,
     bytes_left: usize,
 }
 
 impl Evaluator<'_> {
-    fn required(&mut self, node: &Node) -> Result<Value, String> {
-        Some(self.optional(node)?)
-            .filter(|it| !it.is_undefined())
-            .ok_or_else(|| missing(node.path()))
+    fn required(&mut self, node: &Node) -> Result<Value, EvaluationError> {
+        let value = self.optional(node)?;
+        if value.is_undefined() {
+            return Err(EvaluationError::Missing { path: node.path() });
+        }
+        Ok(value)
     }
 
-    fn optional(&mut self, node: &Node) -> Result<Value, String> {
+    fn optional(&mut self, node: &Node) -> Result<Value, EvaluationError> {
         let (operation, nodes) = match node {
             Node::Constant(value) => return Ok(value.clone()),
             Node::Variable(name) => return Ok(self.variables[name].clone()),
             Node::Apply(operation, nodes) => (operation, nodes),
         };
         // These choose among their operands, so `default(other.field)` needs that field only if it is used.
-        let choice = match operation {
+        let chosen_operand = match operation {
             Operation::And | Operation::Or => match self.required(&nodes[0])? {
                 left if left.is_true() == matches!(operation, Operation::Or) => return Ok(left),
                 _ => 1,
             },
-            Operation::If => 2 - usize::from(self.required(&nodes[0])?.is_true()),
+            Operation::If => {
+                let condition = self.required(&nodes[0])?;
+                if condition.is_true() { 1 } else { 2 }
+            }
             Operation::Filter(_) if operation.accepts_missing() && nodes.len() == 2 => {
                 match self.optional(&nodes[0])? {
                     value if value.is_undefined() => 1,
@@ -152,19 +145,25 @@ impl Evaluator<'_> {
             _ => {
                 let mut operands = Vec::with_capacity(nodes.len());
                 for node in nodes {
-                    operands.push(if operands.is_empty() && operation.accepts_missing() {
+                    let may_be_missing = operands.is_empty() && operation.accepts_missing();
+                    let operand = if may_be_missing {
                         self.optional(node)?
                     } else {
                         self.required(node)?
-                    });
+                    };
+                    operands.push(operand);
                 }
                 return self.apply(operation, &operands);
             }
         };
-        self.optional(&nodes[choice])
+        self.optional(&nodes[chosen_operand])
     }
 
-    fn apply(&mut self, operation: &Operation, operands: &[Value]) -> Result<Value, String> {
+    fn apply(
+        &mut self,
+        operation: &Operation,
+        operands: &[Value],
+    ) -> Result<Value, EvaluationError> {
         let pairs = || operands.chunks(2).map(|it| (it[0].clone(), it[1].clone()));
         let value = match operation {
             Operation::And | Operation::Or | Operation::If => {
@@ -187,7 +186,10 @@ impl Evaluator<'_> {
             Operation::List => operands.to_vec().into(),
             Operation::Map => Value::from_pairs(pairs()),
             Operation::NamedArguments => {
-                Kwargs::from_iter(pairs().map(|it| (it.0.to_string(), it.1))).into()
+                let arguments: Kwargs = pairs()
+                    .map(|(name, value)| (name.to_string(), value))
+                    .collect();
+                arguments.into()
             }
             Operation::Operator(source) => {
                 let context = Value::from_pairs(
@@ -197,7 +199,7 @@ impl Evaluator<'_> {
                 );
                 OPERATORS[source]
                     .eval(context)
-                    .map_err(|it| describe(&it, source, operands))?
+                    .map_err(|error| classify(&error, source, operands))?
             }
             Operation::Test(name) => self.test(name, operands)?.into(),
             Operation::Filter(name) => self.filter(name, operands)?,
@@ -218,7 +220,7 @@ impl Evaluator<'_> {
         name: &str,
         operands: &[Value],
         call: impl FnOnce(&mut State<'static, 'static>) -> Result<T, Error>,
-    ) -> Result<T, String> {
+    ) -> Result<T, EvaluationError> {
         let state = self
             .state
             .get_or_insert_with(|| LazyLock::force(&ENVIRONMENT).empty_state());
@@ -229,16 +231,19 @@ impl Evaluator<'_> {
             .sum();
         let paid = state.consume_fuel((1 + bytes / BYTES_PER_FUEL) as u64);
         paid.and_then(|()| call(state))
-            .map_err(|it| describe(&it, name, operands))
+            .map_err(|error| classify(&error, name, operands))
     }
 
-    fn charge(&mut self, bytes: usize) -> Result<(), String> {
-        self.bytes_left = self.bytes_left.checked_sub(bytes).ok_or(TOO_COSTLY)?;
+    fn charge(&mut self, bytes: usize) -> Result<(), EvaluationError> {
+        self.bytes_left = self
+            .bytes_left
+            .checked_sub(bytes)
+            .ok_or(EvaluationError::TooCostly)?;
         Ok(())
     }
 
     /// Pays for about the size of the value when it is printed.
-    fn charge_value(&mut self, value: &Value, depth: usize) -> Result<(), String> {
+    fn charge_value(&mut self, value: &Value, depth: usize) -> Result<(), EvaluationError> {
         self.charge(ITEM_BYTES + depth * INDENT_MAX + value.as_str().map_or(0, str::len))?;
         let is_map = value.kind() == ValueKind::Map;
         if is_map || is_list(value) {
@@ -252,7 +257,7 @@ impl Evaluator<'_> {
         Ok(())
     }
 
-    fn test(&mut self, name: &str, operands: &[Value]) -> Result<bool, String> {
+    fn test(&mut self, name: &str, operands: &[Value]) -> Result<bool, EvaluationError> {
         if let [left, right] = operands
             && let Some(result) = compare::apply(name, left, right)
         {
@@ -261,7 +266,7 @@ impl Evaluator<'_> {
         let all_are = |kind| operands.iter().all(|it| it.kind() == kind);
         let is_applicable = match name {
             "defined" | "undefined" => true,
-            _ if operands[0].is_undefined() => return Err(missing(None)),
+            _ if operands[0].is_undefined() => return Err(EvaluationError::Missing { path: None }),
             // minijinja counts booleans as numbers.
             "number" => return Ok(all_are(ValueKind::Number)),
             "odd" | "even" | "divisibleby" => all_are(ValueKind::Number),
@@ -276,7 +281,7 @@ impl Evaluator<'_> {
         }
     }
 
-    fn filter(&mut self, name: &str, operands: &[Value]) -> Result<Value, String> {
+    fn filter(&mut self, name: &str, operands: &[Value]) -> Result<Value, EvaluationError> {
         let subject = &operands[0];
         let items = || {
             subject
@@ -285,24 +290,24 @@ impl Evaluator<'_> {
         };
         match name {
             "default" | "d" => {}
-            _ if subject.is_undefined() => return Err(missing(None)),
-            // Any text would be true, including `false`.
+            _ if subject.is_undefined() => return Err(EvaluationError::Missing { path: None }),
+            // minijinja would convert even the text `false` to true.
             "bool" if subject.as_str().is_some() => {
-                return Err("converts text to a boolean; compare it, as in `== 'true'`".to_owned());
+                return Err(EvaluationError::TextAsBoolean);
             }
             "tojson"
                 if argument(operands, "indent", Some(1)).and_then(|it| it.as_usize())
                     > Some(INDENT_MAX) =>
             {
-                return Err(TOO_COSTLY.to_owned());
+                return Err(EvaluationError::TooCostly);
             }
             "bool" | "string" | "tojson" | "pprint" => {}
             "int" | "float" if argument(operands, "default", Some(1)).is_some() => {}
             // Null would become 0, `None` or an empty list.
             _ if subject.is_none() => {
-                return Err(format!(
-                    "applies `{name}` to null; test it with `is not none` first"
-                ));
+                return Err(EvaluationError::FilterOnNull {
+                    filter: name.to_owned(),
+                });
             }
             "select" | "reject" | "selectattr" | "rejectattr" => {
                 return self.select(name, items()?, &operands[1..]);
@@ -340,7 +345,7 @@ impl Evaluator<'_> {
         name: &str,
         items: impl Iterator<Item = Value>,
         operands: &[Value],
-    ) -> Result<(), String> {
+    ) -> Result<(), EvaluationError> {
         let position = match name {
             "sum" | "groupby" => Some(1),
             "join" => Some(2),
@@ -360,7 +365,7 @@ impl Evaluator<'_> {
                 is_missing |= value.is_undefined() && !has_default;
             }
             if is_missing {
-                return Err(missing(None));
+                return Err(EvaluationError::Missing { path: None });
             }
         }
         Ok(())
@@ -372,7 +377,7 @@ impl Evaluator<'_> {
         name: &str,
         items: impl Iterator<Item = Value>,
         arguments: &[Value],
-    ) -> Result<Value, String> {
+    ) -> Result<Value, EvaluationError> {
         let text = |at: usize| {
             arguments
                 .get(at)
@@ -390,16 +395,20 @@ impl Evaluator<'_> {
             let value = path.map_or_else(|| item.clone(), |it| attribute(&item, it));
             let passes = match arguments.get(test_at + 1..) {
                 Some(rest) => self.test(text(test_at)?, &[&[value], rest].concat())?,
-                None if value.is_undefined() => return Err(missing(None)),
+                None if value.is_undefined() => {
+                    return Err(EvaluationError::Missing { path: None });
+                }
                 None => value.is_true(),
             };
-            selected.extend((passes == name.starts_with("select")).then_some(item));
+            if passes == name.starts_with("select") {
+                selected.push(item);
+            }
         }
         Ok(selected.into())
     }
 
     /// Pays in advance, because each specifier can repeat an argument and pad it to any width.
-    fn charge_format(&mut self, operands: &[Value]) -> Result<(), String> {
+    fn charge_format(&mut self, operands: &[Value]) -> Result<(), EvaluationError> {
         for rest in operands[0].to_string().split('%').skip(1) {
             // The width follows the `%`, or the name in parentheses.
             let specifiers = rest

@@ -3,53 +3,71 @@
 use minijinja::value::{ValueKind, from_args};
 use minijinja::{Error, ErrorKind, State, Value};
 
-/// Each method, with its least and greatest number of arguments.
-pub(super) const ALL: [(&str, usize, usize); 29] = [
-    ("startswith", 1, 1),
-    ("endswith", 1, 1),
-    ("lower", 0, 0),
-    ("upper", 0, 0),
-    ("title", 0, 0),
-    ("capitalize", 0, 0),
-    ("strip", 0, 1),
-    ("lstrip", 0, 1),
-    ("rstrip", 0, 1),
-    ("removeprefix", 1, 1),
-    ("removesuffix", 1, 1),
-    ("split", 0, 2),
-    ("splitlines", 0, 0),
-    ("join", 1, 1),
-    ("replace", 2, 3),
-    ("find", 1, 1),
-    ("rfind", 1, 1),
-    ("count", 1, 1),
-    ("isdigit", 0, 0),
-    ("isnumeric", 0, 0),
-    ("isalpha", 0, 0),
-    ("isalnum", 0, 0),
-    ("isspace", 0, 0),
-    ("islower", 0, 0),
-    ("isupper", 0, 0),
-    ("get", 2, 2),
-    ("keys", 0, 0),
-    ("values", 0, 0),
-    ("items", 0, 0),
+use super::syntax::ExpressionError;
+
+/// A method and the number of arguments that it accepts.
+pub(super) struct Method {
+    pub(super) name: &'static str,
+    arguments_min: usize,
+    arguments_max: usize,
+}
+
+impl Method {
+    const fn new(name: &'static str, arguments_min: usize, arguments_max: usize) -> Self {
+        Self {
+            name,
+            arguments_min,
+            arguments_max,
+        }
+    }
+}
+
+pub(super) const ALL: [Method; 29] = [
+    Method::new("startswith", 1, 1),
+    Method::new("endswith", 1, 1),
+    Method::new("lower", 0, 0),
+    Method::new("upper", 0, 0),
+    Method::new("title", 0, 0),
+    Method::new("capitalize", 0, 0),
+    Method::new("strip", 0, 1),
+    Method::new("lstrip", 0, 1),
+    Method::new("rstrip", 0, 1),
+    Method::new("removeprefix", 1, 1),
+    Method::new("removesuffix", 1, 1),
+    Method::new("split", 0, 2),
+    Method::new("splitlines", 0, 0),
+    Method::new("join", 1, 1),
+    Method::new("replace", 2, 3),
+    Method::new("find", 1, 1),
+    Method::new("rfind", 1, 1),
+    Method::new("count", 1, 1),
+    Method::new("isdigit", 0, 0),
+    Method::new("isnumeric", 0, 0),
+    Method::new("isalpha", 0, 0),
+    Method::new("isalnum", 0, 0),
+    Method::new("isspace", 0, 0),
+    Method::new("islower", 0, 0),
+    Method::new("isupper", 0, 0),
+    Method::new("get", 2, 2),
+    Method::new("keys", 0, 0),
+    Method::new("values", 0, 0),
+    Method::new("items", 0, 0),
 ];
 
-pub(super) fn check_arguments(name: &str, count: usize) -> Result<(), String> {
-    match ALL
-        .iter()
-        .find(|it| it.0 == name && !(it.1..=it.2).contains(&count))
-    {
-        None => Ok(()),
-        Some(("get", ..)) => Err(
-            "calls `get` without a default; write `.get(NAME, DEFAULT)` or `[NAME] is defined`"
-                .to_owned(),
-        ),
-        Some((_, least, most)) => Err(format!(
-            "gives `{name}` {count} arguments instead of {}",
-            count.clamp(*least, *most)
-        )),
+/// Checks the number of arguments of a known method.
+pub(super) fn check_arguments(name: &str, count: usize) -> Result<(), ExpressionError> {
+    let Some(method) = ALL.iter().find(|method| method.name == name) else {
+        return Ok(());
+    };
+    let expected = count.clamp(method.arguments_min, method.arguments_max);
+    if count == expected {
+        Ok(())
+    } else if name == "get" {
+        Err(ExpressionError::from(
+            "calls `get` without a default; write `.get(NAME, DEFAULT)` or `[NAME] is defined`",
+        ))
+    } else {
+        Err(format!("gives `{name}` {count} arguments instead of {expected}").into())
     }
 }
 
@@ -97,11 +115,11 @@ pub(super) fn call(
                 arguments.to_vec()
             };
             let choices: Option<Vec<_>> = choices.iter().map(Value::as_str).collect();
-            let fits = |it: &str| {
+            let fits = |affix: &str| {
                 if name == "startswith" {
-                    text.starts_with(it)
+                    text.starts_with(affix)
                 } else {
-                    text.ends_with(it)
+                    text.ends_with(affix)
                 }
             };
             choices.ok_or_else(invalid)?.into_iter().any(fits).into()

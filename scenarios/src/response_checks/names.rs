@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use protocol::endpoint::Endpoint;
 
 use super::evaluate::is_true;
-use super::syntax::{Mistake, Node, Operation, known};
+use super::syntax::{ExpressionError, Node, Operation, known};
 use crate::validation::sanitize;
 
 /// Turns `NAME in headers.keys()` into `NAME in headers`, which ignores case.
@@ -25,7 +25,7 @@ pub(super) fn simplify(node: &mut Node) {
     }
 }
 
-pub(super) fn validate(node: &Node) -> Result<(), Mistake> {
+pub(super) fn validate(node: &Node) -> Result<(), ExpressionError> {
     let Node::Apply(operation, operands) = node else {
         return Ok(());
     };
@@ -33,7 +33,11 @@ pub(super) fn validate(node: &Node) -> Result<(), Mistake> {
     check_headers(operation, operands)
 }
 
-fn check_endpoints(node: &Node, operation: &Operation, operands: &[Node]) -> Result<(), Mistake> {
+fn check_endpoints(
+    node: &Node,
+    operation: &Operation,
+    operands: &[Node],
+) -> Result<(), ExpressionError> {
     let labels: Vec<_> = Endpoint::ALL
         .iter()
         .map(|endpoint| endpoint.label())
@@ -89,30 +93,30 @@ fn depends_only_on_endpoint(node: &Node) -> bool {
 }
 
 /// Listed header names are in lower case, so other text never equals one of them.
-fn check_headers(operation: &Operation, operands: &[Node]) -> Result<(), Mistake> {
+fn check_headers(operation: &Operation, operands: &[Node]) -> Result<(), ExpressionError> {
     let compared = match (operation, operands) {
         (Operation::Filter(name), [subject, arguments @ ..])
             if matches!(name.as_str(), "select" | "reject") && has_header_names(subject, true) =>
         {
-            arguments.iter().skip(1).flat_map(texts).collect::<Vec<_>>()
+            arguments.iter().skip(1).flat_map(texts).collect()
         }
         (Operation::Filter(name), [subject, Node::Constant(position), arguments @ ..])
             if matches!(name.as_str(), "selectattr" | "rejectattr")
                 && is_header_pairs(subject)
                 && position.to_string() == "0" =>
         {
-            arguments.iter().skip(1).flat_map(texts).collect::<Vec<_>>()
+            arguments.iter().skip(1).flat_map(texts).collect()
         }
         (
             Operation::Compare(_) | Operation::Test(_),
             [Node::Apply(Operation::List, pair), pairs],
-        ) if is_header_pairs(pairs) => pair.iter().take(1).flat_map(texts).collect::<Vec<_>>(),
+        ) if is_header_pairs(pairs) => pair.iter().take(1).flat_map(texts).collect(),
         (Operation::Compare(_) | Operation::Test(_) | Operation::Method(_), _)
             if operands
                 .iter()
                 .any(|operand| has_header_names(operand, false)) =>
         {
-            operands.iter().flat_map(texts).collect::<Vec<_>>()
+            operands.iter().flat_map(texts).collect()
         }
         _ => Vec::new(),
     };
@@ -171,7 +175,7 @@ fn is_header_pairs(node: &Node) -> bool {
 /// The text of a constant, or that of the constants in a list.
 fn texts(node: &Node) -> Vec<&str> {
     match node {
-        Node::Constant(value) => value.as_str().into_iter().collect::<Vec<_>>(),
+        Node::Constant(value) => value.as_str().into_iter().collect(),
         Node::Apply(Operation::List, items) => items.iter().flat_map(texts).collect(),
         _ => Vec::new(),
     }

@@ -1,4 +1,4 @@
-//! Turns an expression into a tree, and rejects the mistakes that need no response.
+//! Turns an expression into a tree, and reports the errors that can be found without a response.
 //!
 //! minijinja parses it, but does not compile it: its compiler folds constants of any size, and its operators accept any operands.
 
@@ -10,6 +10,7 @@ use minijinja::machinery::ast::{
 };
 use minijinja::value::ValueKind;
 
+use super::error::EvaluationError;
 use super::evaluate::{is_filter, is_test};
 use super::{arguments, compare, methods, names};
 
@@ -50,16 +51,27 @@ pub(super) enum Operation {
     Function(String),
 }
 
+/// Why an expression is rejected before the run.
 #[derive(Debug)]
-pub(super) enum Mistake {
-    /// The kind of a name, the name, and the known ones.
-    Unknown(&'static str, String, Vec<&'static str>),
+pub(super) enum ExpressionError {
+    UnknownName {
+        /// What the name should refer to, such as `method`.
+        kind: &'static str,
+        name: String,
+        known: Vec<&'static str>,
+    },
     Other(String),
 }
 
-impl<T: Into<String>> From<T> for Mistake {
+impl<T: Into<String>> From<T> for ExpressionError {
     fn from(message: T) -> Self {
         Self::Other(message.into())
+    }
+}
+
+impl From<EvaluationError> for ExpressionError {
+    fn from(error: EvaluationError) -> Self {
+        Self::Other(error.to_string())
     }
 }
 
@@ -74,7 +86,7 @@ pub(super) struct Parser {
 }
 
 impl Parser {
-    pub(super) fn parse(&mut self, source: &str) -> Result<Node, Mistake> {
+    pub(super) fn parse(&mut self, source: &str) -> Result<Node, ExpressionError> {
         let parsed = minijinja::machinery::parse_expr(source).map_err(|error| {
             let detail = error
                 .detail()
@@ -91,7 +103,7 @@ impl Parser {
         }
     }
 
-    fn node(&mut self, expression: &Expr<'_>) -> Result<Node, Mistake> {
+    fn node(&mut self, expression: &Expr<'_>) -> Result<Node, ExpressionError> {
         self.depth += 1;
         if self.depth > DEPTH_MAX {
             return Err("is nested too deeply; split the check".into());
@@ -105,7 +117,7 @@ impl Parser {
         Ok(node)
     }
 
-    fn convert(&mut self, expression: &Expr<'_>) -> Result<Node, Mistake> {
+    fn convert(&mut self, expression: &Expr<'_>) -> Result<Node, ExpressionError> {
         const ITEM: Operation = Operation::Item { needs_parent: true };
         match expression {
             Expr::Const(it) => Ok(self.constant(it.value.clone())),
@@ -179,7 +191,7 @@ impl Parser {
         &mut self,
         operation: Operation,
         operands: impl IntoIterator<Item = &'a Expr<'a>>,
-    ) -> Result<Node, Mistake> {
+    ) -> Result<Node, ExpressionError> {
         let mut nodes = Vec::new();
         for operand in operands {
             nodes.push(self.node(operand)?);
@@ -187,7 +199,7 @@ impl Parser {
         Ok(Node::Apply(operation, nodes))
     }
 
-    fn method_or_function(&mut self, call: &Call<'_>) -> Result<Node, Mistake> {
+    fn method_or_function(&mut self, call: &Call<'_>) -> Result<Node, ExpressionError> {
         match &call.expr {
             Expr::GetAttr(it) => self.call(
                 Operation::Method(it.name.into()),
@@ -213,12 +225,11 @@ impl Parser {
         operation: Operation,
         subject: Option<&Expr<'_>>,
         arguments: &[CallArg<'_>],
-    ) -> Result<Node, Mistake> {
-        let mut operands: Vec<_> = subject
-            .map(|it| self.node(it))
-            .transpose()?
-            .into_iter()
-            .collect();
+    ) -> Result<Node, ExpressionError> {
+        let mut operands = Vec::new();
+        if let Some(subject) = subject {
+            operands.push(self.node(subject)?);
+        }
         // A test for absence still needs the parents, or a misspelt one would pass it.
         let is_optional = match &operation {
             Operation::Test(name) => {
@@ -259,9 +270,13 @@ pub(super) fn known(
     kind: &'static str,
     name: &str,
     names: &[&'static str],
-) -> Result<&'static str, Mistake> {
+) -> Result<&'static str, ExpressionError> {
     let found = names.iter().copied().find(|it| *it == name);
-    found.ok_or_else(|| Mistake::Unknown(kind, name.to_owned(), names.to_vec()))
+    found.ok_or_else(|| ExpressionError::UnknownName {
+        kind,
+        name: name.to_owned(),
+        known: names.to_vec(),
+    })
 }
 
 fn binary(operation: &BinOp<'_>) -> Operation {
@@ -360,12 +375,12 @@ impl Node {
         }
     }
 
-    fn validate(&self) -> Result<(), Mistake> {
+    fn validate(&self) -> Result<(), ExpressionError> {
         let Self::Apply(operation, operands) = self else {
             return Ok(());
         };
         let exists = |kind: &str, name: Option<&str>, is_known: fn(&str) -> bool| match name {
-            Some(name) if !is_known(name) => Err(Mistake::from(format!(
+            Some(name) if !is_known(name) => Err(ExpressionError::from(format!(
                 "uses the unknown {kind} `{}`; see docs/response-checks.md",
                 crate::validation::sanitize(name)
             ))),
@@ -383,13 +398,20 @@ impl Node {
                 _ => exists("filter", Some(name), is_filter),
             },
             (Operation::Method(name), _) => {
-                known("method", name, &methods::ALL.map(|it| it.0))?;
-                Ok(methods::check_arguments(name, operands.len() - 1)?)
+                known("method", name, &methods::ALL.map(|method| method.name))?;
+                methods::check_arguments(name, operands.len() - 1)
             }
             (Operation::And | Operation::Or, [left, right])
-                if is_literal(left) || (matches!(operation, Operation::Or) && is_condition(left) && is_literal(right)) =>
+                if is_literal(left)
+                    || (matches!(operation, Operation::Or)
+                        && is_condition(left)
+                        && is_literal(right)) =>
             {
-                Err("joins a constant with `and` or `or`; repeat the comparison, or write `VALUE in [A, B]`".into())
+                Err(
+                    "joins a constant with `and` or `or`; repeat the comparison, \
+                     or write `VALUE in [A, B]`"
+                        .into(),
+                )
             }
             (Operation::Compare(tests), _) => {
                 for (test, pair) in tests.iter().zip(operands.windows(2)) {
