@@ -180,11 +180,12 @@ fn ordered(bound: Slot<AgentVersion>, reader: &mut Reader) -> Slot<AgentVersion>
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::ValidationErrors;
     use crate::internal::Injection;
 
-    fn range(written: &str) -> Result<VersionRange, String> {
+    fn range(written: &str) -> Result<VersionRange, ValidationErrors> {
         let rule = format!("name = 'r'\nfault = 'pause'\nwhen.agent_version = {written}");
-        let parsed = Injection::parse("rule", &rule).map_err(|errors| errors.to_string())?;
+        let parsed = Injection::parse("rule", &rule)?;
         Ok(parsed.rule.when.agent_version.unwrap())
     }
 
@@ -247,7 +248,7 @@ mod tests {
             ("{ below = 'next' }", "has no order"),
             ("{ at_least = '1.10', below = '1.9' }", "is empty"),
         ] {
-            let error = range(written).unwrap_err();
+            let error = range(written).unwrap_err().to_string();
             assert!(error.contains(expected), "{written}: {error}");
         }
     }

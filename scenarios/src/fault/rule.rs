@@ -772,7 +772,9 @@ impl Injection {
 
 /// Validates a rule name.
 pub fn name(text: &str) -> Result<String, String> {
-    Name::new(text.to_owned()).map(|name| name.0)
+    Name::new(text.to_owned())
+        .map(|name| name.0)
+        .map_err(|error| error.to_string())
 }
 
 /// Removes null fields, which TOML cannot represent. They are treated as absent.
@@ -831,11 +833,9 @@ mod tests {
         }
     }
 
-    fn fault(written: &str) -> Result<Fault, String> {
+    fn fault(written: &str) -> Result<Fault, ValidationErrors> {
         let parsed = Injection::parse("rule", &format!("name = 'r'\nfault = {written}"));
-        parsed
-            .map(|injection| injection.rule.fault)
-            .map_err(|errors| errors.to_string())
+        parsed.map(|injection| injection.rule.fault)
     }
 
     #[test]
@@ -877,7 +877,7 @@ mod tests {
             ("{ problem.code = '401' }", "\"revoked\" or"),
             ("{ problem.code = 502 }", "write fault = 502"),
         ] {
-            let error = fault(written).unwrap_err();
+            let error = fault(written).unwrap_err().to_string();
             assert!(error.contains(expected), "{written}: {error}");
         }
     }

@@ -355,20 +355,29 @@ impl FromToml for HeaderLine {
     }
 }
 
+const NAME_BYTES_MAX: usize = 40;
+
+/// Text that is not a valid [`Name`].
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "`{}` is not a valid name: use 1 to {NAME_BYTES_MAX} of a-z 0-9 -, not beginning with -",
+    sanitize(.text)
+)]
+pub(crate) struct InvalidName {
+    text: String,
+}
+
 impl Name {
-    /// Validates a name. The error describes the allowed form.
-    pub(crate) fn new(text: String) -> Result<Self, String> {
+    /// Validates a name.
+    pub(crate) fn new(text: String) -> Result<Self, InvalidName> {
         let is_name_byte = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-';
-        let is_valid = (1..=40).contains(&text.len())
+        let is_valid = (1..=NAME_BYTES_MAX).contains(&text.len())
             && text.bytes().all(is_name_byte)
             && !text.starts_with('-');
         if is_valid {
             Ok(Self(text))
         } else {
-            Err(format!(
-                "`{}` is not a valid name: use 1 to 40 of a-z 0-9 -, not beginning with -",
-                sanitize(&text)
-            ))
+            Err(InvalidName { text })
         }
     }
 }
@@ -378,8 +387,8 @@ impl FromToml for Name {
         let text = String::read(node, reader)?;
         match Name::new(text) {
             Ok(name) => Some(name),
-            Err(message) => {
-                reader.report(node, message, None);
+            Err(error) => {
+                reader.report(node, error.to_string(), None);
                 None
             }
         }

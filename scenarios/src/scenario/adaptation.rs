@@ -19,6 +19,7 @@ use crate::form::leaf::{DURATION_MAX, duration_text, read_duration};
 use crate::population::{Arrival, Population};
 use crate::share::Share;
 use crate::timeline::entry::Action;
+use crate::validation::ValidationErrors;
 use crate::version::VersionRange;
 
 /// The keys among a result's overrides.
@@ -26,6 +27,36 @@ const TEMPO: &str = "--tempo";
 const REAL_TIME: &str = "real-time";
 const AGENT_VERSION: &str = "agent-version";
 const CUT_OFF: &str = "dropped-versions";
+
+/// A selector matches only one of the agent's version and the version that the scenario was written for.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the agent has version {actual} instead of {written}, which changes the meaning of the scenario's selector for {selector}; \
+     start a build of version {written}, or copy the scenario and change its versions"
+)]
+struct SelectorChanged {
+    actual: AgentVersion,
+    written: AgentVersion,
+    /// The selector's description.
+    selector: String,
+}
+
+/// Why a scenario cannot be slowed down to real time.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum StretchError {
+    #[error(
+        "in real time, the scenario would take longer than {}; shorten it, or raise its `tempo`",
+        duration_text(DURATION_MAX)
+    )]
+    TooLong,
+    /// A fault's parameters are invalid after stretching.
+    #[error(transparent)]
+    InvalidFault(#[from] ValidationErrors),
+    #[error(
+        "cannot keep the number of requests, on which \"{expectation}\" depends; give all populations the same `tempo` of at most 1"
+    )]
+    MixedTempos { expectation: String },
+}
 
 impl Scenario {
     /// The version that agents have at the start.
@@ -73,7 +104,8 @@ impl Scenario {
         for name in named.into_iter().filter(|it| **it == first) {
             name.clone_from(version);
         }
-        self.adapt_selectors(&first, version)?;
+        self.adapt_selectors(&first, version)
+            .map_err(|error| error.to_string())?;
         self.processes.agent_version = Some(version.clone());
         Ok(())
     }
@@ -83,7 +115,7 @@ impl Scenario {
         &mut self,
         written: &AgentVersion,
         actual: &AgentVersion,
-    ) -> Result<(), String> {
+    ) -> Result<(), SelectorChanged> {
         let adapt = |range: &mut VersionRange| {
             if matches!(range, VersionRange::Exactly(_)) && range.contains(written) {
                 *range = VersionRange::Exactly(actual.clone());
@@ -91,9 +123,11 @@ impl Scenario {
             if range.contains(written) == range.contains(actual) {
                 return Ok(());
             }
-            Err(format!(
-                "the agent has version {actual} instead of {written}, which changes the meaning of the scenario's selector for {range}; start a build of version {written}, or copy the scenario and change its versions"
-            ))
+            Err(SelectorChanged {
+                actual: actual.clone(),
+                written: written.clone(),
+                selector: range.to_string(),
+            })
         };
         for step in &mut self.timeline {
             if let Action::Inject(injection) = &mut step.action
@@ -127,18 +161,16 @@ impl Scenario {
             .iter()
             .map(|it| it.tempo)
             .fold(0.0, f64::max);
-        self.stretch_from(tempo)?;
+        self.stretch_from(tempo)
+            .map_err(|error| error.to_string())?;
         self.processes.written_tempo = Some(tempo);
         Ok(())
     }
 
     /// Divides the scenario's times, and each population's tempo, by `tempo`.
-    pub(super) fn stretch_from(&mut self, tempo: f64) -> Result<(), String> {
+    pub(super) fn stretch_from(&mut self, tempo: f64) -> Result<(), StretchError> {
         if self.duration.as_secs_f64() / tempo > DURATION_MAX.as_secs_f64() {
-            return Err(format!(
-                "in real time, the scenario would take longer than {}; shorten it, or raise its `tempo`",
-                duration_text(DURATION_MAX)
-            ));
+            return Err(StretchError::TooLong);
         }
         let stretch = Stretch { tempo };
         stretch.time(&mut self.duration);
@@ -185,11 +217,10 @@ impl Scenario {
     /// Gives one cluster to each operation that `--agents` has left without any, and describes that.
     pub fn widen_empty_operations(&mut self) -> BTreeSet<String> {
         let mut messages = BTreeSet::new();
-        for step in self
-            .timeline
-            .iter_mut()
-            .filter(|_| self.overrides.agents.is_some())
-        {
+        if self.overrides.agents.is_none() {
+            return messages;
+        }
+        for step in &mut self.timeline {
             let Action::Operation(operation) = &mut step.action else {
                 continue;
             };
@@ -214,11 +245,12 @@ impl Scenario {
     /// The overrides and adaptations, as stored in a result.
     pub fn stored_overrides(&self) -> BTreeMap<String, String> {
         let mut map = self.overrides.to_map();
-        map.extend(self.ramp.map(|ramp| (RAMP.to_owned(), ramp.to_string())));
-        map.extend(
-            self.tempo_override
-                .map(|it| (TEMPO.to_owned(), it.to_string())),
-        );
+        if let Some(ramp) = self.ramp {
+            map.insert(RAMP.to_owned(), ramp.to_string());
+        }
+        if let Some(tempo) = self.tempo_override {
+            map.insert(TEMPO.to_owned(), tempo.to_string());
+        }
         if let Some(client) = self.clients.option {
             map.insert(CLIENT.to_owned(), client.to_string());
         }
@@ -226,17 +258,12 @@ impl Scenario {
             map.insert(REAL_PACE.to_owned(), true.to_string());
         }
         let processes = &self.processes;
-        map.extend(
-            processes
-                .written_tempo
-                .map(|it| (REAL_TIME.to_owned(), format!("instead of tempo {it}"))),
-        );
-        map.extend(
-            processes
-                .agent_version
-                .iter()
-                .map(|it| (AGENT_VERSION.to_owned(), it.to_string())),
-        );
+        if let Some(tempo) = processes.written_tempo {
+            map.insert(REAL_TIME.to_owned(), format!("instead of tempo {tempo}"));
+        }
+        if let Some(version) = &processes.agent_version {
+            map.insert(AGENT_VERSION.to_owned(), version.to_string());
+        }
         let cut_off: Vec<_> = processes.cut_off.iter().map(AgentVersion::as_str).collect();
         if !cut_off.is_empty() {
             map.insert(CUT_OFF.to_owned(), cut_off.join(" "));
@@ -263,10 +290,9 @@ impl Scenario {
             self.cut_off(&AgentVersion::new(version).map_err(|it| it.to_string())?)?;
         }
         if overrides.contains_key(REAL_TIME) {
-            self.use_real_time()
-        } else {
-            Ok(())
+            self.use_real_time()?;
         }
+        Ok(())
     }
 }
 
@@ -314,7 +340,10 @@ impl Stretch {
             .for_each(|it| self.time(it));
     }
 
-    fn injection(&self, Injection { rule, written }: &mut Injection) -> Result<(), String> {
+    fn injection(
+        &self,
+        Injection { rule, written }: &mut Injection,
+    ) -> Result<(), ValidationErrors> {
         if let RuleDuration::For(lasts) = &mut rule.lasts {
             written["lasts"] = self.text(*lasts);
             self.time(lasts);
@@ -382,7 +411,7 @@ impl Stretch {
         }
         let stretched =
             Injection::from_json(&json!({"name": rule.name, "fault": written["fault"]}));
-        rule.fault = stretched.map_err(|it| it.to_string())?.rule.fault;
+        rule.fault = stretched?.rule.fault;
         Ok(())
     }
 

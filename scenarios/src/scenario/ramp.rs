@@ -170,16 +170,21 @@ fn periods(arrival: &mut Slot<raw::Arrival>) -> Vec<&mut Duration> {
 mod tests {
     use super::*;
     use crate::Overrides;
+    use crate::ValidationErrors;
     use crate::internal::shipped;
     use crate::internal::{Adjustments, Scenario};
 
-    fn with_ramp(text: &str, ramp: &str, duration: Option<&str>) -> Result<Scenario, String> {
+    fn with_ramp(
+        text: &str,
+        ramp: &str,
+        duration: Option<&str>,
+    ) -> Result<Scenario, ValidationErrors> {
         let overrides = Overrides {
             duration: duration.map(str::to_owned),
             ..Overrides::default()
         };
         let adjustments = Adjustments::new(overrides, Some(ramp.parse().unwrap()));
-        Scenario::parse_with("s", text, adjustments).map_err(|errors| errors.to_string())
+        Scenario::parse_with("s", text, adjustments)
     }
 
     fn large_fleet() -> &'static str {
@@ -226,6 +231,7 @@ mod tests {
         assert!(
             with_ramp(large_fleet(), "12m", Some("10m"))
                 .unwrap_err()
+                .to_string()
                 .contains("--duration")
         );
     }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use record::Micros;
 
+use super::adaptation::StretchError;
 use super::validated::{DURATION, Scenario, report_option};
 use crate::expect::PeakLimit;
 use crate::expect::expectation::Expected;
@@ -58,20 +59,19 @@ impl RealPace {
     /// Stretches the scenario, or reports why that is impossible.
     pub(super) fn apply(self, scenario: &mut Scenario, reader: &mut Reader) {
         self.explain_times(scenario.overruns.iter_mut().map(|it| &mut it.error));
-        if let Err(message) = self.stretch(scenario) {
-            report_option(reader, REAL_PACE, message);
+        if let Err(error) = self.stretch(scenario) {
+            report_option(reader, REAL_PACE, error.to_string());
         }
     }
 
-    fn stretch(self, scenario: &mut Scenario) -> Result<(), String> {
+    fn stretch(self, scenario: &mut Scenario) -> Result<(), StretchError> {
         let mut expectations = scenario.expect.iter();
         if self.is_mixed
             && let Some(counting) = expectations.find(|it| counts_requests(&it.expected))
         {
-            return Err(format!(
-                "cannot keep the number of requests, on which \"{}\" depends; give all populations the same `tempo` of at most 1",
-                counting.text()
-            ));
+            return Err(StretchError::MixedTempos {
+                expectation: counting.text(),
+            });
         }
         scenario.stretch_from(self.tempo)?;
         for population in &mut scenario.populations {
@@ -112,16 +112,20 @@ impl Scenario {
 mod tests {
     use super::*;
     use crate::Overrides;
+    use crate::ValidationErrors;
     use crate::internal::{Adjustments, shipped};
 
-    fn parse(text: &str, duration: Option<&str>, ramp: Option<&str>) -> Result<Scenario, String> {
+    fn parse(
+        text: &str,
+        duration: Option<&str>,
+        ramp: Option<&str>,
+    ) -> Result<Scenario, ValidationErrors> {
         let overrides = Overrides {
             duration: duration.map(str::to_owned),
             ..Overrides::default()
         };
         let adjustments = Adjustments::new(overrides, ramp.map(|it| it.parse().unwrap()));
         Scenario::parse_with("s", text, adjustments.with_real_pace(true))
-            .map_err(|errors| errors.to_string())
     }
 
     fn text_of(name: &str) -> &'static str {
@@ -162,16 +166,23 @@ mod tests {
 
     #[test]
     fn duration_must_cover_the_stretched_times() {
-        let error = parse(text_of("steady"), Some("3m"), None).unwrap_err();
+        let error = parse(text_of("steady"), Some("3m"), None)
+            .unwrap_err()
+            .to_string();
         assert!(error.contains("--real-pace"), "{error}");
-        let error = parse(text_of("check-in-fleet"), Some("2m"), None).unwrap_err();
+        let error = parse(text_of("check-in-fleet"), Some("2m"), None)
+            .unwrap_err()
+            .to_string();
         assert!(error.contains("--real-pace"), "{error}");
-        let error = parse(text_of("steady"), Some("soon"), None).unwrap_err();
+        let error = parse(text_of("steady"), Some("soon"), None)
+            .unwrap_err()
+            .to_string();
         assert!(!error.contains("--real-pace"), "{error}");
         let long = text_of("check-in-fleet").replace("\"90s\"", "\"30d\"");
         assert!(
             parse(&long, None, None)
                 .unwrap_err()
+                .to_string()
                 .contains("longer than")
         );
     }
@@ -193,7 +204,7 @@ mod tests {
             assert_eq!(scenario.duration.as_secs(), seconds);
             assert!(scenario.populations.iter().all(|it| it.tempo == 1.0));
             let text = with_tempos(tempos, "count = { outcome = 'ok', at_most = 40 }");
-            let error = parse(&text, None, None).unwrap_err();
+            let error = parse(&text, None, None).unwrap_err().to_string();
             assert!(error.contains("the same `tempo`"), "{error}");
         }
     }
