@@ -1,7 +1,9 @@
 //! Fault rules, in the format that scenario files, the control API and the command line share.
 //!
 //! - `catalog`: the kinds of fault.
+//! - `properties`: where each kind is injected, and what it affects.
 //! - `rule`: a rule, which selects the affected agents and the frequency.
+//! - `pattern` and `validation`: the name patterns of a rule, and the checks on its settings.
 //! - `active`: the active rules, and the decision whether one triggers.
 //! - [`profile`]: the rules with which a portal starts.
 //! - `lifetime`, `overlap` and `audit`: when a timeline's rules are active, and where that differs from what it suggests.
@@ -17,13 +19,18 @@ pub(crate) mod effects;
 pub(crate) mod lifetime;
 mod names;
 mod overlap;
+mod pattern;
 pub mod profile;
+mod properties;
 pub(crate) mod rule;
+mod validation;
 
 pub use self::active::{FaultContext, FaultId};
 pub(crate) use self::audit::Audit;
+pub use self::pattern::NamePatterns;
 pub use self::profile::Profile;
-pub use self::rule::{FaultSite, NamePatterns, RuleDuration, name};
+pub use self::properties::FaultSite;
+pub use self::rule::{RuleDuration, name};
 #[expect(clippy::disallowed_types, reason = "released path")]
 pub use crate::deprecated::fault::{Fault, FaultRule, Injection, When};
 pub use crate::deprecated::in_fault::*;

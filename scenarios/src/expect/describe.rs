@@ -346,8 +346,9 @@ impl Expected {
     pub(super) fn period_text(&self, evidence: &Evidence<'_>) -> String {
         match self {
             Expected::Recovery { after, within, .. } => {
-                let (after, until) = (Micros::from(*after), Micros::from(*after + *within));
-                format!("{} to {}", after.format_elapsed(), until.format_elapsed())
+                let from = Micros::from(*after);
+                let until = Micros::from(*after + *within);
+                format!("{} to {}", from.format_elapsed(), until.format_elapsed())
             }
             _ if self.covers_partial_run() => {
                 let window = self.window(evidence.window);
@@ -365,7 +366,18 @@ impl Expected {
             | Expected::Updated { .. }
             | Expected::Results { .. }
             | Expected::DuplicateIdentities { .. } => "at the end".to_owned(),
-            _ => "whole run".to_owned(),
+            Expected::Latency { .. }
+            | Expected::Count { .. }
+            | Expected::CountPerAgent { .. }
+            | Expected::Share { .. }
+            | Expected::Throughput { .. }
+            | Expected::Convergence { .. }
+            | Expected::Staleness { .. }
+            | Expected::SyncDeficit { .. }
+            | Expected::Agents { .. }
+            | Expected::Retries { .. }
+            | Expected::Peak { .. }
+            | Expected::EachAgent(_) => "whole run".to_owned(),
         }
     }
 }

@@ -202,7 +202,19 @@ impl Expected {
             | Expected::Throughput {
                 outcomes: outcome, ..
             } => Some(outcome),
-            _ => None,
+            Expected::Enrolled { .. }
+            | Expected::Convergence { .. }
+            | Expected::Staleness { .. }
+            | Expected::SyncDeficit { .. }
+            | Expected::Operations { .. }
+            | Expected::Updated { .. }
+            | Expected::Results { .. }
+            | Expected::Recovery { .. }
+            | Expected::Agents { .. }
+            | Expected::Retries { .. }
+            | Expected::Peak { .. }
+            | Expected::DuplicateIdentities { .. }
+            | Expected::EachAgent(_) => None,
         }
     }
 

@@ -167,7 +167,20 @@ impl Expected {
                 Some(evidence.fleet.operations[Kind::from(kind)].total())
             }
             Expected::Results { .. } => Some(evidence.expected_results()),
-            _ => None,
+            Expected::Latency { .. }
+            | Expected::Count { .. }
+            | Expected::CountPerAgent { .. }
+            | Expected::Share { .. }
+            | Expected::Throughput { .. }
+            | Expected::Convergence { .. }
+            | Expected::Staleness { .. }
+            | Expected::SyncDeficit { .. }
+            | Expected::Recovery { .. }
+            | Expected::Agents { .. }
+            | Expected::Retries { .. }
+            | Expected::Peak { .. }
+            | Expected::DuplicateIdentities { .. }
+            | Expected::EachAgent(_) => None,
         }
     }
 
@@ -609,7 +622,20 @@ impl Expected {
                 from: Micros::ZERO,
                 ..window
             },
-            _ => window,
+            Expected::Latency { .. }
+            | Expected::Share { .. }
+            | Expected::Throughput { .. }
+            | Expected::Enrolled { .. }
+            | Expected::Convergence { .. }
+            | Expected::SyncDeficit { .. }
+            | Expected::Operations { .. }
+            | Expected::Updated { .. }
+            | Expected::Results { .. }
+            | Expected::Recovery { .. }
+            | Expected::Agents { .. }
+            | Expected::Retries { .. }
+            | Expected::Peak { .. }
+            | Expected::DuplicateIdentities { .. } => window,
         })
     }
 

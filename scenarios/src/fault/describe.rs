@@ -11,7 +11,8 @@ use super::catalog::{
     Bit, Clock, Cut, Disk, Document, Fetch, K3s, Manifest, Operation, Problem, ResponsePart,
     RetryAfter, Snapshot, Task, TaskPhase, Tls,
 };
-use super::rule::{FaultRule, Pattern};
+use super::pattern::Pattern;
+use super::rule::FaultRule;
 use super::{FaultSite, NamePatterns};
 use crate::node::Cost;
 use crate::validation::sanitize;

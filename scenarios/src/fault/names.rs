@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use record::result::Protocol;
 
 use super::NamePatterns;
-use super::rule::{FaultRule, Pattern};
+use super::pattern::Pattern;
+use super::rule::FaultRule;
 use crate::population::Population;
 use crate::validation::sanitize;
 

@@ -7,14 +7,16 @@ use std::time::Duration;
 use protocol::endpoint::Endpoint;
 use protocol::id::AgentId;
 use protocol::pbx::operation::Step;
-use protocol::problem::ProblemCode;
 use record::result::Protocol;
 use serde_json::Value;
 use toml::de::DeValue;
 
-use super::catalog::{Bit, Cut, Document, Fault, Http, Json};
-use crate::form::leaf::{ByName, Count, Name, Positive, Span, as_json, duration_text};
-use crate::form::{FromToml, Keyed as _, Located, Node, Reader, syntax, table};
+use super::catalog::Fault;
+use super::pattern::{NamePatterns, Pattern};
+use super::properties::FaultSite;
+use super::validation::check;
+use crate::form::leaf::{ByName, Count, Name, Positive, Span, as_json};
+use crate::form::{FromToml, Node, Reader, syntax, table};
 use crate::node::Cost;
 use crate::population::{Population, protocol_of};
 use crate::share::Share;
@@ -84,362 +86,8 @@ table! {
     }
 }
 
-/// The place at which a fault is injected. It determines which keys of `when` apply.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum FaultSite {
-    /// A new connection to the portal, before the agent is known.
-    Connection,
-    /// A request at the portal, and its response.
-    Request,
-    /// A request as it leaves its node.
-    Departure,
-    /// A task of a node.
-    Task,
-    /// A binary or image that a node downloads.
-    Fetch,
-    /// A file that a node writes.
-    File,
-    /// A node's boot.
-    Start,
-    /// The Kubernetes API of a cluster, while the rule is active.
-    Api,
-    /// The workloads on a node, while the rule is active.
-    Pods,
-    /// A node's clock, while the rule is active.
-    NodeClock,
-}
-
-impl FaultSite {
-    /// Whether the fault is injected at a node, which a portal cannot do.
-    pub fn is_at_node(self) -> bool {
-        !matches!(self, Self::Connection | Self::Request)
-    }
-
-    /// Whether the fault is a continuous state instead of a series of countable events.
-    pub(super) fn is_continuous(self) -> bool {
-        matches!(self, Self::Api | Self::Pods | Self::NodeClock)
-    }
-}
-
-impl Fault {
-    /// Where the fault is injected.
-    pub fn site(&self) -> FaultSite {
-        match self {
-            Self::Refuse | Self::Tls(_) => FaultSite::Connection,
-            Self::Partition => FaultSite::Departure,
-            Self::Task(_) | Self::Crash(_) | Self::K3s(_) => FaultSite::Task,
-            Self::Fetch(_) => FaultSite::Fetch,
-            Self::Disk(_) => FaultSite::File,
-            Self::BootDelay(_) => FaultSite::Start,
-            Self::ApiDown => FaultSite::Api,
-            Self::Unhealthy => FaultSite::Pods,
-            Self::NodeClock(_) => FaultSite::NodeClock,
-            Self::Revoke
-            | Self::Pause
-            | Self::Delay(_)
-            | Self::Reset(_)
-            | Self::Close(_)
-            | Self::Hang(_)
-            | Self::Slow(_)
-            | Self::FlipBit(_)
-            | Self::Framing(_)
-            | Self::Http(_)
-            | Self::Problem(_)
-            | Self::Page(_)
-            | Self::Redirect(_)
-            | Self::ContentType(_)
-            | Self::Json(_)
-            | Self::Clock(_)
-            | Self::DateOffsetMs(_)
-            | Self::Document(_)
-            | Self::Operation(_)
-            | Self::Manifest(_)
-            | Self::Snapshot(_) => FaultSite::Request,
-        }
-    }
-
-    /// The point at which the response is cut off, if this fault does so.
-    pub fn cut(&self) -> Option<Cut> {
-        match self {
-            Self::Reset(cut) | Self::Close(cut) | Self::Hang(cut) => Some(*cut),
-            _ => None,
-        }
-    }
-
-    /// Resolves an `anywhere` position using `draw`, which is in `[0, 1)`. `None` if the fault has
-    /// no random position.
-    pub(super) fn with_random_position(&self, draw: f64) -> Option<Self> {
-        let share = Share::new(draw)?;
-        match self {
-            Self::Reset(Cut::Anywhere) => Some(Self::Reset(Cut::Part(share))),
-            Self::Close(Cut::Anywhere) => Some(Self::Close(Cut::Part(share))),
-            Self::Hang(Cut::Anywhere) => Some(Self::Hang(Cut::Part(share))),
-            Self::FlipBit(Bit::Anywhere) => Some(Self::FlipBit(Bit::Behind(share))),
-            _ => None,
-        }
-    }
-
-    /// Whether this fault makes `other` unobservable when both affect the same request.
-    pub(super) fn masks(&self, other: &Self) -> bool {
-        let replaces_response =
-            matches!(other, Self::Problem(_) | Self::Page(_) | Self::Redirect(_));
-        let alters_content = matches!(
-            other,
-            Self::Document(_) | Self::Operation(_) | Self::Manifest(_) | Self::Snapshot(_)
-        );
-        let alters_encoding = matches!(
-            other,
-            Self::ContentType(_) | Self::Json(_) | Self::DateOffsetMs(_)
-        );
-        match (self, self.cut()) {
-            // No response is sent, but faults that act before the response still take effect.
-            (_, Some(Cut::Before | Cut::After)) => !matches!(
-                other,
-                Self::Revoke | Self::Pause | Self::Delay(_) | Self::Clock(_)
-            ),
-            (Self::Problem(problem), _) => {
-                replaces_response
-                    || alters_content
-                    || (problem.empty && matches!(other, Self::Json(_)))
-            }
-            (Self::Page(_) | Self::Redirect(_), _) => {
-                replaces_response || alters_content || alters_encoding
-            }
-            (Self::Snapshot(_), _) => matches!(other, Self::Snapshot(_)),
-            (Self::Manifest(_), _) => matches!(other, Self::Manifest(_)),
-            (Self::ContentType(_), _) => matches!(other, Self::ContentType(_)),
-            (Self::Json(Json::Empty), _) => matches!(other, Self::Json(_)),
-            // The second would undo or overwrite the first.
-            (Self::Document(first), _) => matches!(
-                (first, other),
-                (Document::Stale, Self::Document(Document::Ahead))
-                    | (Document::Ahead, Self::Document(Document::Stale))
-                    | (Document::ClearSecret, Self::Document(Document::OtherKey))
-                    | (Document::OtherKey, Self::Document(Document::ClearSecret))
-            ),
-            (Self::Http(Http::NoDate), _) => matches!(other, Self::DateOffsetMs(_)),
-            (Self::Framing(_), _) => matches!(other, Self::Framing(_) | Self::Http(Http::Chunked)),
-            _ => false,
-        }
-    }
-
-    /// The reason why the fault's parameters have no effect, if so.
-    fn no_effect_reason(&self) -> Option<&'static str> {
-        let is_zero = match self {
-            Self::Delay(cost) | Self::BootDelay(cost) => *cost == Cost::Fixed(Duration::ZERO),
-            Self::Clock(clock) | Self::NodeClock(clock) => {
-                (clock.offset_ms, clock.drift_ppm) == (0, 0)
-            }
-            Self::DateOffsetMs(offset_ms) => *offset_ms == 0,
-            _ => false,
-        };
-        if is_zero {
-            return Some("all values are zero, so it has no effect");
-        }
-        match self {
-            Self::Problem(problem)
-                if problem.release.is_some() && problem.code != ProblemCode::ProtocolTooOld =>
-            {
-                Some("`release` applies only to `protocol_too_old`")
-            }
-            Self::Problem(problem)
-                if problem.portal_time_offset_ms != 0 && problem.code != ProblemCode::ClockSkew =>
-            {
-                Some("`portal_time_offset_ms` applies only to `clock_skew`")
-            }
-            _ => None,
-        }
-    }
-
-    /// The fault's key in a scenario file, such as `reset`.
-    pub fn name(&self) -> &'static str {
-        self.key()
-    }
-
-    /// Whether the fault can affect requests to `endpoint`. `None` is a request that matches no
-    /// endpoint.
-    pub(crate) fn applies_to(&self, endpoint: Option<Endpoint>) -> bool {
-        match self {
-            Self::Document(_) | Self::Operation(_) => endpoint == Some(Endpoint::Sync),
-            Self::Manifest(_) => endpoint == Some(Endpoint::Manifest),
-            Self::Snapshot(_) => endpoint == Some(Endpoint::CheckIn),
-            // An agent that is enrolling has no identity to revoke.
-            Self::Revoke => !matches!(endpoint, None | Some(Endpoint::Enroll | Endpoint::CheckIn)),
-            // Only these responses contain the portal's time.
-            Self::Json(Json::Milliseconds) => {
-                matches!(endpoint, Some(Endpoint::Enroll | Endpoint::Sync))
-            }
-            _ => true,
-        }
-    }
-
-    /// Whether injections are counted. Connections to a closed port cannot be.
-    pub fn is_counted(&self) -> bool {
-        *self != Self::Refuse
-    }
-
-    /// The reason why a rule with this fault cannot use `selector`, if so.
-    fn unsupported_reason(&self, selector: Selector) -> Option<&'static str> {
-        const UNKNOWN: &str = "the agent and endpoint are unknown when a connection opens";
-        const NODE: &str = "node faults select by node name";
-        const STATE: &str = "it applies continuously while the rule is active";
-        let site = self.site();
-        match (site, selector) {
-            // A closed port affects all clients.
-            (FaultSite::Connection, Selector::Probability) => {
-                (*self == Self::Refuse).then_some(UNKNOWN)
-            }
-            (FaultSite::Connection, _) => Some(UNKNOWN),
-            (FaultSite::Request | FaultSite::Departure, Selector::Step) => {
-                Some("requests have no step")
-            }
-            (FaultSite::Request, _) => None,
-            (_, Selector::Agent | Selector::Version) => Some(NODE),
-            (FaultSite::Api, Selector::Node) => Some("a cluster's servers share one API"),
-            (FaultSite::Departure, _) | (FaultSite::Task, Selector::Step) => None,
-            (_, Selector::Endpoint) => Some("it does not affect requests"),
-            (_, Selector::Step) => Some("it does not affect steps"),
-            (_, Selector::Sequence | Selector::Probability) => {
-                site.is_continuous().then_some(STATE)
-            }
-            (_, Selector::Node | Selector::Cluster) => None,
-        }
-    }
-}
-
-/// The property by which a key of `when` selects.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Selector {
-    Agent,
-    Version,
-    /// Node names.
-    Node,
-    /// Cluster IDs, or a share of the fleet.
-    Cluster,
-    Endpoint,
-    Step,
-    /// The sequence number of a request or another event.
-    Sequence,
-    /// A random draw for each event.
-    Probability,
-}
-
-/// Reports settings that do not apply to the rule's fault or would keep it from ever triggering.
-fn check(rule: &FaultRule, node: &Node<'_>, reader: &mut Reader) -> Option<()> {
-    let When {
-        endpoint,
-        step,
-        agent,
-        agent_version,
-        node: node_patterns,
-        cluster,
-        label,
-        share,
-        from,
-        to,
-        every,
-        probability,
-        after: _,
-        // Checked with the scenario, in `timeline::inject`.
-        population: _,
-    } = &rule.when;
-    let keys = [
-        ("agent", Selector::Agent, agent.is_some()),
-        ("agent_version", Selector::Version, agent_version.is_some()),
-        ("node", Selector::Node, node_patterns.is_some()),
-        ("cluster", Selector::Cluster, cluster.is_some()),
-        ("label", Selector::Node, label.is_some()),
-        ("share", Selector::Cluster, share.is_some()),
-        ("endpoint", Selector::Endpoint, endpoint.is_some()),
-        ("step", Selector::Step, step.is_some()),
-        ("from", Selector::Sequence, from.is_some()),
-        ("to", Selector::Sequence, to.is_some()),
-        ("every", Selector::Sequence, every.is_some()),
-        ("probability", Selector::Probability, probability.is_some()),
-    ];
-    let name = rule.fault.name();
-    let mut is_valid = true;
-    for (key, selector, _) in keys.into_iter().filter(|(_, _, is_set)| *is_set) {
-        if let Some(reason) = rule.fault.unsupported_reason(selector) {
-            let message = format!("`when.{key}` does not apply to `{name}`: {reason}");
-            let suggestion = (rule.fault == Fault::Refuse).then(|| {
-                let reset = reader.notation.show("fault = { reset = \"before\" }");
-                Suggestion::Write(format!("{reset} to cut only some requests"))
-            });
-            reader.report(node, message, suggestion);
-            is_valid = false;
-        }
-    }
-    if let Some(reason) = rule.fault.no_effect_reason() {
-        reader.report(node, format!("`{name}`: {reason}"), None);
-        is_valid = false;
-    }
-    for (key, share) in [("share", share), ("probability", probability)] {
-        if share.is_some_and(|share| share.get() == 0.0) {
-            let message = format!("`when.{key}` is 0: it would never trigger");
-            reader.report(node, message, None);
-            is_valid = false;
-        }
-    }
-    if rule.times.is_some() && rule.fault.site().is_continuous() {
-        let message =
-            format!("`times` does not apply to `{name}`, which is continuous; use `lasts`");
-        reader.report(node, message, None);
-        is_valid = false;
-    }
-    if rule.times.is_some() && rule.fault == Fault::Refuse {
-        let message = "`times` does not apply to `refuse`; use `lasts`";
-        reader.report(node, message, None);
-        is_valid = false;
-    }
-    if let RuleDuration::For(lasts) = rule.lasts
-        && rule.when.after >= lasts
-    {
-        let after = duration_text(rule.when.after);
-        let lasts = duration_text(lasts);
-        let message = format!(
-            "`when.after` is {after}, but the rule expires after {lasts}: it would never trigger"
-        );
-        let fix = format!("a longer `lasts`, or `lasts = \"{UNTIL_CLEARED}\"`");
-        reader.report(node, message, Some(Suggestion::Write(fix)));
-        is_valid = false;
-    }
-    if let Some(endpoint) = endpoint
-        && !rule.fault.applies_to(Some(*endpoint))
-    {
-        let message = format!("`{name}` does nothing to requests to {}", endpoint.label());
-        reader.report(node, message, None);
-        is_valid = false;
-    }
-    let has_no_id = matches!(endpoint, Some(Endpoint::Enroll | Endpoint::CheckIn))
-        || matches!(rule.fault, Fault::Snapshot(_));
-    if agent.is_some() && has_no_id {
-        let message = "`when.agent` cannot match enrollments or check-ins, which carry no agent ID; use `when.node`";
-        reader.report(node, message, None);
-        is_valid = false;
-    }
-    if agent_version.is_some() && rule.protocol() == Some(Protocol::CheckIn) {
-        reader.report(
-            node,
-            "`when.agent_version` cannot match check-ins, which carry no version",
-            None,
-        );
-        is_valid = false;
-    }
-    if label.is_some() && node_patterns.is_some() {
-        let message = "`when` names nodes twice, by `node` and by `label`";
-        reader.report(node, message, None);
-        is_valid = false;
-    }
-    if let (Some(from), Some(to)) = (from, to)
-        && from > to
-    {
-        let message = format!("`when` selects requests {from} to {to}, an empty range");
-        reader.report(node, message, None);
-        is_valid = false;
-    }
-    is_valid.then_some(())
-}
+/// A rule that is less likely than this to never trigger is treated as certain to trigger.
+const NEGLIGIBLE_PROBABILITY: f64 = 0.001;
 
 /// The default for `lasts`, so that a forgotten rule eventually expires.
 pub(super) const DEFAULT_DURATION: Duration = Duration::from_secs(600);
@@ -472,94 +120,6 @@ impl FromToml for RuleDuration {
 
     fn schema() -> Value {
         serde_json::json!({ "oneOf": [{ "const": UNTIL_CLEARED }, Positive::schema()] })
-    }
-}
-
-/// One or more name patterns.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct NamePatterns(pub(super) Vec<Pattern>);
-
-impl NamePatterns {
-    /// Whether any pattern matches `name`.
-    pub fn matches(&self, name: &str) -> bool {
-        self.0.iter().any(|pattern| pattern.matches(name))
-    }
-
-    /// The number of names, if no pattern has a wildcard.
-    pub(super) fn count(&self) -> Option<u64> {
-        let is_exact = |pattern: &Pattern| matches!(pattern, Pattern::Exact(_));
-        self.0.iter().all(is_exact).then_some(self.0.len() as u64)
-    }
-}
-
-impl FromToml for NamePatterns {
-    fn read(node: &Node<'_>, reader: &mut Reader) -> Option<Self> {
-        let DeValue::Array(_) = node.value else {
-            return Pattern::read(node, reader).map(|pattern| Self(vec![pattern]));
-        };
-        let patterns = Vec::<Located<Pattern>>::read(node, reader)?;
-        if patterns.is_empty() {
-            reader.report(node, "is empty: the rule would never trigger", None);
-            return None;
-        }
-        Some(Self(patterns.into_iter().map(|at| at.value).collect()))
-    }
-
-    fn schema() -> Value {
-        serde_json::json!({ "oneOf": [Pattern::schema(), Vec::<Located<Pattern>>::schema()] })
-    }
-}
-
-/// An exact name or a prefix.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Pattern {
-    Exact(String),
-    /// A prefix followed by anything (`*`).
-    Prefix(String),
-    /// A prefix followed by a number (`#`).
-    Numbered(String),
-}
-
-impl Pattern {
-    pub(super) fn text(&self) -> String {
-        match self {
-            Self::Exact(name) => name.clone(),
-            Self::Prefix(prefix) => format!("{prefix}*"),
-            Self::Numbered(prefix) => format!("{prefix}#"),
-        }
-    }
-
-    pub(super) fn matches(&self, name: &str) -> bool {
-        match self {
-            Self::Exact(exact) => name == exact,
-            Self::Prefix(prefix) => name.starts_with(prefix),
-            Self::Numbered(prefix) => name.strip_prefix(prefix.as_str()).is_some_and(|number| {
-                !number.is_empty() && number.bytes().all(|byte| byte.is_ascii_digit())
-            }),
-        }
-    }
-}
-
-impl FromToml for Pattern {
-    fn read(node: &Node<'_>, reader: &mut Reader) -> Option<Self> {
-        let text = String::read(node, reader)?;
-        let (prefix, pattern) = match (text.strip_suffix('*'), text.strip_suffix('#')) {
-            (Some(prefix), _) => (prefix, Self::Prefix(prefix.to_owned())),
-            (None, Some(prefix)) => (prefix, Self::Numbered(prefix.to_owned())),
-            (None, None) => (text.as_str(), Self::Exact(text.clone())),
-        };
-        if prefix.contains(['*', '#']) || text.is_empty() {
-            let text = sanitize(&text);
-            let message =
-                format!("`{text}` is not a valid name: * or # is allowed only at the end");
-            reader.report(node, message, None);
-            return None;
-        }
-        Some(pattern)
-    }
-
-    fn schema() -> Value {
-        serde_json::json!({ "type": "string", "pattern": r"^([^*#]+[*#]?|[*#])$" })
     }
 }
 
@@ -600,7 +160,7 @@ impl FaultRule {
         let agents = named.map_or(agents, |named| named.min(agents));
         let fraction = |share: &Option<Share>| share.map_or(1.0, Share::get);
         let miss_probability = 1.0 - fraction(share) * fraction(probability);
-        miss_probability.powf(agents as f64) > 0.001
+        miss_probability.powf(agents as f64) > NEGLIGIBLE_PROBABILITY
     }
 
     /// The protocol of the agents that the rule can affect, or `None` if it can affect both.
@@ -622,10 +182,11 @@ impl FaultRule {
 
     /// The endpoint of all requests that the rule can affect, if they have only one.
     pub(crate) fn only_endpoint(&self) -> Option<Endpoint> {
-        let affected = Endpoint::ALL
+        let affected: Vec<_> = Endpoint::ALL
             .iter()
-            .filter(|endpoint| self.fault.applies_to(Some(**endpoint)));
-        let by_fault = match affected.into_iter().collect::<Vec<_>>()[..] {
+            .filter(|endpoint| self.fault.applies_to(Some(**endpoint)))
+            .collect();
+        let by_fault = match affected[..] {
             [only] => Some(*only),
             _ => None,
         };
