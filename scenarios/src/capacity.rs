@@ -48,10 +48,13 @@ impl Scenario {
     /// The outage of a search. The scenario's first `recovery` expectation sets its limits; by default all agents must recover
     /// within `within`.
     pub fn outage(&self, lasts: Duration, within: Duration) -> Outage {
-        let configured = self.expect.iter().find_map(|it| match it.expected {
-            Expected::Recovery { share, within, .. } => Some((share, within)),
-            _ => None,
-        });
+        let configured = self
+            .expect
+            .iter()
+            .find_map(|expectation| match expectation.expected {
+                Expected::Recovery { share, within, .. } => Some((share, within)),
+                _ => None,
+            });
         let (share, within) = configured.unwrap_or((Share::ALL, within));
         Outage {
             lasts,
@@ -73,15 +76,19 @@ impl Scenario {
         if !std::mem::take(&mut self.timeline).is_empty() {
             ignored.push("ignored in a capacity search: the timeline".to_owned());
         }
-        self.expect.retain(|it| {
-            let is_built_in = match it.expected {
+        self.expect.retain(|expectation| {
+            let is_built_in = match expectation.expected {
                 Expected::Enrolled { .. } | Expected::DuplicateIdentities { .. } => true,
                 Expected::Recovery { .. } => has_outage,
                 _ => false,
             };
-            let applies = applies_to_any_size(&it.expected, has_outage) && !it.needs_cohort();
+            let applies = applies_to_any_size(&expectation.expected, has_outage)
+                && !expectation.needs_cohort();
             if !applies && !is_built_in {
-                ignored.push(format!("ignored in a capacity search: {}", it.text()));
+                ignored.push(format!(
+                    "ignored in a capacity search: {}",
+                    expectation.text()
+                ));
             }
             applies
         });
@@ -102,20 +109,25 @@ impl Scenario {
 
     /// Like [`Search::next`], and approaches the scenario's latency limits from below.
     pub fn next_size(&self, search: &Search, steps: &[Measurement]) -> Option<(u64, Purpose)> {
-        let limits = self.expect.iter().filter_map(|it| match it.expected {
-            Expected::Latency {
-                of: Time::Response | Time::Service,
-                outcome,
-                percentile,
-                at_most,
-                ..
-            } if outcome.is_none_or(|it| it.is_success()) => Some(LatencyLimit {
-                percentile,
-                at_most: at_most.into(),
-            }),
-            _ => None,
-        });
-        search.next_within(steps, &limits.into_iter().collect::<Vec<_>>())
+        let limits = self
+            .expect
+            .iter()
+            .filter_map(|expectation| match expectation.expected {
+                Expected::Latency {
+                    of: Time::Response | Time::Service,
+                    outcome,
+                    percentile,
+                    at_most,
+                    ..
+                } if outcome.is_none_or(|expectation| expectation.is_success()) => {
+                    Some(LatencyLimit {
+                        percentile,
+                        at_most: at_most.into(),
+                    })
+                }
+                _ => None,
+            });
+        search.next_within(steps, &limits.collect::<Vec<_>>())
     }
 
     /// Evaluates one fleet size. `evidence.agents` is the number of running agents.
@@ -277,7 +289,7 @@ impl Scenario {
         if let Some(clause) = cause.as_ref().and_then(|it| it.clause.as_ref()) {
             summary.push_str(&format!("; {clause}"));
         }
-        details.findings = cause.map(|it| it.finding).into_iter().collect::<Vec<_>>();
+        details.findings = cause.map_or_else(Vec::new, |cause| vec![cause.finding]);
         if let Some(reason) = &result.stopped {
             summary.push_str(&format!("; stopped early: {reason}"));
         }

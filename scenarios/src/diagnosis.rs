@@ -184,10 +184,10 @@ pub(crate) fn slowdown(details: &Details) -> Option<String> {
         .findings
         .iter()
         .any(|it| it.kind == FindingKind::Drift);
-    let stayed_slow = details.incidents.iter().any(|it| {
-        (it.kind, it.origin, it.recovery)
+    let stayed_slow = details.incidents.iter().any(|incident| {
+        (incident.kind, incident.origin, incident.recovery)
             == (FindingKind::Slow, Origin::Target, Recovery::NotRecovered)
-            && 2 * it.slow > it.sent
+            && 2 * incident.slow > incident.sent
     });
     if has_drift {
         return Some("the portal slowed down".to_owned());

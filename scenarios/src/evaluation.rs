@@ -383,8 +383,7 @@ impl Scenario {
     /// Writes each fault rule's injection count into its timeline step.
     fn count_injections(&self, result: &mut RunResult, audit: &Audit) {
         let with_refusals = self.periods_with_refusals(result);
-        let at_portal = result.portal.as_ref().map(|portal| &portal.struck);
-        let at_portal = at_portal.cloned();
+        let at_portal = result.portal.as_ref().map(|portal| portal.struck.clone());
         let at_nodes = &result.fleet.struck;
         for (entry, step) in self.timeline.iter().zip(&mut result.timeline) {
             if let (Action::Inject(injection), StepStatus::Done(execution)) =
@@ -491,12 +490,15 @@ impl Scenario {
         });
         let messages = ineffective.map(|(entry, step, is_cancelled)| match &step.became {
             _ if is_cancelled => format!(
-                "the run ended before a timeline step had finished: {}; move it earlier, or run longer",
+                "the run ended before a timeline step had finished: {}; \
+                 move it earlier, or run longer",
                 step.what
             ),
             StepStatus::Done(execution) if execution.refused > 0 => {
                 let remedy = match entry.action {
-                    Action::Crash { .. } | Action::Revoke { .. } if result.run.portal.is_none() => "; move it later",
+                    Action::Crash { .. } | Action::Revoke { .. } if result.run.portal.is_none() => {
+                        "; move it later"
+                    }
                     _ => "",
                 };
                 format!("timeline: {}: {execution}{remedy}", step.what)
@@ -511,7 +513,10 @@ impl Scenario {
                 };
                 format!("a fault never triggered: {}{reason}", step.what)
             }
-            _ => format!("a timeline step was never reached: {}; relax its `once`, or run longer", step.what),
+            _ => format!(
+                "a timeline step was never reached: {}; relax its `once`, or run longer",
+                step.what
+            ),
         });
         messages.collect()
     }

@@ -90,8 +90,8 @@ impl Scenario {
                 }
                 Expected::Convergence { within, .. } => {
                     let worst = fleet.convergence.worst_document((*within).into());
-                    details.map(|it| {
-                        it.with_cause(
+                    details.map(|details| {
+                        details.with_cause(
                             worst.and_then(|(number, _)| self.document_name(number, result)),
                         )
                     })
@@ -113,7 +113,7 @@ impl Scenario {
         evaluations: &mut [Evaluation],
     ) {
         for (expectation, evaluation) in self.expect.iter().zip(evaluations) {
-            let is_meant = |it: &&StalledOperations| {
+            let is_selected = |it: &&StalledOperations| {
                 expectation
                     .population
                     .as_ref()
@@ -125,7 +125,7 @@ impl Scenario {
             };
             let causes: Vec<_> = stalled
                 .iter()
-                .filter(is_meant)
+                .filter(is_selected)
                 .take(2)
                 .map(ToString::to_string)
                 .collect();

@@ -219,10 +219,10 @@ impl<'a> Outcomes<'a> {
             used.iter()
                 .map(|it| format!("clusters may share `{}`: {}", it.name, it.reason)),
         );
-        notes.extend(unused.iter().map(|it| {
+        notes.extend(unused.iter().map(|secret| {
             format!(
                 "`{}` is declared as shared, but no agent received such a secret",
-                it.name
+                secret.name
             )
         }));
         self.failed.sort_by_key(|it| it.expected.is_some());

@@ -79,8 +79,8 @@ pub(crate) fn describe_failed_parts(effects: &NodeEffects) -> Vec<String> {
 
 fn failed_requests(result: &RunResult) -> Option<String> {
     let mut rows = requests::whole_run(result);
-    rows.retain(|it| {
-        it.errors >= FAILED_COUNT && it.errors as f64 >= FAILED_SHARE * it.requests as f64
+    rows.retain(|row| {
+        row.errors >= FAILED_COUNT && row.errors as f64 >= FAILED_SHARE * row.requests as f64
     });
     let count = |outcome: Outcome| -> u64 {
         rows.iter()
@@ -93,12 +93,12 @@ fn failed_requests(result: &RunResult) -> Option<String> {
         .max_by_key(|it| count(**it))?;
     let counts: Vec<_> = rows
         .iter()
-        .map(|it| {
+        .map(|row| {
             format!(
                 "{} of {} {}",
-                grouped(it.errors),
-                grouped(it.requests),
-                it.endpoint
+                grouped(row.errors),
+                grouped(row.requests),
+                row.endpoint
             )
         })
         .collect();

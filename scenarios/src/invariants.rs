@@ -207,8 +207,8 @@ impl Scenario {
         };
         let unavailable = self.expect.iter().filter(is_unavailable);
         unavailable
-            .map(|it| {
-                let expected = it.expected.text();
+            .map(|expectation| {
+                let expected = expectation.expected.text();
                 format!("only the embedded portal can show whether {expected}; remove this, or set `allow_empty = true`")
             })
             .collect()

@@ -242,9 +242,9 @@ impl Scenario {
 
     /// Whether an operation of this kind, or else of any, can be queued.
     fn may_queue(&self, kind: Option<&OperationKind>) -> bool {
-        let is_meant = |queued: &OperationKind| kind.is_none_or(|kind| kind == queued);
+        let is_selected = |queued: &OperationKind| kind.is_none_or(|kind| kind == queued);
         self.actions().any(
-            |action| matches!(action, Action::Operation(operation) if is_meant(&operation.kind)),
+            |action| matches!(action, Action::Operation(operation) if is_selected(&operation.kind)),
         ) || self.may_cause_operation(kind.is_none_or(|it| *it == OperationKind::AgentRotateKey))
     }
 

@@ -36,14 +36,16 @@ impl Scenario {
         let end = result.run.window.until;
         let steps = self.performed_steps(result);
         let profile = self.portal.profile.initial_rules(self.portal.chance);
-        let rules = lifetimes(&profile, &steps, end).into_iter().map(|it| {
-            let period = FaultPeriod {
-                name: it.rule().name.clone(),
-                window: it.window,
-                refuses: it.rule().fault == Fault::Refuse,
-            };
-            (it.added_at, period)
-        });
+        let rules = lifetimes(&profile, &steps, end)
+            .into_iter()
+            .map(|lifetime| {
+                let period = FaultPeriod {
+                    name: lifetime.rule().name.clone(),
+                    window: lifetime.window,
+                    refuses: lifetime.rule().fault == Fault::Refuse,
+                };
+                (lifetime.added_at, period)
+            });
         let instants = steps.iter().filter_map(|&(at, action)| {
             let is_disruptive = matches!(
                 action,

@@ -32,11 +32,11 @@ pub(super) fn summary(capacity: &Capacity, history: &History<'_>) -> String {
     // Without a baseline, nothing shows whether the paused agents caused this failure.
     let doubt = bound
         .filter(|it| history.baseline().is_none() && it.agents < it.enrolled)
-        .map(|it| {
+        .map(|step| {
             format!(
                 " while {} are enrolled ({reason}); to learn whether enrolled agents matter, search again on an empty database with a \
                  smaller --start",
-                grouped(it.enrolled)
+                grouped(step.enrolled)
             )
         });
     let Some(count) = capacity.agents else {

@@ -169,7 +169,7 @@ impl<'a> History<'a> {
         let larger = self
             .ascent()
             .filter(|step| step.agents > baseline.agents && 2 * step.agents >= self.enrolled);
-        let larger: Vec<_> = larger.into_iter().collect();
+        let larger: Vec<_> = larger.collect();
         let showing = larger.iter().filter(|it| shows_its_part(it)).count();
         after.exceeds(before, SLIGHTLY_SLOWER) && showing > 0 && 4 * showing >= 3 * larger.len()
     }

@@ -175,10 +175,7 @@ impl Scenario {
                 .iter()
                 .map(|it| (it.at, it.action.capability()));
             let names = scenario.populations.iter().map(|it| it.name.clone());
-            (
-                steps.into_iter().collect::<Vec<_>>(),
-                names.into_iter().collect::<Vec<_>>(),
-            )
+            (steps.collect::<Vec<_>>(), names.collect::<Vec<_>>())
         };
         if layout(&written) != layout(&successor) {
             let message = "its steps or populations were changed after parsing, and `Action` cannot express the `population` of \

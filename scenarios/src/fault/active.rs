@@ -420,16 +420,18 @@ impl ActiveRule {
         } = &*self.rule;
         let seed = self.seed;
         let draw = |purpose, number| draw(seed, purpose, target_key, number);
-        if when
+        let is_outside_share = when
             .share
-            .is_some_and(|share| draw(DrawPurpose::Share, 0) >= share.get())
-        {
+            .is_some_and(|share| draw(DrawPurpose::Share, 0) >= share.get());
+        if is_outside_share {
             return None;
         }
         counters.requests += 1;
-        let number = match fault.site().is_continuous() {
-            true => 0, // a continuous fault gives the same result on every check
-            false => counters.requests,
+        // A continuous fault must give the same result on every check.
+        let number = if fault.site().is_continuous() {
+            0
+        } else {
+            counters.requests
         };
         let is_selected = when.from.is_none_or(|from| number >= from)
             && when.to.is_none_or(|to| number <= to)

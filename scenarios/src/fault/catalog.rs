@@ -362,7 +362,8 @@ impl FromToml for RetryAfter {
 
     fn schema() -> Value {
         let date = |form: &DateForm| {
-            let help = "The next multiple of this duration after the rule became active; the same date for all agents.";
+            let help = "The next multiple of this duration after the rule became active; \
+                        the same date for all agents.";
             let field = (form.word(), Span::schema(), help, true);
             crate::form::table_schema(help, vec![field])
         };

@@ -181,11 +181,14 @@ fn status_and_code(problem: &Problem) -> String {
 fn problem(problem: &Problem) -> String {
     let details = [
         problem.release.as_ref().map(|it| format!("release {it}")),
-        problem.retry_after.as_ref().map(|it| match it {
-            RetryAfter::Lines(lines) if lines.is_empty() => "no Retry-After".to_owned(),
-            RetryAfter::Lines(lines) => format!("Retry-After {}", list(lines.clone())),
-            RetryAfter::Date(..) => "Retry-After as a date".to_owned(),
-        }),
+        problem
+            .retry_after
+            .as_ref()
+            .map(|retry_after| match retry_after {
+                RetryAfter::Lines(lines) if lines.is_empty() => "no Retry-After".to_owned(),
+                RetryAfter::Lines(lines) => format!("Retry-After {}", list(lines.clone())),
+                RetryAfter::Date(..) => "Retry-After as a date".to_owned(),
+            }),
         (problem.portal_time_offset_ms != 0).then(|| {
             format!(
                 "portal time {}",

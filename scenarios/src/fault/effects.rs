@@ -37,13 +37,15 @@ impl Effects {
     /// No fault exhausts the generator's resources or breaks name resolution.
     pub(crate) fn breaking_connections(others: &[Outcome]) -> Self {
         let mut effects = Self::failing(others);
-        effects.outcomes.extend(Outcome::ALL.iter().filter(|it| {
-            it.class() == Class::Transport
-                && !matches!(
-                    it,
-                    Outcome::ClientPorts | Outcome::ClientFiles | Outcome::Dns
-                )
-        }));
+        effects
+            .outcomes
+            .extend(Outcome::ALL.iter().filter(|outcome| {
+                outcome.class() == Class::Transport
+                    && !matches!(
+                        outcome,
+                        Outcome::ClientPorts | Outcome::ClientFiles | Outcome::Dns
+                    )
+            }));
         effects
     }
 

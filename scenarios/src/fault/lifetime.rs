@@ -116,8 +116,8 @@ pub(crate) fn lifetimes<'a>(
             }
             Action::Clear(None) => rules.end_where(at, Ending::Cleared, |_| true),
             Action::ResetPortal => {
-                rules.end_where(at, Ending::PortalReset, |it| {
-                    !it.is_from_profile && !it.rule().fault.site().is_at_node()
+                rules.end_where(at, Ending::PortalReset, |lifetime| {
+                    !lifetime.is_from_profile && !lifetime.rule().fault.site().is_at_node()
                 });
                 rules.restore(profile, at, end);
             }

@@ -22,10 +22,15 @@ impl FleetNames {
         let nodes = populations
             .iter()
             .map(|it| (format!("{}-", prefix(it)), it.count));
-        let clusters = populations.iter().map(|it| match it.protocol {
-            Protocol::Pbx => (format!("clu_{}-", prefix(it)), it.clusters()),
-            Protocol::CheckIn => ("site_".to_owned(), u64::MAX),
-        });
+        let clusters = populations
+            .iter()
+            .map(|population| match population.protocol {
+                Protocol::Pbx => (
+                    format!("clu_{}-", prefix(population)),
+                    population.clusters(),
+                ),
+                Protocol::CheckIn => ("site_".to_owned(), u64::MAX),
+            });
         Self {
             nodes: NumberedNames::new(nodes.collect()),
             clusters: NumberedNames::new(clusters.collect()),

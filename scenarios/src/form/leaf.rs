@@ -591,7 +591,7 @@ pub(crate) fn keywords_schema<K: Keyword>() -> Value {
 pub(crate) fn documented_keywords_schema<K: StringEnum>() -> Value {
     let keywords = K::NAMES.iter().zip(K::DESCRIPTIONS);
     let keywords = keywords.map(|(keyword, help)| json!({"const": keyword, "description": help}));
-    json!({"description": K::ABOUT, "oneOf": keywords.into_iter().collect::<Vec<_>>()})
+    json!({"description": K::ABOUT, "oneOf": keywords.collect::<Vec<_>>()})
 }
 
 pub(crate) fn labels<L: Label>() -> Vec<(&'static str, L)> {

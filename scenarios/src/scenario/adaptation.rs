@@ -88,14 +88,12 @@ impl Scenario {
                     _ => None,
                 }),
         );
-        named.extend(
-            self.expect
-                .iter_mut()
-                .filter_map(|it| match &mut it.expected {
-                    Expected::Updated { to, .. } => Some(to),
-                    _ => None,
-                }),
-        );
+        named.extend(self.expect.iter_mut().filter_map(
+            |expectation| match &mut expectation.expected {
+                Expected::Updated { to, .. } => Some(to),
+                _ => None,
+            },
+        ));
         if *version != first && named.iter().any(|it| *it == version) {
             return Err(format!(
                 "the agent has version {version}, to which the scenario updates from {first}; start an older build, and pass this one as --update {version}=FILE"

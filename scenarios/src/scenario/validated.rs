@@ -451,7 +451,7 @@ impl Scenario {
         self.expect
             .iter()
             .flat_map(Expectation::repetitions)
-            .filter_map(|it| match it.expected {
+            .filter_map(|expectation| match expectation.expected {
                 Expected::Recovery { after, .. } => Some(Micros::from(after)),
                 _ => None,
             })

@@ -33,13 +33,13 @@ impl Scenario {
     /// The working versions whose updates a required expectation counts among the processes.
     pub fn expected_updates(&self) -> BTreeSet<&AgentVersion> {
         let is_counted = |version: &&AgentVersion| {
-            self.expect.iter().any(|it| {
-                (matches!(&it.expected, Expected::Updated { to, .. } if to == *version)
-                    || it
+            self.expect.iter().any(|expectation| {
+                (matches!(&expectation.expected, Expected::Updated { to, .. } if to == *version)
+                    || expectation
                         .each_agent()
                         .is_some_and(|rule| rule.requires_version(version)))
-                    && !it.allow_empty
-                    && self.processes.are_in(it.population.as_ref())
+                    && !expectation.allow_empty
+                    && self.processes.are_in(expectation.population.as_ref())
             })
         };
         let working = self.releases().filter(|it| it.defect.is_none());
@@ -93,7 +93,7 @@ impl Scenario {
                     Some(_) => format!("`{kind}`"),
                     None => format!("whether `{kind}` did what the agent reported"),
                 });
-        let mut parts: BTreeSet<_> = operations.into_iter().collect();
+        let mut parts: BTreeSet<_> = operations.collect();
         if !self.processes.cut_off.is_empty() {
             parts.insert("the rollback of a binary that hangs or crashes".to_owned());
         }
@@ -109,8 +109,11 @@ impl Scenario {
     pub fn moves_clocks(&self) -> bool {
         self.process_rules()
             .any(|(_, it)| matches!(it.fault, Fault::NodeClock(_)))
-            || self.process_populations().any(|it| {
-                [it.node.clock_offset_ms, it.node.clock_drift_ppm] != [Spread::Fixed(0); 2]
+            || self.process_populations().any(|population| {
+                [
+                    population.node.clock_offset_ms,
+                    population.node.clock_drift_ppm,
+                ] != [Spread::Fixed(0); 2]
             })
     }
 

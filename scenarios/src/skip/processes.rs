@@ -90,8 +90,8 @@ pub struct Processes {
 impl Processes {
     /// Whether this population, or else the fleet, has processes.
     pub(super) fn are_in(&self, population: Option<&String>) -> bool {
-        population.map_or(!self.populations.is_empty(), |it| {
-            self.populations.contains(it)
+        population.map_or(!self.populations.is_empty(), |name| {
+            self.populations.contains(name)
         })
     }
 
@@ -150,8 +150,8 @@ impl Processes {
         let has_peers = operation
             .population
             .as_ref()
-            .map_or(!self.with_peers.is_empty(), |it| {
-                self.with_peers.contains(it)
+            .map_or(!self.with_peers.is_empty(), |name| {
+                self.with_peers.contains(name)
             });
         match &operation.kind {
             kind if kind.steps().is_empty() => None,

@@ -346,8 +346,9 @@ impl<'a> Schedule<'a> {
 
     /// Whether a fault has no duration of its own.
     fn is_open_ended(&self, index: usize) -> bool {
-        injection_of(&self.entries[index].value).is_some_and(|it| {
-            it.rule.lasts == RuleDuration::UntilCleared || it.written["lasts"].is_null()
+        injection_of(&self.entries[index].value).is_some_and(|injection| {
+            injection.rule.lasts == RuleDuration::UntilCleared
+                || injection.written["lasts"].is_null()
         })
     }
 

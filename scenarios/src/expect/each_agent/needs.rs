@@ -55,7 +55,7 @@ impl EachAgent {
 
     pub(crate) fn measures_operation(&self, queued: &OperationKind) -> bool {
         self.patterns()
-            .any(|it| match (&it.operation, it.endpoint) {
+            .any(|pattern| match (&pattern.operation, pattern.endpoint) {
                 (Some(operation), _) => operation.kind.as_ref().is_none_or(|kind| kind == queued),
                 (None, Some(Endpoint::Events)) => true,
                 (None, Some(Endpoint::RotateKey)) => *queued == OperationKind::AgentRotateKey,

@@ -244,7 +244,8 @@ impl TriggerForm {
                 Source::Named(name.0)
             }
             _ => {
-                let message = "has more than one trigger; keep either `step`, `fault` or the keys of a request";
+                let message = "has more than one trigger; keep either `step`, `fault` \
+                               or the keys of a request";
                 reader.report(node, message, None);
                 return None;
             }
@@ -597,10 +598,13 @@ impl EachAgentForm {
 
     /// Reports requests that no agent of the scenario can send.
     pub(crate) fn check_protocols(&self, populations: &PopulationIndex<'_>, reader: &mut Reader) {
-        let trigger = self.after.valid().and_then(|it| match &it.value.source {
-            Source::Request(pattern) => Some((pattern.protocol()?, it.location())),
-            _ => None,
-        });
+        let trigger = self
+            .after
+            .valid()
+            .and_then(|after| match &after.value.source {
+                Source::Request(pattern) => Some((pattern.protocol()?, after.location())),
+                _ => None,
+            });
         let reaction = self.then.valid().or(self.never.valid());
         let reaction = reaction.and_then(|it| Some((it.value.pattern.protocol()?, it.location())));
         if let (Some((first, _)), Some((second, location))) = (&trigger, &reaction)
