@@ -119,12 +119,10 @@ impl Scenario {
                     percentile,
                     at_most,
                     ..
-                } if outcome.is_none_or(|expectation| expectation.is_success()) => {
-                    Some(LatencyLimit {
-                        percentile,
-                        at_most: at_most.into(),
-                    })
-                }
+                } if outcome.is_none_or(|outcome| outcome.is_success()) => Some(LatencyLimit {
+                    percentile,
+                    at_most: at_most.into(),
+                }),
                 _ => None,
             });
         search.next_within(steps, &limits.collect::<Vec<_>>())

@@ -185,8 +185,9 @@ pub(crate) fn slowdown(details: &Details) -> Option<String> {
         .iter()
         .any(|it| it.kind == FindingKind::Drift);
     let stayed_slow = details.incidents.iter().any(|incident| {
-        (incident.kind, incident.origin, incident.recovery)
-            == (FindingKind::Slow, Origin::Target, Recovery::NotRecovered)
+        incident.kind == FindingKind::Slow
+            && incident.origin == Origin::Target
+            && incident.recovery == Recovery::NotRecovered
             && 2 * incident.slow > incident.sent
     });
     if has_drift {

@@ -113,13 +113,13 @@ impl Scenario {
         evaluations: &mut [Evaluation],
     ) {
         for (expectation, evaluation) in self.expect.iter().zip(evaluations) {
-            let is_selected = |it: &&StalledOperations| {
+            let is_selected = |operations: &&StalledOperations| {
                 expectation
                     .population
                     .as_ref()
-                    .is_none_or(|name| *name == it.population)
+                    .is_none_or(|name| *name == operations.population)
                     && match &expectation.expected {
-                        Expected::Operations { kind, .. } => kind.as_str() == it.kind,
+                        Expected::Operations { kind, .. } => kind.as_str() == operations.kind,
                         other => matches!(other, Expected::Results { .. }),
                     }
             };

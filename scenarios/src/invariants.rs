@@ -209,7 +209,10 @@ impl Scenario {
         unavailable
             .map(|expectation| {
                 let expected = expectation.expected.text();
-                format!("only the embedded portal can show whether {expected}; remove this, or set `allow_empty = true`")
+                format!(
+                    "only the embedded portal can show whether {expected}; \
+                    remove this, or set `allow_empty = true`"
+                )
             })
             .collect()
     }

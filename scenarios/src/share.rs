@@ -5,7 +5,15 @@ use std::fmt;
 /// A fraction from 0 to 1. The share of a `crash` or `revoke` step may be limited to one [population](Self::population), and that
 /// of an operation to one part of its selection.
 #[derive(Clone, Copy, PartialEq, PartialOrd)]
-pub struct Share(f64, Option<u32>, Option<Part>);
+pub struct Share {
+    fraction: f64,
+    /// An index into `Scenario::populations`.
+    population: Option<u32>,
+    part: Option<Part>,
+}
+
+/// Compensates for shares such as 0.1, which are inexact in binary.
+const ROUNDING_TOLERANCE: f64 = 1e-9;
 
 /// Every `count`th of the selected items, starting with number `index`.
 #[derive(Debug, Clone, Copy, PartialEq, PartialOrd)]
@@ -15,33 +23,44 @@ pub(crate) struct Part {
 }
 
 impl Share {
-    pub const NONE: Share = Share(0.0, None, None);
-    pub const ALL: Share = Share(1.0, None, None);
+    pub const NONE: Share = Share::of_everything(0.0);
+    pub const ALL: Share = Share::of_everything(1.0);
+
+    const fn of_everything(fraction: f64) -> Self {
+        Self {
+            fraction,
+            population: None,
+            part: None,
+        }
+    }
 
     /// Returns `None` for a number outside 0 to 1.
     pub fn new(share: f64) -> Option<Self> {
         (0.0..=1.0)
             .contains(&share)
-            .then_some(Share(share, None, None))
+            .then_some(Self::of_everything(share))
     }
 
     pub const fn get(self) -> f64 {
-        self.0
+        self.fraction
     }
 
     /// The index in `Scenario::populations` of the population that this is a share of. `None` means the whole fleet.
     pub fn population(self) -> Option<usize> {
-        usize::try_from(self.1?).ok()
+        usize::try_from(self.population?).ok()
     }
 
     /// The same fraction of the population with this index.
     pub(crate) fn of_population(self, index: usize) -> Option<Self> {
-        Some(Share(self.0, Some(u32::try_from(index).ok()?), self.2))
+        Some(Self {
+            population: Some(u32::try_from(index).ok()?),
+            ..self
+        })
     }
 
     /// `all agents`, `20 % of the agents`.
     pub(crate) fn describe(self, plural: &str) -> String {
-        if self.0 >= 1.0 {
+        if self.fraction >= 1.0 {
             format!("all {plural}")
         } else {
             format!("{self} of the {plural}")
@@ -49,11 +68,14 @@ impl Share {
     }
 
     pub(crate) fn part(self) -> Option<Part> {
-        self.2
+        self.part
     }
 
     pub(crate) fn with_part(self, part: Part) -> Self {
-        Share(self.0, self.1, Some(part))
+        Self {
+            part: Some(part),
+            ..self
+        }
     }
 
     /// Whether the share includes item `index` of a sequence. The selection is evenly spaced and
@@ -65,9 +87,8 @@ impl Share {
 
     /// This share of `count`, rounded down.
     pub fn of(self, count: u64) -> u64 {
-        // The epsilon compensates for shares such as 0.1 that are inexact in binary.
-        let all = (self.0 * count as f64 + 1e-9).floor() as u64;
-        self.2.map_or(all, |part| {
+        let all = (self.fraction * count as f64 + ROUNDING_TOLERANCE).floor() as u64;
+        self.part.map_or(all, |part| {
             all.saturating_sub(part.index.into())
                 .div_ceil(part.count.into())
         })
@@ -77,11 +98,11 @@ impl Share {
 impl fmt::Debug for Share {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut tuple = f.debug_tuple("Share");
-        tuple.field(&self.0);
-        if let Some(population) = &self.1 {
+        tuple.field(&self.fraction);
+        if let Some(population) = &self.population {
             tuple.field(population);
         }
-        if let Some(part) = &self.2 {
+        if let Some(part) = &self.part {
             tuple.field(part);
         }
         tuple.finish()
@@ -90,7 +111,7 @@ impl fmt::Debug for Share {
 
 impl fmt::Display for Share {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        record::Quantity::Share(self.0).fmt(f)
+        record::Quantity::Share(self.fraction).fmt(f)
     }
 }
 
@@ -122,7 +143,7 @@ mod tests {
         }
         assert_eq!(
             (0..40)
-                .filter(|i| Share(0.1, None, None).selects(*i))
+                .filter(|i| Share::of_everything(0.1).selects(*i))
                 .collect::<Vec<_>>(),
             [9, 19, 29, 39]
         );

@@ -216,11 +216,12 @@ fn suggest_among(input: &str, known: &mut dyn Iterator<Item = &str>) -> Suggesti
     const SIMILARITY_MIN: f64 = 0.5;
     // A scenario can define thousands of names.
     const CANDIDATES_MAX: usize = 200;
-    let known: Vec<&str> = known.take(CANDIDATES_MAX).collect();
     // No name is similar to a longer input, and comparing takes time and memory in proportion to both lengths.
+    const INPUT_CHARS_MAX: usize = 100;
+    let known: Vec<&str> = known.take(CANDIDATES_MAX).collect();
     let input: String = input
         .chars()
-        .take(100)
+        .take(INPUT_CHARS_MAX)
         .flat_map(char::to_lowercase)
         .collect();
     let similarity = |k: &str| strsim::normalized_damerau_levenshtein(&input, k);
@@ -239,8 +240,13 @@ fn suggest_among(input: &str, known: &mut dyn Iterator<Item = &str>) -> Suggesti
 /// Prepares file content for an error message. Truncates it to 60 characters and escapes control
 /// characters, so that it cannot flood or control the terminal.
 pub(crate) fn sanitize(text: &str) -> String {
-    let mut escaped: String = text.chars().take(60).flat_map(char::escape_debug).collect();
-    if text.chars().nth(60).is_some() {
+    const CHARS_MAX: usize = 60;
+    let mut escaped: String = text
+        .chars()
+        .take(CHARS_MAX)
+        .flat_map(char::escape_debug)
+        .collect();
+    if text.chars().nth(CHARS_MAX).is_some() {
         escaped.push('…');
     }
     escaped

@@ -189,7 +189,9 @@ impl<'a> History<'a> {
                 .map(|step| step.requests_per_second * step.window.length().as_seconds())
                 .sum()
         };
-        let [start, middle, end] = [&baseline, first, last].map(|step| step.window.from);
+        let start = baseline.window.from;
+        let middle = first.window.from;
+        let end = last.window.from;
         let by_time = end.since(middle).as_seconds() / middle.since(start).as_seconds();
         let by_requests = requests(middle, end) / requests(start, middle);
         let before = Median::of(first)?;

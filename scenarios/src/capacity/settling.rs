@@ -15,8 +15,10 @@ pub struct Settling {
     agents: u64,
     interval_seconds: u64,
     seconds: u64,
-    /// The most healthy agents so far, and the second in which they were counted.
-    best: (u64, u64),
+    /// The highest number of healthy agents so far.
+    most_healthy: u64,
+    /// The second in which `most_healthy` was reached.
+    improved_at: u64,
 }
 
 impl Settling {
@@ -26,7 +28,8 @@ impl Settling {
             agents,
             interval_seconds,
             seconds: 0,
-            best: (0, 0),
+            most_healthy: 0,
+            improved_at: 0,
         }
     }
 
@@ -34,11 +37,13 @@ impl Settling {
     pub fn is_over(&mut self, gauges: &ByLabel<Gauge, u64>) -> bool {
         self.seconds += 1;
         let healthy = gauges[Gauge::Healthy];
-        if healthy > self.best.0 {
-            self.best = (healthy, self.seconds);
+        if healthy > self.most_healthy {
+            self.most_healthy = healthy;
+            self.improved_at = self.seconds;
         }
         let failing = gauges[Gauge::BackingOff] + gauges[Gauge::ToldToWait] + gauges[Gauge::Idle];
-        let is_stalled = self.seconds - self.best.1 >= STALLED_INTERVALS * self.interval_seconds;
+        let is_stalled =
+            self.seconds - self.improved_at >= STALLED_INTERVALS * self.interval_seconds;
         healthy >= self.agents
             || (failing > 0 && is_stalled)
             || self.seconds >= INTERVALS_MAX * self.interval_seconds

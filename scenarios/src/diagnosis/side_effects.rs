@@ -48,7 +48,7 @@ impl Scenario {
         let mut causes = Vec::new();
         for lifetime in lifetimes(&profile, &steps, end) {
             let rule = lifetime.rule();
-            // An agent remembers what the fault has told it.
+            // The effect can last until the run ends, because an agent remembers the fault's responses.
             let window = Window {
                 until: end,
                 ..lifetime.window

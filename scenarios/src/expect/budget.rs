@@ -70,8 +70,8 @@ impl Expected {
             }
             Expected::SyncDeficit { at_most, .. } => {
                 let syncs = self.syncs(evidence)?;
-                let [missing, expected] =
-                    [syncs.missing_millionths, syncs.expected_millionths].map(|it| it / 1_000_000);
+                let missing = syncs.missing_millionths / 1_000_000;
+                let expected = syncs.expected_millionths / 1_000_000;
                 (missing, expected, at_most.get())
             }
             _ => return None,

@@ -32,7 +32,8 @@ impl Expectation {
         }
         if !self.expected.during().is_unbounded() {
             let window = self.expected.window(run);
-            let [from, until] = [window.from, window.until].map(Micros::format_elapsed);
+            let from = window.from.format_elapsed();
+            let until = window.until.format_elapsed();
             text += &format!(" between {from} and {until}");
         }
         Some(format!("{text} (expected {})", expected(evaluation)))

@@ -164,14 +164,18 @@ impl FaultRules {
     /// a node. Random draws follow the alias, so a seed selects the same agents regardless of the
     /// names in their tokens.
     pub fn alias(&mut self, real: (&str, &str), alias: (&str, &str)) {
-        for node in [Some(real.1), None] {
+        let (real_cluster, real_node) = real;
+        let (alias_cluster, alias_node) = alias;
+        for node in [Some(real_node), None] {
             let target = AgentIdentifiers {
                 agent: None,
                 node,
-                cluster: Some(real.0),
+                cluster: Some(real_cluster),
             };
-            self.aliases
-                .insert(target.key(), (alias.0.to_owned(), alias.1.to_owned()));
+            self.aliases.insert(
+                target.key(),
+                (alias_cluster.to_owned(), alias_node.to_owned()),
+            );
         }
     }
 

@@ -210,8 +210,9 @@ fn delay(cost: Cost) -> String {
     match cost {
         Cost::Fixed(duration) => span(duration),
         Cost::Uniform { from, to } => format!("{} to {}", span(from), span(to)),
-        Cost::Normal(it) | Cost::LogNormal(it) => {
-            let [median, p99] = [it.median, it.p99].map(span);
+        Cost::Normal(quantiles) | Cost::LogNormal(quantiles) => {
+            let median = span(quantiles.median);
+            let p99 = span(quantiles.p99);
             format!("about {median} (p99 {p99})")
         }
     }

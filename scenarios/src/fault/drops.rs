@@ -22,9 +22,18 @@ const STEP_LAG: Micros = Micros::from_seconds(2);
 #[derive(Debug)]
 pub struct Drops {
     scenario: Scenario,
-    rules: Vec<(Window, FaultRule, Silence)>,
+    rules: Vec<SilentRule>,
     /// From when agents may run a release that never syncs.
     silent_release: Option<Micros>,
+}
+
+/// A rule that drops or delays responses.
+#[derive(Debug)]
+struct SilentRule {
+    /// When the rule may be active.
+    window: Window,
+    rule: FaultRule,
+    silence: Silence,
 }
 
 impl Drops {
@@ -39,11 +48,13 @@ impl Drops {
         let timed: Vec<_> = timed.map(|step| (step.at.into(), &step.action)).collect();
         let mut rules = Vec::new();
         let mut add = |window: Window, rule: &FaultRule| {
-            rules.extend(
-                rule.fault
-                    .silence()
-                    .map(|silence| (window, rule.clone(), silence)),
-            );
+            if let Some(silence) = rule.fault.silence() {
+                rules.push(SilentRule {
+                    window,
+                    rule: rule.clone(),
+                    silence,
+                });
+            }
         };
         for lifetime in lifetimes(&profile, &timed, end) {
             add(lifetime.window, lifetime.rule());
@@ -66,8 +77,8 @@ impl Drops {
                 _ => {}
             }
         }
-        let has_drops = silent_release.is_some()
-            || rules.iter().any(|(.., silence)| *silence == Silence::Drops);
+        let has_drops =
+            silent_release.is_some() || rules.iter().any(|rule| rule.silence == Silence::Drops);
         has_drops.then(|| Self {
             scenario: scenario.clone(),
             rules,
@@ -87,7 +98,12 @@ impl Drops {
                 .silent_release
                 .is_some_and(|from| from <= request.started);
         let mut delay = Duration::ZERO;
-        for (window, rule, silence) in &self.rules {
+        for SilentRule {
+            window,
+            rule,
+            silence,
+        } in &self.rules
+        {
             let may_apply = window.from <= request.ended
                 && request.started <= window.until + STEP_LAG
                 && rule.when.endpoint.is_none_or(|it| it == request.endpoint)

@@ -13,8 +13,8 @@ pub(super) fn renumber(draft: &mut Draft, population: usize) {
         .as_str()
         .unwrap_or_default()
         .trim_end_matches('-');
-    let [nodes, servers] =
-        ["count", "servers_per_cluster"].map(|key| spec[key].as_u64().unwrap_or(1));
+    let nodes = spec["count"].as_u64().unwrap_or(1);
+    let servers = spec["servers_per_cluster"].as_u64().unwrap_or(1);
     for (key, prefix, count) in [
         ("node", format!("{name}-"), nodes),
         ("cluster", format!("clu_{name}-"), nodes.div_ceil(servers)),

@@ -110,10 +110,8 @@ impl Scenario {
         self.process_rules()
             .any(|(_, it)| matches!(it.fault, Fault::NodeClock(_)))
             || self.process_populations().any(|population| {
-                [
-                    population.node.clock_offset_ms,
-                    population.node.clock_drift_ppm,
-                ] != [Spread::Fixed(0); 2]
+                population.node.clock_offset_ms != Spread::Fixed(0)
+                    || population.node.clock_drift_ppm != Spread::Fixed(0)
             })
     }
 

@@ -144,7 +144,7 @@ impl Processes {
     fn operation(&self, operation: &OperationSpec) -> Option<&'static str> {
         use OperationKind::{
             AccessIssue, AccessRevoke, AgentRotateKey, ClusterRestore, ClusterUpgrade, DiagCollect,
-            NodeDrain, S3Verify, SnapshotSave,
+            NodeDrain, NodeForget, S3Verify, ServerRejoin, SnapshotSave, Unknown,
         };
 
         let has_peers = operation
@@ -170,7 +170,7 @@ impl Processes {
             SnapshotSave => self.fails_snapshots.then_some(NEEDS_K3S),
             ClusterRestore => (self.node_use != NodeUse::Whole).then_some(NEEDS_ROOT),
             NodeDrain => self.lacks_api(),
-            _ => Some(NEEDS_PEERS),
+            NodeForget | ServerRejoin | Unknown(_) => Some(NEEDS_PEERS),
         }
     }
 

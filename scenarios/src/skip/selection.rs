@@ -191,11 +191,11 @@ impl<'a> Skips<'_, 'a> {
             let (_, at, skip) = steps.remove(0);
             let later = match &steps[..] {
                 [] => String::new(),
-                [second] => format!(" and {}", duration_text(second.1)),
-                [.., last] => format!(
+                [(_, second_at, _)] => format!(" and {}", duration_text(*second_at)),
+                [.., (_, last_at, _)] => format!(
                     " and {} more times until {}",
                     steps.len(),
-                    duration_text(last.1)
+                    duration_text(*last_at)
                 ),
             };
             (

@@ -19,6 +19,8 @@ use crate::validation::{Origin, PendingError, Suggestion};
 const REPEATED_STEPS_MAX: u64 = 10_000;
 /// The maximum size of those steps' actions, if they were written out.
 const REPEATED_BYTES_MAX: u64 = 8 << 20;
+/// How many steps the error about a cycle names.
+const CYCLE_NAMES_MAX: usize = 10;
 /// The maximum number of faults to whose end other steps refer.
 const FAULT_ENDS_MAX: usize = 1_000;
 
@@ -624,7 +626,7 @@ impl<'a> Schedule<'a> {
             if let Some(entry) = path.iter().position(|index| Some(*index) == next) {
                 let mut names: Vec<String> = path[entry..]
                     .iter()
-                    .take(10)
+                    .take(CYCLE_NAMES_MAX)
                     .map(|index| name_of(*index))
                     .collect();
                 if path.len() - entry > names.len() {
