@@ -26,6 +26,10 @@ const KEEP_SECONDS: u64 = 24 * 3_600;
 const EXTRA_PARTS: usize = 8;
 /// Any user but root. The image needs no entry for it.
 const USER: u32 = 65_532;
+/// The longest part of a run's name before its hash.
+const STEM_BYTES_MAX: usize = 40;
+/// The time that a terminated shard has to store its result.
+const GRACE_PERIOD_SECONDS: u64 = 60;
 
 /// The options of a run's Job.
 #[derive(Debug, Clone)]
@@ -91,7 +95,7 @@ pub fn run_name(scenario: &str, unique: &str) -> String {
         .collect::<Vec<_>>()
         .join("-")
         .to_lowercase();
-    stem.truncate(40);
+    stem.truncate(STEM_BYTES_MAX);
     format!(
         "{}-{:.6}",
         stem.trim_end_matches('-'),
@@ -246,7 +250,7 @@ fn job(options: &JobOptions, spec: &RunSpec, memory_bytes: u64) -> Value {
         "serviceAccountName": run,
         // A Service named `loadgen` would otherwise set LOADGEN_ variables.
         "enableServiceLinks": false,
-        "terminationGracePeriodSeconds": 60,
+        "terminationGracePeriodSeconds": GRACE_PERIOD_SECONDS,
         "imagePullSecrets": options.pull_secrets.iter().map(|name| json!({"name": name})).collect::<Vec<_>>(),
         "nodeSelector": options.node_selector,
         "securityContext": {"runAsNonRoot": true, "runAsUser": USER, "seccompProfile": {"type": "RuntimeDefault"}},

@@ -10,6 +10,8 @@ use crate::state::{Phase, State, Status};
 
 /// A shard whose heartbeat stops for this long is lost. Kubernetes takes five minutes to give up on an unreachable node.
 const SILENT_SECONDS: u64 = 90;
+/// How many of the last lines of a container's log are shown.
+const LOG_LINES: usize = 3;
 const INDEX: &str = "batch.kubernetes.io/job-completion-index";
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -23,13 +25,17 @@ pub(crate) enum Condition {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Monitor(Heartbeats);
+pub(crate) struct Monitor {
+    heartbeats: Heartbeats,
+}
 
 impl Monitor {
     /// The condition of each shard. `pods` must have been read before `state`, or a shard that just finished would seem lost.
     pub(crate) fn assess(&mut self, second: u64, state: &State, pods: &[Value]) -> Vec<Condition> {
-        let known: Vec<_> = (0..state.shards.len()).map(|it| self.0.knows(it)).collect();
-        self.0.observe(second, state);
+        let known: Vec<_> = (0..state.shards.len())
+            .map(|it| self.heartbeats.knows(it))
+            .collect();
+        self.heartbeats.observe(second, state);
         let shards = state.shards.iter().enumerate();
         shards
             .map(|(index, status)| {
@@ -55,7 +61,7 @@ impl Monitor {
                     (_, None) if !known[index] => Condition::Active,
                     (_, None) => Condition::Lost("its pod was deleted".to_owned()),
                     (_, Some(pod)) => termination_reason(pod)
-                        .or_else(|| self.0.loss(index, SILENT_SECONDS))
+                        .or_else(|| self.heartbeats.loss(index, SILENT_SECONDS))
                         .map_or(Condition::Active, Condition::Lost),
                 }
             })
@@ -67,7 +73,7 @@ impl Monitor {
 fn explanation(status: &Value) -> Option<String> {
     let last_lines = |text: &str| {
         let lines: Vec<&str> = text.trim().lines().collect();
-        lines[lines.len().saturating_sub(3)..].join(" | ")
+        lines[lines.len().saturating_sub(LOG_LINES)..].join(" | ")
     };
     let parts: Vec<String> = ["reason", "message"]
         .iter()
@@ -102,8 +108,9 @@ fn termination_reason(pod: &Value) -> Option<String> {
         .filter(|_| container["reason"] == "OOMKilled")
         .map(|it| format!("; its memory limit is {it}, so raise --memory-limit"))
         .unwrap_or_default();
-    (container.is_object() || matches!(status["phase"].as_str(), Some("Failed" | "Succeeded")))
-        .then(|| format!("its pod ended{code}{reason}{limit}"))
+    let has_ended =
+        container.is_object() || matches!(status["phase"].as_str(), Some("Failed" | "Succeeded"));
+    has_ended.then(|| format!("its pod ended{code}{reason}{limit}"))
 }
 
 /// Why a pod is not running yet.

@@ -10,14 +10,16 @@ use flate2::write::GzEncoder;
 
 /// The key of a part in its object.
 pub(crate) const KEY: &str = "json.gz";
-/// Also keeps the base64 form below 1 MiB.
+/// The size of a part. Even its base64 form, which is a third larger, stays below 1 MiB.
 const PART_BYTES: usize = 720 * 1024;
 /// The size limit of a result file.
 const DOCUMENT_BYTES_MAX: u64 = 256 << 20;
+/// The space that is reserved in a compressed result for each agent.
+const BYTES_PER_AGENT: usize = 32;
 
 /// The parts to reserve for the result of a shard. Its agents' IDs do not compress; the rest takes far less than half a part.
 pub(crate) fn for_result(agents: u64) -> usize {
-    (PART_BYTES / 2 + 32 * agents as usize).div_ceil(PART_BYTES)
+    (PART_BYTES / 2 + BYTES_PER_AGENT * agents as usize).div_ceil(PART_BYTES)
 }
 
 /// Compresses a document, and splits it into base64 parts.

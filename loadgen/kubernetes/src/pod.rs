@@ -160,7 +160,9 @@ impl Shard<'_> {
         let at = runtime.block_on(self.agree_on_start())?;
         (self.log)(&format!("starting at {at}"));
         let relay = Relay::new(
-            (self.cluster, self.run, self.index),
+            self.cluster,
+            self.run,
+            self.index,
             prepared.exchange(),
             goal,
         );

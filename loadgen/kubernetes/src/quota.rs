@@ -9,6 +9,8 @@ use crate::cluster::{Cluster, retry};
 use crate::error::{Cause, Tolerance};
 use crate::quantity::{self, thousandths};
 
+/// The amount of a count quota that one object uses, in thousandths.
+const ONE_OBJECT: u128 = 1_000;
 const RESOURCE_OPTIONS: &str = "--cpu, --memory, --cpu-limit and --memory-limit";
 
 impl Cluster {
@@ -31,21 +33,27 @@ impl Cluster {
         };
         // A dry run adds the default limits, the priority class and any sidecars.
         let mut pod = job["spec"]["template"].clone();
-        (pod["apiVersion"], pod["kind"]) = (json!("v1"), json!("Pod"));
+        pod["apiVersion"] = json!("v1");
+        pod["kind"] = json!("Pod");
         pod["metadata"]["generateName"] = "loadgen-".into();
-        // The run's own does not exist yet.
+        // The run's own service account does not exist yet.
         pod["spec"]["serviceAccountName"] = "default".into();
         let admitted = self.post_dry_run(&pod).await;
         let mut problems = shortfalls(objects, admitted.as_ref().unwrap_or(&pod), &quotas);
         // Other policies may reject only this pod, which has no Job and another service account.
-        if let (Err(error), []) = (admitted, &problems[..])
+        if let Err(error) = admitted
+            && problems.is_empty()
             && is_about_resources(&error.to_string())
         {
             problems.push(format!(
                 "the namespace rejects the pods: {error}; see {RESOURCE_OPTIONS}"
             ));
         }
-        problems.is_empty().then_some(()).ok_or(problems)
+        if problems.is_empty() {
+            Ok(())
+        } else {
+            Err(problems)
+        }
     }
 }
 
@@ -108,16 +116,18 @@ fn needs(objects: &[Value], pod: &Value) -> BTreeMap<String, u128> {
         let group = object["apiVersion"]
             .as_str()
             .and_then(|it| it.split_once('/'));
-        let group = group.map(|it| format!(".{}", it.0)).unwrap_or_default();
-        add(&format!("count/{plural}{group}"), 1_000);
-        add(&plural, 1_000);
+        let group = group
+            .map(|(group, _)| format!(".{group}"))
+            .unwrap_or_default();
+        add(&format!("count/{plural}{group}"), ONE_OBJECT);
+        add(&plural, ONE_OBJECT);
         pods += u128::from(object["spec"]["parallelism"].as_u64().unwrap_or(0));
     }
-    add("pods", pods * 1_000);
-    add("count/pods", pods * 1_000);
+    add("pods", pods * ONE_OBJECT);
+    add("count/pods", pods * ONE_OBJECT);
     for resource in ["cpu", "memory", "ephemeral-storage"] {
-        let [request, limit] =
-            ["requests", "limits"].map(|it| pod_total(&pod["spec"], it, resource));
+        let request = pod_total(&pod["spec"], "requests", resource);
+        let limit = pod_total(&pod["spec"], "limits", resource);
         add(resource, pods * request);
         add(&format!("requests.{resource}"), pods * request);
         add(&format!("limits.{resource}"), pods * limit);

@@ -33,7 +33,9 @@ pub(crate) struct Relay<'a> {
 
 impl<'a> Relay<'a> {
     pub(crate) fn new(
-        (cluster, run, index): (&'a Cluster, &'a str, usize),
+        cluster: &'a Cluster,
+        run: &'a str,
+        index: usize,
         exchange: Exchange,
         goal: Goal,
     ) -> Self {
@@ -61,7 +63,10 @@ impl<'a> Relay<'a> {
                 != status.ruling.as_ref().map(Message::round);
         status.ruling = self.exchange.ruling();
         for line in lines {
-            let number = status.lines.last_key_value().map_or(0, |it| it.0 + 1);
+            let number = status
+                .lines
+                .last_key_value()
+                .map_or(0, |(last, _)| last + 1);
             status.lines.insert(number, line);
         }
         while status.lines.len() > LINES_MAX {
@@ -82,8 +87,7 @@ impl<'a> Relay<'a> {
             return Ok(false);
         };
         let parts = parts::split(&serde_json::to_vec(report).expect("a message has a JSON form"));
-        let cluster = self.cluster;
-        cluster
+        self.cluster
             .write_result(self.run, state, self.index, &parts)
             .await?;
         if self.is_periodic {
