@@ -56,11 +56,22 @@ pub fn approximate_quantile(
     latencies.quantile(LatencyKind::Response(Some(endpoint)), all_time, quantile)
 }
 
+/// The time for which the run sent requests.
+fn run_length(result: &RunResult) -> Micros {
+    let window = result.run.window;
+    if window.length() > Micros::ZERO {
+        return window.until;
+    }
+    // A run that ended during its warm-up has an empty window at the planned end of the warm-up.
+    let series_end = result.series.bucket_start(result.series.len());
+    window.until.min(series_end)
+}
+
 /// All requests of the run, including the warm-up.
 pub fn whole_run(result: &RunResult) -> Vec<Row> {
     let run = Window {
         from: Micros::ZERO,
-        ..result.run.window
+        until: run_length(result),
     };
     let active_endpoints = result
         .account

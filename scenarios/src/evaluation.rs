@@ -21,6 +21,7 @@ use record::verdict::{Decision, Exit, Findings, Verdict, decide};
 use crate::expect::Evidence;
 use crate::expect::each_agent::Stage;
 use crate::expect::expectation::Expectation;
+use crate::expect::missing_data::EarlyEnd;
 use crate::failed_checks::Outcomes;
 use crate::fault::Audit;
 use crate::fault::rule::FaultRule;
@@ -70,6 +71,11 @@ impl Scenario {
             let evidence = Evidence::from(&*result);
             let is_cut_short =
                 evidence.window.until < self.window().until || result.stopped.is_some();
+            let early_end = if result.stopped.is_some() {
+                Some(EarlyEnd::Stopped)
+            } else {
+                is_cut_short.then_some(EarlyEnd::Interrupted)
+            };
             let evaluate = if is_cut_short {
                 Expectation::evaluate_cut_short
             } else {
@@ -100,12 +106,7 @@ impl Scenario {
                     evaluation.figure = None;
                     evaluation.place = reason;
                 } else {
-                    self.explain_missing_data(
-                        expectation,
-                        &evidence,
-                        is_cut_short,
-                        &mut evaluation,
-                    );
+                    self.explain_missing_data(expectation, &evidence, early_end, &mut evaluation);
                 }
                 if self.excuse_slow_tempo(expectation, &evidence, &mut evaluation) {
                     short_of_time.push(index);

@@ -37,7 +37,7 @@ pub(crate) mod failure;
 mod latency;
 mod limit;
 mod measure;
-mod missing_data;
+pub(crate) mod missing_data;
 mod omission;
 pub(crate) mod outcomes;
 mod parse;

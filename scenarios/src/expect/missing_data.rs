@@ -8,13 +8,22 @@ use super::expectation::{Expectation, Expected};
 use super::{Evidence, Time};
 use crate::scenario::validated::Scenario;
 
+/// Why a run ended before its time.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum EarlyEnd {
+    /// The user ended it.
+    Interrupted,
+    /// It stopped itself, for a reason that the verdict gives together with its remedy.
+    Stopped,
+}
+
 impl Scenario {
     /// Adds the cause and the remedy to a final evaluation that has no value.
     pub(crate) fn explain_missing_data(
         &self,
         expectation: &Expectation,
         evidence: &Evidence<'_>,
-        is_cut_short: bool,
+        early_end: Option<EarlyEnd>,
         evaluation: &mut Evaluation,
     ) {
         if evaluation.verdict != Verdict::NoData
@@ -23,14 +32,14 @@ impl Scenario {
         {
             return;
         }
-        let explanation = if is_cut_short {
-            "the run ended early; let it finish".to_owned()
-        } else if expectation.has_measurement(evidence) {
+        let explanation = match early_end {
+            Some(EarlyEnd::Interrupted) => "the run ended early; let it finish".to_owned(),
+            Some(EarlyEnd::Stopped) => "the run stopped early".to_owned(),
             // The evaluation has discarded its value, and says why.
-            return;
-        } else {
-            self.impossibility(expectation)
-                .unwrap_or_else(|| expectation.missing_data())
+            None if expectation.has_measurement(evidence) => return,
+            None => self
+                .impossibility(expectation)
+                .unwrap_or_else(|| expectation.missing_data()),
         };
         evaluation.place += &format!("; {explanation}");
     }

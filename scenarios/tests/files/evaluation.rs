@@ -828,6 +828,31 @@ fn early_end_does_not_fail_pending_expectations() {
     assert_eq!(result.expectations[0].to_string(), enrolled);
 }
 
+#[test]
+fn run_that_stopped_itself_is_not_advised_to_finish() {
+    let scenario = expecting(&[r#"enrolled = { exactly = "all" }"#]);
+    let mut result = outage_run(&scenario);
+    result.stopped = Some("the Manager had no site".to_owned());
+    result.run.window.until = Micros::from_seconds(70);
+    scenario.evaluate(&mut result);
+    assert_eq!(
+        result.expectations[0].to_string(),
+        "no_data all agents are enrolled: no data (at the end; the run stopped early)"
+    );
+}
+
+#[test]
+fn rate_of_a_run_that_ended_in_its_warm_up_covers_the_time_that_it_ran() {
+    let mut result = run(on_time);
+    result.run.window.until = result.run.window.from;
+    result.series = record::series::Series::new();
+    let last_second = Micros::from_seconds(3);
+    result.series.planned(Endpoint::Sync, last_second);
+    let rows = record::requests::whole_run(&result);
+    assert!(rows[0].requests > 0);
+    assert_eq!(rows[0].rate, rows[0].requests as f64 / 4.0);
+}
+
 // A merged result is evaluated again, using the scenario that it contains.
 // See https://github.com/cognizant-ai-lab/neuro-san/pull/1250
 #[test]
