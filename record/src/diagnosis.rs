@@ -2,6 +2,8 @@
 //!
 //! A finding states measurements. A trend counts only if it is large, statistically significant, and explained neither by a fault
 //! nor by the generator's lateness.
+//!
+//! No trend is reported after an incident of the target that has one failure for every two agents.
 
 mod comparison;
 mod drift;

@@ -2,6 +2,9 @@
 //!
 //! A history is a byte string of variable-length entries. Texts that agents have in common are stored once, in a table of fixed
 //! size. An event or a short cycle of events that repeats only increments counts, so the cause of a failure is not pushed out.
+//!
+//! A full history merges equal entries, then drops routine ones, then those in the middle, and changes of version, clock or keys last.
+//! Texts are cut after 200 bytes, secrets are redacted and control characters are escaped.
 
 use std::collections::HashMap;
 use std::sync::Arc;

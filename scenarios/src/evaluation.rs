@@ -1,5 +1,8 @@
 //! Evaluates a whole run. This module collects the findings, and `record` derives the verdict from
 //! them.
+//!
+//! Lateness explains a violation of `single-leader`, which then gives OVERLOADED, if any request started later than
+//! `lateness_p99_at_most`, or later than 15 s times the smallest tempo (at least 150 ms).
 
 use std::collections::BTreeMap;
 use std::time::Duration;

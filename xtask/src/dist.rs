@@ -2,6 +2,13 @@
 //! Debian package and as a tarball, and the bare binary for a release manifest. The tools share an archive.
 //!
 //! `PBX_RELEASE_KEYS` sets the release keys that pbx-agent trusts (UPD-4). `PBX_AGENT_VERSION` overrides its version.
+//!
+//! The agents have no unwind tables. The linker script `xtask/rustc/static.ld`, which works with LLD and GNU ld, also keeps the code of
+//! `simulate` apart, so that `pbx-agent run` maps less of its binary. A native build with glibc 2.36 or later packs the relocations,
+//! which saves `pbx-agent` 0.6 MB of size and about 0.5 MiB of memory. Quick builds reuse the libraries of `cargo test`, so another
+//! version or key recompiles only the final crate. `cargo run --bin NAME` and `cargo test --workspace` share their dependencies because
+//! `xtask/test-features` gives both the same features, and the compiler wrapper in `.cargo/wrapper.toml` leaves most test binaries
+//! unoptimized.
 
 pub(crate) mod tools;
 

@@ -3,6 +3,9 @@
 //! The cause does not matter, so a failure that nobody foresaw is reported too. A duty is reported if it keeps failing, fails most of
 //! the time, or hangs. One success ends an outage, and one failure after it starts nothing. A duty that has relapsed stays reported
 //! until it mostly succeeds, so that its condition does not come and go.
+//!
+//! A duty has relapsed if it fails twice in a row after a success, and in five of its last eight attempts. It recovers once fewer than
+//! four of the last eight have failed. A restarted agent counts from zero.
 
 use std::fmt;
 

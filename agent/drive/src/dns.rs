@@ -3,6 +3,10 @@
 //! In a static binary, glibc's `getaddrinfo` loads the host's NSS modules and can crash. It also hides the TTL. The agents and
 //! the load generator therefore enable the `builtin-dns` feature, which reads `/etc/hosts` and `/etc/resolv.conf` directly.
 //! Other builds use the system's resolver.
+//!
+//! The built-in resolver skips an invalid line or word in either file. It follows `nameserver`, `search`, `domain` and the options
+//! `ndots`, `no-aaaa`, `use-vc`, `no-tld-query` and `edns0`, but has its own timeouts. The next name server is queried when one has no
+//! address or is silent for 1 s. An AAAA response may trail the A response by 0.5 s.
 
 #[cfg(feature = "builtin-dns")]
 mod builtin;

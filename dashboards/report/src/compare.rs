@@ -2,6 +2,9 @@
 //!
 //! A difference is noise if the 95 % confidence intervals overlap. They cover sampling error within a run, not the variation of the
 //! machine between runs, which only several baselines show.
+//!
+//! The 95 % confidence intervals use order statistics for percentiles, the Poisson distribution for throughput and the Wilson interval
+//! for error rates.
 
 mod baselines;
 mod limits;

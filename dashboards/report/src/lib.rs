@@ -9,6 +9,11 @@
 //! assert!(report::junit::of_run(&result).contains("<testcase"));
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
+//!
+//! In the HTML report, a long series shows the maximum of neighbouring points until the reader zooms in, and each vertical axis fits
+//! the visible lines. The latency distribution covers the successful requests after the warm-up. For the note about an unreliable run,
+//! a failure at the embedded portal counts as injected if a fault that can cause it was active, or had ended up to 2 s earlier (30 s
+//! for a timeout).
 
 mod charts;
 pub mod compare;

@@ -1,4 +1,7 @@
 //! Measures what an agent costs on this machine and in this build, with a small fleet and an embedded portal that run for a moment.
+//!
+//! The measured agents get the scenario's document. With a CPU quota below one core, the threshold of 500 agents shrinks with the
+//! quota, down to 125.
 
 use std::io;
 use std::sync::Arc;

@@ -1,5 +1,9 @@
 //! Predicts a run's use of the CPU over time, from the cost of an agent's start and of its sync. If the run does not fit, this module
 //! finds a smaller fleet and a longer ramp that do.
+//!
+//! A new document, an operation, a reboot and a broken connection each count as a fixed share of an agent's start. The mock portal's
+//! CPU time counts only if the run has one. A run does not fit if its requests would wait more than five seconds for a core, or more
+//! than one second during 1 % of the time after the warm-up.
 
 use std::time::Duration;
 

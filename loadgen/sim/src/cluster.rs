@@ -3,6 +3,10 @@
 //! restore resets the data to a snapshot.
 //!
 //! The API is up while k3s runs on at least one server, etcd has a quorum and the API is not paused.
+//!
+//! The simulated etcd has members and a quorum, with two simplifications. A server that is only stopped keeps its vote, so a rejoin
+//! always restarts k3s to verify it. All servers of a cluster share one copy of its objects, so only the servers that `others_stopped`
+//! keeps down until a restore is verified count as its replaced cluster.
 
 pub(crate) mod etcd;
 mod restore_cleanup;

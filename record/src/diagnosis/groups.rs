@@ -1,4 +1,6 @@
 //! Finds requests to one endpoint that are much slower than the rest: those to one address, or of one group of agents.
+//!
+//! A group consists of the agents that never got a fast response, or of 20 to 80 % of the requests.
 
 use super::comparison::{Period, is_noticeable, poisson_tail_bound, ratio};
 use super::history::{History, overlaps};

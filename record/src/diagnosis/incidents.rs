@@ -4,6 +4,9 @@
 //! periods that are reported, and [`origin`] says whether the scenario or the generator caused them. [`agents`] and [`aftermath`] add
 //! who was affected and what followed, [`explanation`] which expectation failed because of it, and [`description`] the words.
 //! Thresholds decide only what is reported, and never what is said about it.
+//!
+//! Incidents that explain a failed expectation are listed first, and then the target's own, unless they weigh less than one failure.
+//! Within each group, the heaviest comes first. A wrong response weighs as much as a failure.
 
 mod aftermath;
 mod agents;

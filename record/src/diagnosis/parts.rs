@@ -1,4 +1,6 @@
 //! Finds an endpoint, or a phase of connecting, that is much slower than the periodic requests at the same time.
+//!
+//! Even the fastest tenth of the part's requests must exceed the other requests by both the factor and the increase.
 
 use protocol::endpoint::Endpoint;
 

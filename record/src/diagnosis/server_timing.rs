@@ -1,4 +1,6 @@
 //! Names the `Server-Timing` metrics that grew or are large. Each function returns a clause, which is empty without the header.
+//!
+//! A recorded name has at most 48 characters, and only the first 2 KiB of a header are read.
 
 use protocol::endpoint::Endpoint;
 

@@ -2,6 +2,9 @@
 //!
 //! An enrollment cannot be undone. If enrolled agents slow the portal down, a size far above the limit therefore spoils all later
 //! steps. The ascent assumes that any growth of the median so far is such a cost, and doubles the fleet only if that is harmless.
+//!
+//! If the median grows in proportion to the fleet, a step is about twice `--precision`. Near a `latency` limit it is as small as 5 %. A
+//! size at which requests begin to queue is confirmed before more agents enroll.
 
 use record::Micros;
 use record::statistics::Distribution;

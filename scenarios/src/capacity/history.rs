@@ -2,6 +2,10 @@
 //!
 //! Paused agents stay enrolled, and an overload can leave a backlog, so a failed size can spoil the steps after it. A *control* detects
 //! that: it repeats the *baseline*, an early size that passed. Every other step is a *trial*.
+//!
+//! A control runs after a failure if the fleet has grown by more than a fifth since the baseline. An abnormal control is repeated up to
+//! four times in a row, and once more before the confirmation. A control is slower if its median grew by 25 %, or by 10 % in step with
+//! the fleet, and also by 2 ms, by two standard errors and by the generator's p99 lateness.
 
 use std::collections::BTreeMap;
 use std::ops::Deref;

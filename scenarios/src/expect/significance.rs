@@ -4,6 +4,9 @@
 //! agent is a larger share, so a single injected fault can exceed a limit although nothing is
 //! wrong. A peak limit allows for random variation at any fleet size, unless there are too few
 //! requests to decide.
+//!
+//! If a peak limit allows fewer than 16 requests in a second, the binomial distribution replaces the allowance of four standard
+//! deviations.
 
 use record::evaluation::{Bound, Evaluation, Quantity};
 use record::micros::Window;

@@ -2,6 +2,10 @@
 //!
 //! The engine reports the decision. A host makes it again right before each job, because the operator
 //! may have stopped the unit while its files were tested.
+//!
+//! A host without the mail claim has the mail units disabled, so taking the claim enables them. The agent records its own stops and
+//! disablings in the state directory's `units`, so that it can undo them even after an interrupted run. A unit that was disabled
+//! without such a record, as under an earlier release or the Node agent, stays disabled.
 
 use std::fmt;
 

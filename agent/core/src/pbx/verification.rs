@@ -4,6 +4,11 @@
 //! that caused the damage. Progress is not stored, so an agent that restarts verifies both starts again.
 //!
 //! Only the control plane counts. Nodes, webhooks and workloads depend on what users run, so they are only reported.
+//!
+//! A start is healthy after three checks, 10 s apart, find the unit active, the API and etcd ready, and the Leases of the controller
+//! manager and the scheduler renewed on any server. A component is skipped if it is disabled or has no leader election, and so is a
+//! scheduler that k3s holds back until a Node is initialized. The document is not applied meanwhile. Where the second start is left out
+//! to keep a quorum, the checks before a join cover the known causes of a failure at that start.
 
 use protocol::mutant;
 

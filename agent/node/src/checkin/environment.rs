@@ -1,6 +1,9 @@
 //! Reads the two environment files of `opensource-agent`, so that a run by hand has the same settings as its unit (ENV-2).
 //!
 //! PAM reads `/etc/environment` as root and exports it to every login, whatever its mode. Secrets belong in the private file.
+//!
+//! The agent recognizes a variable of the container by its value, which equals that of process 1. This works in the unit and under
+//! `docker exec`.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt as _;

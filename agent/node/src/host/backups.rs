@@ -1,5 +1,8 @@
 //! On-demand snapshots (OP-1), and the settings of k3s's uploads that depend on the node and the cluster:
 //! the bucket's CA and its retention (FILE-17).
+//!
+//! A server that cannot read its `etcd-snapshot-retention` never lowers the bucket's. k3s gets the leader's `ca_file` only if the
+//! system's CAs do not verify the S3 endpoint, and gets a renewed one within ten minutes.
 
 use std::time::Duration;
 

@@ -1,6 +1,10 @@
 //! Lists and checks snapshots from outside the running agent, for `pbx-agent snapshot` (CMD-14).
 //!
 //! It takes no lock and changes no file, so it works beside the agent, k3s and a running restore.
+//!
+//! The list includes the snapshots in `db-before-*` and `db-rejected-*`, and leaves out names that `cluster.restore` would not accept.
+//! The check writes nothing if the restore itself would lack space. It also ends before its temporary copy would leave less than 128 MB
+//! free (6.6 GB while a restore or a rejoin runs), or less than the 5 % at which the kubelet evicts pods.
 
 use std::collections::BTreeSet;
 use std::path::Path;

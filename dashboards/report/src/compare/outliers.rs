@@ -1,4 +1,7 @@
 //! Finds the baselines whose value of one statistic is far worse than the others'. A far better value hides no regression, and stays.
+//!
+//! An outlier has more than twice the median response time or error rate, or less than 80 % of the median throughput. It must also
+//! differ by more than the sampling error, and by more than five times the baselines' median deviation.
 
 use record::Quantity;
 

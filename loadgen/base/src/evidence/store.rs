@@ -1,4 +1,8 @@
 //! The captures of one metrics collector, in bounded memory.
+//!
+//! For each process and core, a run holds about the last thousand exchanges of enrollments, new documents, operations, events and
+//! errors. A header's value is kept up to 2 KiB. Once a message has about 3 KiB of long values, its further values are cut at 200
+//! bytes. A cut ends in `…`.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::panic::{RefUnwindSafe, UnwindSafe};

@@ -1,4 +1,8 @@
 //! Measures how late this machine's timers are, or how slow its disk is, so that an agent is not blamed for an overload.
+//!
+//! The lateness of an agent process's request consists of every stall of loadgen while the request was in flight, and of a stall or a
+//! wait for a processor since the agent's previous request. The latter counts only if it lasted 3 s, or 10 s times the tempo if that is
+//! shorter. For a check-in agent, all waits since the start of its run are added up.
 
 use std::fs::File;
 use std::io;

@@ -2,6 +2,8 @@
 //!
 //! Check-in hosts share one source address. If the scenario has state that depends on the address,
 //! all hosts are in one partition, so that the state is the whole fleet's, as in a live run.
+//!
+//! Check-ins are JSON with every `--wire`.
 
 use record::result::{IndexRange, Protocol};
 use scenario::Population;

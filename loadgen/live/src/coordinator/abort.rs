@@ -1,4 +1,6 @@
 //! `--abort-on-failure`: stops a run once it can no longer pass. In a distributed run, shard 0 evaluates the sum of all shards.
+//!
+//! No expectation is evaluated on a sum that lacks a shard.
 
 use fleet_base::plan::forecast::syncs_per_second;
 use record::internal::Details;

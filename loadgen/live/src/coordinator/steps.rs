@@ -2,6 +2,9 @@
 //!
 //! The running step is a future that the coordinator polls. It may hold a worker's lock, so any other use of the workers must be
 //! wrapped in [`StepQueue::beside`].
+//!
+//! Progress lines, the dashboard, `--metrics` and `--abort-on-failure` go on while a step waits for the control adapter. A step that
+//! the end of the run cuts short reports how many of its targets it reached.
 
 use std::collections::VecDeque;
 use std::future::pending;

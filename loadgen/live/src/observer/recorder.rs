@@ -1,4 +1,7 @@
 //! Turns the responses of one URL into series of bounded size. It reads no clock and does no I/O.
+//!
+//! A server can take its values at any time during a read. A rate's period is therefore at least twice as long as its first and last
+//! read together, which keeps its error within 25 %.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};

@@ -3,6 +3,9 @@
 //!
 //! The property tests perform it directly on a simulation. [`Schedule`] expresses it as the steps
 //! and expectations of a scenario, for `loadgen explore`.
+//!
+//! The schedules that cannot stop a correct agent also reject events with 400 and 404, after which every operation must still end. The
+//! `small-fleets` extended test uses the same workload and fault rates.
 
 mod steps;
 

@@ -1,4 +1,9 @@
 //! Decides whether the fleet recovered from an incident. Either claim needs requests that show it.
+//!
+//! A recovery needs so many normal requests that their probability would be below 0.1 % if the symptom had gone on. If the symptom was
+//! a failure, or kept affecting the same agents, each affected agent needs a normal request. A regular incident must have missed a
+//! repetition. `normal from` means that the endpoint had no further incident; slow responses that are too few for an incident can still
+//! occur.
 
 use super::Recovery;
 use super::agents::AffectedAgents;

@@ -1,4 +1,9 @@
 //! Puts an episode into numbers and words.
+//!
+//! A row's times are the edges of its intervals. If an edge is 10 s or more from the nearest affected request, the row shows the times
+//! of the first and last affected request instead, and a note gives the number of all requests with the longer time that this number
+//! covers. A row of syncs or check-ins says `the same` agents only if it lasted two sync intervals. If only its slowest responses keep
+//! affecting the same agents, a note names those agents.
 
 use std::collections::{BTreeMap, BTreeSet};
 

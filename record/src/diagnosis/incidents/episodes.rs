@@ -1,4 +1,10 @@
 //! Selects the periods that are worth reporting.
+//!
+//! Slow responses are an incident in any of six cases. Three take 700 ms, and a quarter of the requests at that time are slow. Twenty
+//! are slow over at least 5 s, and they are 5 % of the requests. Ten are slow in periods that repeat regularly. At most a quarter of
+//! the fleet has ten slow responses, and five for each of those agents. Three take 75 times the usual time, a limit that is kept
+//! between 1 s and 15 s. They explain a failed `latency` expectation. New connections are an incident only after a success, and only if
+//! connections usually stay open.
 
 use super::agents::AffectedAgents;
 use super::course::{Course, Period};

@@ -1,5 +1,7 @@
 //! Finds the incidents that explain a failed expectation. It is not enough that both happened in one run: the incident must affect
 //! what the expectation measures, in its time and among its agents, and be large enough to account for the failure.
+//!
+//! The verdict cites the largest incident, and adds `among other incidents` if the others account for more than a tenth.
 
 use std::cmp::Reverse;
 

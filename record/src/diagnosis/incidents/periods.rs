@@ -3,6 +3,10 @@
 //! Distances are measured in normal requests instead of seconds, because a fleet that hangs or backs off sends nothing. A period is
 //! divided where its requests would be unlikely if the symptom occurred at random. So a steady error rate is one period, each stall has
 //! its own, and a stray slow response is not part of a stall.
+//!
+//! Occurrences in the same or adjacent intervals are one period. A burst with four times the frequency before or after it gets its own
+//! row; if no interval without the symptom separates it, a note says `Worst from …` instead. Three or more similar periods at a regular
+//! distance, within 10 % or 1.5 s, are one row. Beside other periods of the same symptom, that takes four.
 
 use std::ops::Range;
 

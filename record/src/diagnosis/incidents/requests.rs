@@ -1,4 +1,8 @@
 //! The requests of a run over time, and the usual duration of each endpoint's.
+//!
+//! The threshold for a slow response is rounded to 164 ms, 295 ms, 590 ms, 1.2 s, 2.4 s or 4.7 s. For requests other than syncs and
+//! check-ins, 1.2 s is always slow, unless a sync usually takes more than about 200 ms. Durations are accurate to 6.25 %. A document
+//! that arrives before the control call that set it has returned counts as wrong or stale only from the next sync on.
 
 use std::ops::Range;
 

@@ -14,6 +14,9 @@
 //! Objects must be in `kube-system`, because helm-controller reads Secrets only from the chart's
 //! namespace. Its defaults are overridden because they uninstall a release after a failed upgrade
 //! and retry 1,000 times.
+//!
+//! A value can have 4 MiB when printed, and 64 levels. An expression or a chain of `elif` can have 256 links, and `tojson` indents by
+//! at most 16.
 
 mod bounded;
 mod cache;

@@ -1,4 +1,7 @@
 //! Checks that a new binary accepts its own release. One that does not could never be updated again (UPD-7).
+//!
+//! For a release with two signatures, the running agent verifies the one whose key it has. Of the other, it can check only that the
+//! `keyid` is one that the new binary's `version` prints.
 
 use protocol::id::{KeyId, ReleaseVersion};
 use protocol::verified::{ManifestRejected, ReleaseKeys, SignedManifest};

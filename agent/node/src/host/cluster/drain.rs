@@ -3,6 +3,9 @@
 //! A drain affects only the pods that were on the node when it was cordoned, identified by UID.
 //! Their replacements are left alone, whether they tolerate the cordon and return to the node or
 //! have the same name elsewhere.
+//!
+//! For a pod that is already terminating, `grace_period_seconds` can only shorten the period, and the kubelet keeps the first period
+//! once it has begun to stop the containers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

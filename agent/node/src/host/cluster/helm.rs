@@ -1,4 +1,8 @@
 //! The state of a chart, read from its HelmChart, helm-controller's Job and Helm's release Secrets.
+//!
+//! An add-on is `failed` while its highest finished revision, its Job or its uninstall Job has failed. So is one whose revision stays
+//! pending for a minute without a running Job, or for an hour with one. The message shows an exit code only while Helm has given no
+//! reason. An add-on without a health check is `applied` while Helm first runs, and is checked in every cycle until Helm has finished.
 
 use agent_core::pbx::addon::observed::{Release, Status};
 use jiff::{SignedDuration, Timestamp};

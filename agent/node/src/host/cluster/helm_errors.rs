@@ -3,6 +3,9 @@
 //! Helm can quote any value that it was given, and the API server the values of objects that an earlier revision left. The
 //! known values are therefore those of the add-on's Secrets and of the release's recent revisions. A text from before a
 //! Secret's last change is withheld, because its values may be stored nowhere.
+//!
+//! The recent revisions are the deployed one and the three newest. Values are also recognized where they are escaped, encoded or
+//! shortened. A text that contains a word such as `password` is withheld.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

@@ -4,6 +4,8 @@
 //! finds a complete Job and a failed release, and immediately replaces the Job, in an endless loop.
 //! It leaves an unfinished Job alone until the configuration changes, so the agent suspends the
 //! replacement, and deletes it when the next retry is due.
+//!
+//! The suspension takes up to about a minute. A suspended Job does not hold up `cluster.upgrade`.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;

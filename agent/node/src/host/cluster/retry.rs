@@ -2,6 +2,9 @@
 //!
 //! Just after a start it responds 429 until a resource's cache is filled, and an etcd leader election causes a 500. Without
 //! a retry, either would fail a whole document or operation.
+//!
+//! A request is repeated up to five times within 12 s after a 429 or 503. A read is also repeated after a 500, 502 or 504, and an apply
+//! after a 502 or 504. Evictions, pod logs and health probes are not repeated.
 
 use std::time::Duration;
 

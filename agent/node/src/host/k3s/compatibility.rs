@@ -2,6 +2,10 @@
 //!
 //! k3s compares its critical settings only once the old etcd member is gone, and names none in its last line. It notices another
 //! token only at the second start.
+//!
+//! The agent reads its own settings from k3s's files and from `ExecStart` of the unit. If that contains a variable, unset settings are
+//! not compared. A joining server adopts `secrets-encryption` and `disable: servicelb`. It returns to its own ServiceLB setting at the
+//! second start of a rejoin, or else in the next maintenance window.
 
 use std::net::IpAddr;
 

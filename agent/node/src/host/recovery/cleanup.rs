@@ -4,6 +4,12 @@
 //! objects are listed once, by UID, so nothing that is created later is deleted. The list is kept in the datastore's directory.
 //! While work remains it is also a key in etcd, which no webhook guards. There the other servers find it: they must not
 //! bind a restored account again, and they go on if this server is lost.
+//!
+//! The file is `server/db/etcd/pbx-cleanup.json`, and the key `/pbx-agent/restore-cleanup`. The file moves with the datastore, so a
+//! restore that is undone deletes nothing in the previous data. A kubelet has reported if it has renewed its Lease or posted its Node's
+//! status since the listing. A server without an etcd member, or with an agent up to 0.5.0, does not see the list. It binds a restored
+//! account again if it issues access for that subject and role, or leads while a restored `edit` account remains. The next cycle of the
+//! restored server deletes those bindings.
 
 use std::time::{Duration, SystemTime};
 

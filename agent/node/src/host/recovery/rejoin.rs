@@ -1,4 +1,7 @@
 //! The tasks of `server.rejoin` that check the target and clear the datastore (OP-12).
+//!
+//! `server_url` is rejected if 16 connections out of 16 lead to this server, so a load balancer may include it. A server that joins
+//! another cluster first leaves its own, unless that has no quorum or the other is a restored copy of it.
 
 use agent_drive::crash_point;
 use agent_drive::files::Root;

@@ -1,4 +1,8 @@
 //! The tasks of `cluster.restore` that check the snapshot and reset the cluster to it (OP-3).
+//!
+//! The reset runs with the flags and the environment of k3s's unit, and also on a server whose etcd member was removed. It runs in
+//! `pbx-restore-ID.service`, which outlives the agent and is removed afterwards. A server that joins or restores a cluster first writes
+//! `.skip` files for its first-start manifests, so that they do not overwrite the cluster's objects.
 
 use std::fs;
 

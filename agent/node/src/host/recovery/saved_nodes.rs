@@ -2,6 +2,8 @@
 //!
 //! The copies are keys in the restored cluster's etcd. Unlike the API, that needs no admission webhook to accept a write, and a
 //! server can read it with the token before it has joined.
+//!
+//! A pod range cannot be set after the join, and one that another Node has taken cannot be reused.
 
 use agent_core::pbx::task::Uid;
 use agent_drive::files::Root;

@@ -1,6 +1,9 @@
 //! Carries out the resolution of a restore or a rejoin that has failed, usually by returning to the checkpoint (OP-14).
 //!
 //! The plan is stored before any file changes, and each part of it can be repeated. No part resets or clears a second datastore.
+//!
+//! An undo starts k3s only if it was running, and checks it only if its API was ready or it joins again. Edits to the configuration are
+//! kept if they were made before an agent of 0.3.0 or later first saw k3s run.
 
 mod plan;
 

@@ -1,4 +1,7 @@
 //! Reads from systemd why a unit is down, and which units would start it.
+//!
+//! A stop during a start is recognized only if systemd never gives up on the unit, as with k3s's own `Restart=always` and
+//! `RestartSec=5s`. systemd can forget the last start of a disabled unit that is down, and no restart is then reported as pending.
 
 use std::collections::BTreeSet;
 

@@ -1,5 +1,7 @@
 //! Downloads the agent's next binary beside the host's tasks, so that a slow server delays neither an operation nor a corrected
 //! release (UPD-8).
+//!
+//! A download delays an operation by at most five seconds.
 
 use std::time::Duration;
 

@@ -3,6 +3,9 @@
 //! The old entry remains the default until the new one is committed. Any reboot therefore rolls
 //! back, and the timer that ends a trial only has to reboot. The current boot ID is stored before
 //! the one-shot entry is set, so a different boot ID proves that the reboot happened.
+//!
+//! The ESP is the mount whose `EFI/Linux` has the booted image. Like systemd-boot, the agent ignores a `LoaderEntryDefault` that names
+//! no existing entry. If the firmware loses its variables during an upgrade, the agent restores the default.
 
 #[cfg(test)]
 #[path = "../../../../../e2e/boot_image.rs"]

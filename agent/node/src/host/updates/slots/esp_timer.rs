@@ -2,6 +2,11 @@
 //!
 //! systemd-stub passes the credentials in `IMAGE.extra.d` on the ESP to that image only, so the previous image never gets the
 //! timer. systemd imports them in the initrd, and from version 256 its debug generator turns them into units.
+//!
+//! The credentials are made with the old image's `systemd-creds` and the null key, or sealed to the TPM with Secure Boot. systemd
+//! versions disagree on their encoding, so they are written twice; from systemd 262 on, the timer is
+//! `pbx-upgrade-deadline-base64.timer`. They are removed at the commit, or with the failed image. Like the return timer, this one fires
+//! without D-Bus.
 
 use std::fs;
 use std::io;

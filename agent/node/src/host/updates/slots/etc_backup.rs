@@ -7,6 +7,8 @@
 //!
 //! Only files in the overlay are saved, because a copy of the image's own file would hide the next
 //! image's version. For the same reason, only the [local CAs](local_ca) of the system's store are saved.
+//!
+//! For an old image without hooks, the hook is also linked into `/var/lib/cloud/scripts/per-boot/`.
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;

@@ -1,6 +1,8 @@
 //! Reboots the node: through logind, which waits for delay locks such as the one for the kubelet's
 //! graceful shutdown, and otherwise directly. A block lock never prevents the reboot, because a
 //! rollback must happen.
+//!
+//! With systemd 257 and no polkit, a block lock forces the direct reboot.
 
 use std::time::Duration;
 
