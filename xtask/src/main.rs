@@ -50,8 +50,8 @@ enum Command {
     TestAgents(test_agents::Options),
     /// Regenerate the command reference, build the manual in target/manual and check its links.
     Manual(manual::Options),
-    /// Regenerate the dashboard pictures in docs/pictures.
-    Pictures,
+    /// Regenerate the pictures of the dashboard and the report in docs/pictures.
+    Pictures(pictures::Options),
     /// Check the invariants of ARCHITECTURE.md, and the links, paths and rule IDs in the documentation.
     Tidy,
 }
@@ -75,7 +75,7 @@ fn run(cli: Cli) -> Result<()> {
         Command::Dist(options) => dist::run(&project, &options, &mut io::stdout()),
         Command::TestAgents(options) => test_agents::run(&project, &options, &mut io::stdout()),
         Command::Manual(options) => manual::run(&project, &options, &mut io::stdout()),
-        Command::Pictures => pictures::run(&project, &mut io::stdout()),
+        Command::Pictures(options) => pictures::run(&project, &options, &mut io::stdout()),
         Command::Tidy => tidy::run(&project.root, &mut io::stdout()).map(drop),
     }
 }

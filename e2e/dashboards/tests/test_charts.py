@@ -35,8 +35,8 @@ def show(loadgen, browser):
 
 @pytest.fixture
 def storm():
-    """A run of four minutes, with faults from 59 s to 2 min."""
-    result = json.loads((PROJECT / "docs/pictures/example.json").read_text())
+    """A result of 0.2.0: a run of four minutes, with faults from 59 s to 2 min."""
+    result = json.loads((Path(__file__).parent / "storm-0.2.0.json").read_text())
     result.setdefault("details", {})["findings"] = FINDINGS
     return result
 

@@ -1,53 +1,143 @@
-//! Checks the dashboard's screenshots, which are rendered from a stored result in the same way as by
-//! `loadgen view`.
+//! Checks the manual's pictures of the dashboard, which show a recorded live run of `storm-426`.
 //!
-//! `cargo xtask pictures` regenerates them.
+//! A picture is of the moment at which the key `s` saved a snapshot. The run's result supplies the seconds before it.
+//! `cargo xtask pictures` draws the pictures again, and with `--record` it first repeats the run.
 
 #![expect(
     clippy::disallowed_methods,
     reason = "xtask regenerates the files by running this test, which cannot take options"
 )]
 
+use std::collections::BTreeMap;
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
-use record::internal::RunResult;
-use top::{Key, Theme, screenshot};
+use record::internal::{Dashboard, RunResult};
+use record::{Snapshot, replay};
+use scenario::internal::{Scenario, shipped};
+use top::{Key, Screen, Theme, screenshot};
 
-use super::load_replay;
+use crate::faults::{self, FaultTracker};
 
-/// If this environment variable is set, the test overwrites the screenshots.
+/// If this environment variable is set, the test overwrites the pictures.
 const REGENERATE_VARIABLE: &str = "DRAW_PICTURES";
 
-/// Each screenshot's name, view key, seconds before the end, columns and rows.
-const PICTURES: [(&str, char, usize, u16, u16); 3] = [
-    ("overview", '1', 140, 136, 38),
-    ("overview-80x24", '1', 140, 80, 24),
-    ("endpoints", '2', 140, 80, 36),
+struct Picture {
+    name: &'static str,
+    /// The file with the snapshot.
+    snapshot: &'static str,
+    /// The key that opens the view.
+    view: char,
+    columns: u16,
+    rows: u16,
+}
+
+const PICTURES: [Picture; 3] = [
+    Picture {
+        name: "overview.svg",
+        snapshot: "during-storm.json",
+        view: '1',
+        columns: 136,
+        rows: 38,
+    },
+    Picture {
+        name: "overview-80x24.svg",
+        snapshot: "during-storm.json",
+        view: '1',
+        columns: 80,
+        rows: 24,
+    },
+    // This view has totals, which the result stores only for the whole run.
+    Picture {
+        name: "endpoints.svg",
+        snapshot: "near-end.json",
+        view: '2',
+        columns: 80,
+        rows: 36,
+    },
 ];
+
+fn path_of(name: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("../docs/pictures")
+        .join(name)
+}
+
+fn recorded_run() -> RunResult {
+    RunResult::read(&fs::read(path_of("example.json")).unwrap()).unwrap()
+}
+
+/// The sentences of the `each_agent` expectations at the time of `now`.
+///
+/// Only the final sentences are stored. If the counts were the same at that time, only the remark in parentheses differed.
+fn sentences_at(result: &RunResult, now: &Snapshot) -> BTreeMap<usize, String> {
+    let mut sentences = BTreeMap::new();
+    for (index, sentence) in result.details.sentences() {
+        let current = &now.judgements[index];
+        let last = &result.expectations[index];
+        assert!(
+            current.figure == last.figure && current.of == last.of,
+            "the counts of `{sentence}` changed after the snapshot; take it later"
+        );
+        let counts = sentence.split(" (").next().unwrap();
+        sentences.insert(index, format!("{counts} ({})", current.place));
+    }
+    sentences
+}
+
+/// The screen of the live run at the time of `now`.
+fn live_screen(result: &RunResult, now: Snapshot) -> Screen {
+    let scenario = Arc::new(Scenario::of_run(&result.run).unwrap());
+    let mut screen = Screen::new(Theme {
+        color: true,
+        ascii: false,
+    });
+    screen.set_outline(faults::outline(&scenario));
+    screen.set_faults(FaultTracker::new(scenario).update(&now.timeline).unwrap());
+
+    let mut details = Dashboard::of_result(result);
+    details.sentences = sentences_at(result, &now);
+    screen.set_details(details);
+
+    let current_second = now.at.as_seconds().floor();
+    for earlier in replay::snapshots(result) {
+        if earlier.at.as_seconds() < current_second {
+            screen.update(earlier);
+        }
+    }
+    screen.update(now);
+    screen
+}
+
+#[test]
+fn recorded_run_is_of_the_shipped_scenario() {
+    // A result stores the parsed scenario's text, in which the short forms are expanded.
+    let file = shipped::find("storm-426").unwrap();
+    let scenario = Scenario::parse(file.name, file.text).unwrap();
+    assert!(
+        recorded_run().run.scenario_toml == scenario.text,
+        "storm-426 has changed since it was recorded; run `cargo xtask pictures --record`"
+    );
+}
 
 #[test]
 fn screenshots_are_up_to_date() {
-    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/pictures");
-    let result = RunResult::read(&fs::read(directory.join("example.json")).unwrap()).unwrap();
-    let theme = Theme {
-        color: true,
-        ascii: false,
-    };
-    for (name, view, before_end, columns, rows) in PICTURES {
-        let (mut screen, mut replay) = load_replay(theme, &result);
-        (0..before_end).for_each(|_| replay.press(Key::Left));
-        replay.show(&mut screen);
-        screen.press(Key::Char(view));
-        let svg = screenshot::svg(&screen, columns, rows);
-        let file = directory.join(format!("{name}.svg"));
-        match std::env::var_os(REGENERATE_VARIABLE) {
-            Some(_) => fs::write(&file, svg).unwrap(),
-            None => assert!(
+    let result = recorded_run();
+    for picture in PICTURES {
+        let snapshot = fs::read(path_of(picture.snapshot)).unwrap();
+        let mut screen = live_screen(&result, serde_json::from_slice(&snapshot).unwrap());
+        screen.press(Key::Char(picture.view));
+        let svg = screenshot::svg(&screen, picture.columns, picture.rows);
+        let file = path_of(picture.name);
+        if std::env::var_os(REGENERATE_VARIABLE).is_some() {
+            fs::write(&file, svg).unwrap();
+        } else {
+            assert!(
                 fs::read_to_string(&file).unwrap_or_default() == svg,
                 "{} is out of date; run `cargo xtask pictures`",
                 file.display()
-            ),
+            );
         }
     }
 }

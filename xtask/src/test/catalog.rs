@@ -424,6 +424,7 @@ pub(super) const TIERS: &[Tier] = &[
             SITE_AGENT,
             Files("e2e/dashboards"),
             Files("dashboards"),
+            Files("docs/pictures"),
             Files("loadgen/tests/fixtures"),
         ],
         subject: subjects::DASHBOARDS,

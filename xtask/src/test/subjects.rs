@@ -230,6 +230,7 @@ pub(super) const DASHBOARDS: Subject = Paths(&[
     "agent/node/src/textfile",
     "agent/program/src/monitoring",
     "loadgen/tests/fixtures",
+    "docs/pictures",
     "e2e/dashboards",
 ]);
 pub(super) const FUZZ: Subject = Paths(&[
