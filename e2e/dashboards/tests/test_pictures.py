@@ -31,7 +31,7 @@ return new XMLSerializer().serializeToString(range.cloneContents());
     ("name", "recording", "last", "pointed_at", "share"),
     [
         ("report", "example", "#responses figure:first-child", "#responses figure:first-child", 64.5 / 240),
-        ("observe", "observed", ".observed", ".observed figure", 45 / 60),
+        ("observe", "observed", ".observed", ".observed figure", 11 / 60),
     ],
 )
 def test_picture_is_up_to_date(loadgen, browser, name, recording, last, pointed_at, share):
