@@ -2,6 +2,8 @@
 //!
 //! Errors name the command-line option and never quote a header value or a key.
 
+mod error;
+
 use std::fs::File;
 use std::io::Read as _;
 use std::net::{IpAddr, UdpSocket};
@@ -14,6 +16,7 @@ use record::internal::SourceLine;
 use rustls::ClientConfig;
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::error::{FileError, FileProblem, HeaderError};
 use crate::base_url::BaseUrl;
 use crate::header_files::HeaderSource;
 use crate::tls::{Trust, fleet_client_config, present_certificate};
@@ -75,9 +78,11 @@ impl ClientOptions {
             path.as_deref()
                 .map(|path| read_text(option, path))
                 .transpose()
+                .map_err(|error| error.to_string())
         };
         let key = read("--client-key", &self.client_key)?.unwrap_or_default();
-        let header_sources = read_sources("--header", &self.headers)?;
+        let header_sources =
+            read_sources("--header", &self.headers).map_err(|error| error.to_string())?;
         let client = Client {
             headers: header_lines(&header_sources),
             header_sources,
@@ -99,7 +104,7 @@ impl ClientOptions {
                 format!("--source-address {address}: {error}; use an address of this machine")
             })?;
         }
-        client.headers()?;
+        client.headers().map_err(|error| error.to_string())?;
         client.proxy()?;
         if client.ca_pem.is_some() || client.identity_pem.is_some() {
             client.tls()?;
@@ -206,7 +211,7 @@ impl Client {
             base,
             &self.tls()?,
             settings,
-            self.headers()?,
+            self.headers().map_err(|error| error.to_string())?,
             self.source_addresses.clone(),
         )
         .map(|it| it.rereading("--header", &self.header_sources, reserved, id_names))
@@ -216,7 +221,8 @@ impl Client {
     /// The headers with a placeholder, which the transport does not send itself.
     #[doc(hidden)]
     pub fn id_headers(&self) -> Result<Vec<(HeaderName, String)>, String> {
-        let headers = parse_headers("--header", &self.headers)?;
+        let headers =
+            parse_headers("--header", &self.headers).map_err(|error| error.to_string())?;
         let headers = headers.iter().map(|(name, value)| {
             (
                 name.clone(),
@@ -228,20 +234,18 @@ impl Client {
             .collect())
     }
 
-    fn headers(&self) -> Result<HeaderMap, String> {
+    fn headers(&self) -> Result<HeaderMap, HeaderError> {
         let all = parse_headers("--header", &self.headers)?;
         for name in self.dialect.signature_headers().iter().map(|it| it.name()) {
             if all.contains_key(name) {
-                return Err(format!(
-                    "--header: each agent sets {name} itself; remove it"
-                ));
+                return Err(HeaderError::SetByAgent {
+                    name: name.to_owned(),
+                });
             }
         }
         let mut headers = without_placeholders(&all);
         if let Some(text) = &self.user_agent {
-            let value = text
-                .parse()
-                .map_err(|_| "--user-agent: expected one line of printable text")?;
+            let value = text.parse().map_err(|_| HeaderError::InvalidUserAgent)?;
             if !all.contains_key(USER_AGENT) {
                 headers.insert(USER_AGENT, value);
             }
@@ -261,7 +265,8 @@ impl std::fmt::Debug for Client {
 /// # Errors
 /// If a file is unreadable or a header is invalid.
 pub fn read_headers(option: &str, values: &[String]) -> Result<HeaderMap, String> {
-    parse_headers(option, &header_lines(&read_sources(option, values)?))
+    let sources = read_sources(option, values).map_err(|error| error.to_string())?;
+    parse_headers(option, &header_lines(&sources)).map_err(|error| error.to_string())
 }
 
 /// The validated values of `--control-header`.
@@ -277,9 +282,10 @@ impl ControlHeaders {
 
     /// See [`read_headers`].
     pub fn read(values: &[String]) -> Result<Self, String> {
-        let sources = read_sources(Self::OPTION, values)?;
+        let sources = read_sources(Self::OPTION, values).map_err(|error| error.to_string())?;
         Ok(Self {
-            initial: parse_headers(Self::OPTION, &header_lines(&sources))?,
+            initial: parse_headers(Self::OPTION, &header_lines(&sources))
+                .map_err(|error| error.to_string())?,
             sources,
         })
     }
@@ -290,7 +296,7 @@ impl ControlHeaders {
     }
 }
 
-fn read_sources(option: &str, values: &[String]) -> Result<Vec<HeaderSource>, String> {
+fn read_sources(option: &str, values: &[String]) -> Result<Vec<HeaderSource>, FileError> {
     let sources = values.iter().map(|it| HeaderSource::read(option, it));
     sources.collect()
 }
@@ -342,31 +348,36 @@ fn misspelt_placeholder(value: &str) -> Option<String> {
 }
 
 /// Also registers the values as secrets.
-pub(crate) fn parse_headers(option: &str, lines: &[String]) -> Result<HeaderMap, String> {
+pub(crate) fn parse_headers(option: &str, lines: &[String]) -> Result<HeaderMap, HeaderError> {
     let parse = |line: &str| -> Option<(HeaderName, HeaderValue)> {
         let (name, value) = line.split_once(':')?;
         Some((name.trim().parse().ok()?, value.trim().parse().ok()?))
     };
     let mut headers = HeaderMap::new();
     for (number, line) in (1..).zip(lines) {
-        let (name, mut value) = parse(line).ok_or_else(|| {
-            format!("{option}: header {number} is invalid; expected 'Name: value' on one line")
+        let (name, mut value) = parse(line).ok_or_else(|| HeaderError::Malformed {
+            option: option.to_owned(),
+            number,
         })?;
         if [CONNECTION, CONTENT_LENGTH, TRANSFER_ENCODING].contains(&name) {
-            return Err(format!(
-                "{option}: the HTTP client sets {name} itself; remove it"
-            ));
+            return Err(HeaderError::SetByClient {
+                option: option.to_owned(),
+                name,
+            });
         }
         let text = String::from_utf8_lossy(value.as_bytes());
-        if let Some(unknown) = misspelt_placeholder(&text) {
-            return Err(format!(
-                "{option}: {name} has the unknown placeholder {unknown}; --header accepts {REQUEST_ID} and {TRACEPARENT}"
-            ));
+        if let Some(placeholder) = misspelt_placeholder(&text) {
+            return Err(HeaderError::UnknownPlaceholder {
+                option: option.to_owned(),
+                name,
+                placeholder,
+            });
         }
         if has_placeholder(&text) && (option == ControlHeaders::OPTION || name == HOST) {
-            return Err(format!(
-                "{option}: {name} cannot have a placeholder; use a fixed value"
-            ));
+            return Err(HeaderError::PlaceholderNotAllowed {
+                option: option.to_owned(),
+                name,
+            });
         }
         for part in text.split(REQUEST_ID).flat_map(|it| it.split(TRACEPARENT)) {
             crate::secrets::add_header(name.as_str(), part);
@@ -374,7 +385,9 @@ pub(crate) fn parse_headers(option: &str, lines: &[String]) -> Result<HeaderMap,
         value.set_sensitive(true);
         headers
             .try_append(name, value)
-            .map_err(|_| format!("{option}: too many headers"))?;
+            .map_err(|_| HeaderError::TooMany {
+                option: option.to_owned(),
+            })?;
     }
     Ok(headers)
 }
@@ -384,7 +397,7 @@ pub(crate) fn parse_headers(option: &str, lines: &[String]) -> Result<HeaderMap,
 /// # Errors
 /// If it is unreadable or invalid; the message has the line number.
 pub fn read_dialect(path: &Path) -> Result<Dialect, String> {
-    let text = read_text("--dialect", path)?;
+    let text = read_text("--dialect", path).map_err(|error| error.to_string())?;
     let at_line = |offset: Option<usize>, message: &str| {
         let line = SourceLine::at(&text, offset.unwrap_or(0));
         format!("--dialect {}: {}", path.display(), line.describe(message))
@@ -407,19 +420,17 @@ fn key_offset(text: &str, key: &[String]) -> Option<usize> {
     Some(table.get_key_value(last.as_str())?.0.span().start)
 }
 
-pub(crate) fn read_text(option: &str, path: &Path) -> Result<String, String> {
+pub(crate) fn read_text(option: &str, path: &Path) -> Result<String, FileError> {
+    let error = |problem| FileError::new(option, path, problem);
     let mut bytes = Vec::new();
-    let read = File::open(path)
-        .and_then(|file| file.take(FILE_BYTES_MAX as u64 + 1).read_to_end(&mut bytes));
-    let reason = match (read, std::str::from_utf8(&bytes)) {
-        (Err(error), _) => format!("cannot read the file: {error}"),
-        (Ok(length), _) if length > FILE_BYTES_MAX => {
-            format!("it is larger than {} KiB", FILE_BYTES_MAX / 1024)
-        }
-        (Ok(_), Err(_)) => "it is not UTF-8 text".to_owned(),
-        (Ok(_), Ok(text)) => return Ok(text.trim_start_matches('\u{feff}').to_owned()),
-    };
-    Err(format!("{option} {}: {reason}", path.display()))
+    File::open(path)
+        .and_then(|file| file.take(FILE_BYTES_MAX as u64 + 1).read_to_end(&mut bytes))
+        .map_err(|cause| error(FileProblem::Unreadable(cause)))?;
+    if bytes.len() > FILE_BYTES_MAX {
+        return Err(error(FileProblem::TooLarge));
+    }
+    let text = std::str::from_utf8(&bytes).map_err(|_| error(FileProblem::NotUtf8))?;
+    Ok(text.trim_start_matches('\u{feff}').to_owned())
 }
 
 #[cfg(test)]

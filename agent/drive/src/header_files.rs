@@ -7,7 +7,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use http::{HeaderMap, HeaderName};
 use serde::{Deserialize, Serialize};
 
-use crate::client::{has_placeholder, parse_headers, read_text, without_placeholders};
+use crate::client::{
+    FileError, FileProblem, HeaderError, has_placeholder, parse_headers, read_text,
+    without_placeholders,
+};
 
 /// One value of a header option.
 #[derive(Clone, Serialize, Deserialize)]
@@ -19,7 +22,7 @@ pub(crate) struct HeaderSource {
 
 impl HeaderSource {
     /// Reads `Name: value`, or `@FILE` with one header per line.
-    pub(crate) fn read(option: &str, value: &str) -> Result<Self, String> {
+    pub(crate) fn read(option: &str, value: &str) -> Result<Self, FileError> {
         let Some(path) = value.strip_prefix('@').map(Path::new) else {
             return Ok(Self {
                 file: None,
@@ -36,16 +39,13 @@ impl HeaderSource {
     }
 }
 
-fn read_lines(option: &str, path: &Path) -> Result<Vec<String>, String> {
+fn read_lines(option: &str, path: &Path) -> Result<Vec<String>, FileError> {
     let text = read_text(option, path)?;
     let lines = text.split(['\n', '\r']).map(str::trim);
     let lines = lines.filter(|line| !line.is_empty() && !line.starts_with('#'));
     let lines: Vec<_> = lines.map(str::to_owned).collect();
     if lines.is_empty() {
-        Err(format!(
-            "{option} {}: the file has no header; write one 'Name: value' per line",
-            path.display()
-        ))
+        Err(FileError::new(option, path, FileProblem::NoHeader))
     } else {
         Ok(lines)
     }
@@ -78,7 +78,7 @@ struct State {
     /// Empty before the first request, because a file may have changed since it was read.
     versions: Vec<Version>,
     headers: Arc<HeaderMap>,
-    error: Option<String>,
+    error: Option<HeaderError>,
 }
 
 impl HeaderFiles {
@@ -119,23 +119,22 @@ impl HeaderFiles {
         Arc::clone(&state.headers)
     }
 
-    fn reread(&self, state: &mut State) -> Result<(), String> {
+    fn reread(&self, state: &mut State) -> Result<(), HeaderError> {
         let mut sources = state.sources.clone();
         for HeaderSource { file, lines } in &mut sources {
             let Some(path) = file else { continue };
             if !path.is_file() {
-                return Err(format!(
-                    "{} {}: the file is missing",
-                    self.option,
-                    path.display()
-                ));
+                return Err(FileError::new(self.option, path, FileProblem::Missing).into());
             }
             *lines = read_lines(self.option, path)?;
         }
         let lines: Vec<_> = sources.into_iter().flat_map(|it| it.lines).collect();
         let mut headers = without_placeholders(&parse_headers(self.option, &lines)?);
         if let Some(name) = self.reserved.iter().find(|it| headers.contains_key(*it)) {
-            return Err(format!("{}: {name} cannot be set", self.option));
+            return Err(HeaderError::Reserved {
+                option: self.option,
+                name: name.clone(),
+            });
         }
         for (name, value) in state.headers.iter().filter(|it| !it.1.is_sensitive()) {
             headers.entry(name).or_insert(value.clone());
@@ -149,16 +148,15 @@ impl HeaderFiles {
         {
             Ok(())
         } else {
-            Err(format!(
-                "{}: a line with a placeholder is read only once; put a changing value on its own line",
-                self.option
-            ))
+            Err(HeaderError::PlaceholderChanged {
+                option: self.option,
+            })
         }
     }
 
     /// Why the latest change was not applied.
     pub(crate) fn error(&self) -> Option<String> {
-        self.lock().error.clone()
+        self.lock().error.as_ref().map(HeaderError::to_string)
     }
 }
 

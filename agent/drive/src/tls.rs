@@ -225,13 +225,26 @@ fn finish(builder: ConfigBuilder<ClientConfig, WantsClientCert>) -> ClientConfig
     config
 }
 
+/// A client certificate cannot be presented.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ClientCertificateError {
+    #[error(transparent)]
+    Chain(#[from] TlsConfigError),
+    #[error("no unencrypted PEM private key found; name its file with --client-key")]
+    NoKey,
+    #[error("the certificate cannot be used with this key: {0}")]
+    UnusableKey(rustls::Error),
+}
+
 /// Makes `config` present a client certificate. `pem` holds the chain and its private key.
-pub(crate) fn present_certificate(config: &mut ClientConfig, pem: &[u8]) -> Result<(), String> {
-    let chain = parse_certificates(pem).map_err(|error| error.to_string())?;
-    let key = PrivateKeyDer::from_pem_slice(pem)
-        .map_err(|_| "no unencrypted PEM private key found; name its file with --client-key")?;
+pub(crate) fn present_certificate(
+    config: &mut ClientConfig,
+    pem: &[u8],
+) -> Result<(), ClientCertificateError> {
+    let chain = parse_certificates(pem)?;
+    let key = PrivateKeyDer::from_pem_slice(pem).map_err(|_| ClientCertificateError::NoKey)?;
     let certified = CertifiedKey::from_der(chain, key, &provider())
-        .map_err(|error| format!("the certificate cannot be used with this key: {error}"))?;
+        .map_err(ClientCertificateError::UnusableKey)?;
     config.client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(certified));
     Ok(())
 }

@@ -35,6 +35,15 @@ pub enum SearchError {
     Schedule { seed: u64, reason: String },
 }
 
+/// A draft scenario could not be run.
+#[derive(Debug, thiserror::Error)]
+enum DraftError {
+    #[error("{0}")]
+    Invalid(scenario::ValidationErrors),
+    #[error("{}", reasons.join("; "))]
+    NotStarted { reasons: Vec<String> },
+}
+
 /// Runs scenarios, and lets another thread follow or stop the work.
 #[derive(Debug, Default)]
 pub struct Explorer(Mutex<State>);
@@ -155,13 +164,14 @@ impl Explorer {
     /// # Errors
     /// If the scenario is invalid or cannot start.
     pub fn failures(&self, draft: &Draft) -> Result<Option<Vec<Failure>>, String> {
-        Ok(self.evaluate(draft)?.map(|(_, failures)| failures))
+        let evaluated = self.evaluate(draft).map_err(|error| error.to_string())?;
+        Ok(evaluated.map(|(_, failures)| failures))
     }
 
     /// Like [`Self::failures`], with the exit status that `loadgen sim` would have.
-    fn evaluate(&self, draft: &Draft) -> Result<Option<(Exit, Vec<Failure>)>, String> {
+    fn evaluate(&self, draft: &Draft) -> Result<Option<(Exit, Vec<Failure>)>, DraftError> {
         let progress = Progress::default();
-        let scenario = draft.to_scenario().map_err(|errors| errors.to_string())?;
+        let scenario = draft.to_scenario().map_err(DraftError::Invalid)?;
         let number = {
             let mut state = self.state();
             if state.is_stopped {
@@ -189,7 +199,7 @@ impl Explorer {
                 Failure::all_in(&outcome.result),
             ))),
             Ok(Err(NotStarted::Usage(reasons) | NotStarted::Preflight(reasons))) => {
-                Err(reasons.join("; "))
+                Err(DraftError::NotStarted { reasons })
             }
             Err(panic) => {
                 let message = panic.downcast_ref::<String>().map(String::as_str);

@@ -31,7 +31,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 pub use self::exchange::{Exchange, Message};
-pub(super) use self::exchange::{ReportSum, Summable};
+pub(super) use self::exchange::{MessageError, ReportSum, Summable};
 #[doc(hidden)]
 pub use self::merge::merge_shards;
 pub use self::peers::{Peers, Progress};
@@ -324,17 +324,27 @@ pub(super) struct Membership {
     pub(super) exchange: Exchange,
 }
 
+/// A shard became ready after the time at which all shards start.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "shard {shard} was ready {delay} after the start time, {start}; allow more time, and check this machine's clock"
+)]
+pub(super) struct StartMissed {
+    shard: ShardId,
+    delay: Micros,
+    start: Timestamp,
+}
+
 impl Membership {
-    pub(super) fn time_to_start(&self) -> Result<Duration, String> {
+    pub(super) fn time_to_start(&self) -> Result<Duration, StartMissed> {
         let ms = self.start.at.unix_ms() - SystemClock::start().now().wall.unix_ms();
-        u64::try_from(ms).map(Duration::from_millis).map_err(|_| {
-            format!(
-                "shard {} was ready {} after the start time, {}; allow more time, and check this machine's clock",
-                self.id,
-                Micros::from_ms(ms.unsigned_abs()),
-                self.start.at
-            )
-        })
+        u64::try_from(ms)
+            .map(Duration::from_millis)
+            .map_err(|_| StartMissed {
+                shard: self.id,
+                delay: Micros::from_ms(ms.unsigned_abs()),
+                start: self.start.at,
+            })
     }
 
     pub(super) fn peers(&self) -> Option<Peers> {

@@ -125,7 +125,7 @@ impl TokenSource {
             ),
             Self::Url(url) => (mask_url(url), fetch_text(url, bytes_max, client)?),
         };
-        parse_tokens(&text).map_err(|reason| CredentialError { origin, reason })
+        parse_tokens(&text).map_err(|error| CredentialError::new(origin, error))
     }
 }
 
@@ -243,30 +243,55 @@ pub(crate) fn kill_group(leader: Pid) {
     let _ = kill_process_group(leader, Signal::KILL);
 }
 
+/// The tokens could not be fetched from their URL.
+#[derive(Debug, thiserror::Error)]
+enum FetchError {
+    /// The released functions of [`Client`] return only a message.
+    #[error("{message}")]
+    ClientOptions { message: String },
+    #[error("{}", error_chain(.0))]
+    Http(reqwest::Error),
+    #[error("HTTP {status}, expected 200")]
+    Status { status: u16 },
+    #[error("HTTP {status}, expected 200; {description}")]
+    Redirect { status: u16, description: String },
+    #[error("{}", too_large(*bytes_max))]
+    TooLarge { bytes_max: usize },
+    #[error("{description}")]
+    Compressed { description: String },
+}
+
+impl From<reqwest::Error> for FetchError {
+    /// Removes the URL, because it may contain credentials.
+    fn from(error: reqwest::Error) -> Self {
+        Self::Http(error.without_url())
+    }
+}
+
 /// Joins the error's chain of causes, because the outer errors are too general to help.
-fn error_chain(error: reqwest::Error) -> String {
-    let error = error.without_url();
-    let causes = std::iter::successors(Some(&error as &dyn Error), |error| (*error).source());
+fn error_chain(error: &reqwest::Error) -> String {
+    let causes = std::iter::successors(Some(error as &dyn Error), |error| (*error).source());
     let causes: Vec<String> = causes.map(|cause| cause.to_string()).collect();
     causes.join(": ")
 }
 
 /// An HTTP client for the token URL. It follows no redirect and reaches loopback without the proxy.
-fn http_client(client: &Client, timeout: Duration) -> Result<reqwest::Client, String> {
+fn http_client(client: &Client, timeout: Duration) -> Result<reqwest::Client, FetchError> {
+    let invalid_options = |message| FetchError::ClientOptions { message };
     let mut builder = agent_drive::unmeasured::client_builder()
-        .tls_backend_preconfigured(client.tls()?)
+        .tls_backend_preconfigured(client.tls().map_err(invalid_options)?)
         .timeout(timeout);
-    if let Some(proxy) = client.proxy()? {
-        let proxy = reqwest::Proxy::https(proxy.to_string()).map_err(error_chain)?;
+    if let Some(proxy) = client.proxy().map_err(invalid_options)? {
+        let proxy = reqwest::Proxy::https(proxy.to_string())?;
         builder = builder
             .proxy(proxy.no_proxy(reqwest::NoProxy::from_string("localhost,127.0.0.0/8,::1")));
     }
-    builder.build().map_err(error_chain)
+    Ok(builder.build()?)
 }
 
 /// Sends a request and returns the body of a 200 response.
-async fn fetch(request: reqwest::RequestBuilder, bytes_max: usize) -> Result<Vec<u8>, String> {
-    let mut response = request.send().await.map_err(error_chain)?;
+async fn fetch(request: reqwest::RequestBuilder, bytes_max: usize) -> Result<Vec<u8>, FetchError> {
+    let mut response = request.send().await?;
     let status = response.status().as_u16();
     let headers: Vec<(&str, &[u8])> = response
         .headers()
@@ -274,22 +299,24 @@ async fn fetch(request: reqwest::RequestBuilder, bytes_max: usize) -> Result<Vec
         .map(|(name, value)| (name.as_str(), value.as_bytes()))
         .collect();
     if status != 200 {
-        let redirect = describe_redirect(status, &headers).map(|it| format!("; {it}"));
-        return Err(format!(
-            "HTTP {status}, expected 200{}",
-            redirect.unwrap_or_default()
-        ));
+        return Err(match describe_redirect(status, &headers) {
+            Some(description) => FetchError::Redirect {
+                status,
+                description,
+            },
+            None => FetchError::Status { status },
+        });
     }
     let compression = describe_compression(&headers);
     let mut body = Vec::new();
-    while let Some(chunk) = response.chunk().await.map_err(error_chain)? {
+    while let Some(chunk) = response.chunk().await? {
         body.extend_from_slice(&chunk);
         if body.len() > bytes_max {
-            return Err(too_large(bytes_max));
+            return Err(FetchError::TooLarge { bytes_max });
         }
     }
     match compression {
-        Some(compression) if decode(&body).is_none() => Err(compression),
+        Some(description) if decode(&body).is_none() => Err(FetchError::Compressed { description }),
         _ => Ok(body),
     }
 }
@@ -304,10 +331,11 @@ fn fetch_text(url: &str, bytes_max: usize, client: &Client) -> Result<String, Cr
         .enable_all()
         .build()
         .map_err(|error| to_error(error.to_string()))?;
-    let client = http_client(client, Duration::from_secs(HTTP_SECONDS_MAX)).map_err(to_error)?;
+    let client = http_client(client, Duration::from_secs(HTTP_SECONDS_MAX))
+        .map_err(|error| to_error(error.to_string()))?;
     let body = runtime
         .block_on(fetch(client.get(url), bytes_max))
-        .map_err(to_error)?;
+        .map_err(|error| to_error(error.to_string()))?;
     decode(&body).ok_or_else(|| to_error("its response is not UTF-8".to_owned()))
 }
 
@@ -428,7 +456,7 @@ mod tests {
             (&format!("{LINE}\n{{\"token\":\"pbxe_secret\"}}"), "line 2"),
             (&LINE.replace("\"c\"", "7"), "line 1"),
         ] {
-            let error = parse_tokens(text).unwrap_err();
+            let error = parse_tokens(text).unwrap_err().to_string();
             assert!(
                 error.contains(expected) && !error.contains("secret"),
                 "{text}: {error}"

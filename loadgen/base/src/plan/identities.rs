@@ -141,8 +141,8 @@ impl Identities {
         };
         // A trial restore on a scratch node reports a corrupt file before the run starts.
         stored
-            .restore(&mut contents.scratch_node(), Monotonic::from_ms(0))
-            .map_err(to_error)?;
+            .replay_tasks(&mut contents.scratch_node(), Monotonic::from_ms(0))
+            .map_err(|error| to_error(error.to_string()))?;
         Ok(Some(AgentSpec {
             lineage: AgentSeed::new(seed, &population.name, index),
             index,

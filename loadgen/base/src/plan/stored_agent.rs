@@ -17,6 +17,20 @@ use protocol::pbx::enroll::EnrollResponse;
 /// needs more is corrupt.
 const KEYS_MAX: u32 = 10_000;
 
+/// A stored agent cannot be restored on a new node.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum RestoreError {
+    /// The node model rejected a task, with this message.
+    #[error("{message}")]
+    TaskFailed { message: String },
+    #[error("the node went down")]
+    NodeWentDown,
+    #[error("expected new keys, got {0:?}")]
+    UnexpectedOutput(Box<TaskOutput>),
+    #[error("its keys do not match the stored seed")]
+    KeysFromOtherSeed,
+}
+
 /// The stored identity of one agent.
 #[derive(Debug)]
 pub struct StoredAgent {
@@ -56,6 +70,16 @@ impl StoredAgent {
     /// state.
     #[doc(hidden)]
     pub fn restore(&self, host: &mut SimHost, now: Monotonic) -> Result<(), String> {
+        self.replay_tasks(host, now)
+            .map_err(|error| error.to_string())
+    }
+
+    /// Like [`Self::restore`], with a typed error.
+    pub(super) fn replay_tasks(
+        &self,
+        host: &mut SimHost,
+        now: Monotonic,
+    ) -> Result<(), RestoreError> {
         let Some(previous) = &self.previous else {
             return Ok(());
         };
@@ -104,7 +128,7 @@ pub(super) struct NodeRestorer<'a> {
 }
 
 impl NodeRestorer<'_> {
-    fn run_task(&mut self, task: Task) -> Result<TaskOutput, String> {
+    fn run_task(&mut self, task: Task) -> Result<TaskOutput, RestoreError> {
         let record = StepRecord {
             work: Work::Enrollment {
                 step: EnrollStep::MakeKeys,
@@ -112,15 +136,17 @@ impl NodeRestorer<'_> {
             attempt: 1,
         };
         match self.host.finish_task(&record, &task, self.now) {
-            TaskOutcome::Told(result) => result.map_err(|failure| failure.message),
-            TaskOutcome::WentDown => Err("the node went down".to_owned()),
+            TaskOutcome::Told(result) => result.map_err(|failure| RestoreError::TaskFailed {
+                message: failure.message,
+            }),
+            TaskOutcome::WentDown => Err(RestoreError::NodeWentDown),
         }
     }
 
-    pub(super) fn generate_keys(&mut self, slot: KeySlot) -> Result<KeyHandle, String> {
+    pub(super) fn generate_keys(&mut self, slot: KeySlot) -> Result<KeyHandle, RestoreError> {
         match self.run_task(Task::MakeKeys(slot))? {
             TaskOutput::Keys { handle, .. } => Ok(handle),
-            other => Err(format!("expected new keys, got {other:?}")),
+            other => Err(RestoreError::UnexpectedOutput(Box::new(other))),
         }
     }
 
@@ -131,7 +157,7 @@ impl NodeRestorer<'_> {
         first: KeyHandle,
         target: KeyHandle,
         second_target: Option<KeyHandle>,
-    ) -> Result<(), String> {
+    ) -> Result<(), RestoreError> {
         let is_target = |handle: KeyHandle| handle == target || Some(handle) == second_target;
         let mut missing = 1 + usize::from(second_target.is_some());
         let mut last = first;
@@ -152,6 +178,6 @@ impl NodeRestorer<'_> {
             let old = promoted.unwrap_or(last).signing;
             last = self.generate_keys(KeySlot::Next { old })?;
         }
-        Err("its keys do not match the stored seed".to_owned())
+        Err(RestoreError::KeysFromOtherSeed)
     }
 }

@@ -3,6 +3,8 @@
 //! Errors name the line and the field but never a value, which might be a token. Records are read one at a time and have a
 //! size limit, so that memory grows only with the number of valid tokens.
 
+mod error;
+
 use std::collections::BTreeMap;
 use std::str::FromStr;
 use std::{fmt, io};
@@ -14,8 +16,8 @@ use serde::de::{Deserializer as _, SeqAccess, Visitor};
 use serde_json::value::RawValue;
 use serde_json::{Map, Value};
 
-const FORMAT: &str = "expected JSON lines, a JSON array or CSV with the fields token, cluster_id and node_name, and optionally \
-                      server_id and boot_image_sha256";
+pub(crate) use self::error::FieldError;
+use self::error::{DuplicateError, TokenFileError};
 
 /// How many CSV records, such as titles and comments, may precede the header.
 const PREAMBLE_MAX: usize = 20;
@@ -32,8 +34,8 @@ const FIELDS: [&str; 5] = [
 ];
 
 /// A token's position in its file.
-#[derive(Clone, Copy)]
-enum Position {
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Position {
     Line(u64),
     /// The number of an element of a JSON array.
     Entry(usize),
@@ -56,12 +58,13 @@ struct Tokens {
 }
 
 impl Tokens {
-    fn push(&mut self, position: Position, fields: &Value) -> Result<(), String> {
-        let token = token(fields).map_err(|error| format!("{position}: {error}"))?;
+    fn push(&mut self, position: Position, fields: &Value) -> Result<(), TokenFileError> {
+        let token = token(fields).map_err(|source| TokenFileError::Field { position, source })?;
         if let Some(character) = describe_invisible(token.token.expose()) {
-            return Err(format!(
-                "{position}: `token` contains the invisible character {character}; remove it"
-            ));
+            return Err(TokenFileError::InvisibleInToken {
+                position,
+                character,
+            });
         }
         self.tokens.push(token);
         self.positions.push(position);
@@ -73,22 +76,26 @@ impl Tokens {
         }
     }
 
-    fn push_json(&mut self, position: Position, json: &RawValue) -> Result<(), String> {
+    fn push_json(&mut self, position: Position, json: &RawValue) -> Result<(), TokenFileError> {
         if json.get().len() > RECORD_BYTES_MAX {
-            return Err(too_long(position));
+            return Err(TokenFileError::RecordTooLong { position });
         }
         let fields = serde_json::from_str(json.get())
-            .map_err(|_| format!("{position}: invalid JSON; {FORMAT}"))?;
+            .map_err(|_| TokenFileError::InvalidJson { position })?;
         self.push(position, &fields)
     }
 
-    fn reject_duplicates(&self) -> Result<(), String> {
+    fn reject_duplicates(&self) -> Result<(), TokenFileError> {
         reject_duplicates(&self.tokens, |at| self.positions[at].to_string())
+            .map_err(TokenFileError::Duplicate)
     }
 }
 
 /// Reads the elements of a JSON array, and stores the first error.
-struct Elements<'a>(&'a mut Tokens, &'a mut Option<String>);
+struct Elements<'a> {
+    tokens: &'a mut Tokens,
+    first_error: &'a mut Option<TokenFileError>,
+}
 
 impl<'de> Visitor<'de> for Elements<'_> {
     type Value = ();
@@ -99,9 +106,9 @@ impl<'de> Visitor<'de> for Elements<'_> {
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut array: A) -> Result<(), A::Error> {
         while let Some(element) = array.next_element::<&RawValue>()? {
-            let position = Position::Entry(self.0.tokens.len() + 1);
-            if let Err(error) = self.0.push_json(position, element) {
-                *self.1 = Some(error);
+            let position = Position::Entry(self.tokens.tokens.len() + 1);
+            if let Err(error) = self.tokens.push_json(position, element) {
+                *self.first_error = Some(error);
                 break;
             }
         }
@@ -126,13 +133,6 @@ impl io::Read for Limited<'_> {
     }
 }
 
-fn too_long(position: Position) -> String {
-    format!(
-        "{position}: the record is longer than {} KiB; {FORMAT}",
-        RECORD_BYTES_MAX / 1024
-    )
-}
-
 /// A clause for an error message that names the first invisible character of `text`. Empty if there is none.
 fn invisible_clause(subject: &str, text: &str) -> String {
     describe_invisible(text).map_or_else(String::new, |character| {
@@ -147,7 +147,7 @@ pub(crate) fn decode(bytes: &[u8]) -> Option<String> {
 }
 
 /// Parses all tokens and rejects duplicates.
-pub(crate) fn parse_tokens(text: &str) -> Result<Vec<TokenLine>, String> {
+pub(crate) fn parse_tokens(text: &str) -> Result<Vec<TokenLine>, TokenFileError> {
     let mut tokens = Tokens::default();
     match text.trim_start().chars().next() {
         None => {}
@@ -155,7 +155,7 @@ pub(crate) fn parse_tokens(text: &str) -> Result<Vec<TokenLine>, String> {
         Some(_) => read_csv(text, &mut tokens)?,
     }
     if tokens.tokens.is_empty() {
-        return Err("it contains no tokens".to_owned());
+        return Err(TokenFileError::Empty);
     }
     tokens.reject_duplicates()?;
     Ok(tokens.tokens)
@@ -165,32 +165,26 @@ pub(crate) fn parse_tokens(text: &str) -> Result<Vec<TokenLine>, String> {
 pub(crate) fn reject_duplicates(
     tokens: &[TokenLine],
     position: impl Fn(usize) -> String,
-) -> Result<(), String> {
+) -> Result<(), DuplicateError> {
     let mut secrets = BTreeMap::new();
     let mut nodes = BTreeMap::new();
     for (at, token) in tokens.iter().enumerate() {
-        let earlier = [
-            ("token", secrets.insert(token.token.expose(), at)),
-            (
-                "cluster_id and node_name",
-                nodes.insert((&token.cluster_id, &token.node_name), at),
-            ),
-        ];
-        if let Some((field, first)) = earlier
-            .into_iter()
-            .find_map(|(field, first)| Some((field, first?)))
-        {
-            return Err(format!(
-                "{} repeats the {field} of {}; each agent needs its own",
-                position(at),
-                position(first)
-            ));
+        let duplicate = |field, first| DuplicateError {
+            field,
+            first: position(first),
+            second: position(at),
+        };
+        if let Some(first) = secrets.insert(token.token.expose(), at) {
+            return Err(duplicate("token", first));
+        }
+        if let Some(first) = nodes.insert((&token.cluster_id, &token.node_name), at) {
+            return Err(duplicate("cluster_id and node_name", first));
         }
     }
     Ok(())
 }
 
-fn read_json(text: &str, tokens: &mut Tokens) -> Result<(), String> {
+fn read_json(text: &str, tokens: &mut Tokens) -> Result<(), TokenFileError> {
     #[derive(serde::Deserialize)]
     struct Wrapper<'a> {
         #[serde(borrow)]
@@ -203,12 +197,11 @@ fn read_json(text: &str, tokens: &mut Tokens) -> Result<(), String> {
     while let Some(value) = stream.next() {
         let mut value = value.map_err(|error| {
             let source = text.lines().nth(error.line().saturating_sub(1));
-            format!(
-                "line {}, column {}: invalid JSON{}; {FORMAT}",
-                error.line(),
-                error.column(),
-                invisible_clause("the line", source.unwrap_or_default())
-            )
+            TokenFileError::JsonSyntax {
+                line: error.line(),
+                column: error.column(),
+                hint: invisible_clause("the line", source.unwrap_or_default()),
+            }
         })?;
         line += text[offset..stream.byte_offset()].matches('\n').count() as u64;
         offset = stream.byte_offset();
@@ -222,10 +215,16 @@ fn read_json(text: &str, tokens: &mut Tokens) -> Result<(), String> {
             continue;
         }
         let mut first_error = None;
-        let result = serde_json::Deserializer::from_str(value.get())
-            .deserialize_seq(Elements(tokens, &mut first_error));
-        first_error.map_or(Ok(()), Err)?;
-        result.map_err(|_| format!("line {line}: invalid JSON; {FORMAT}"))?;
+        let result = serde_json::Deserializer::from_str(value.get()).deserialize_seq(Elements {
+            tokens,
+            first_error: &mut first_error,
+        });
+        if let Some(error) = first_error {
+            return Err(error);
+        }
+        result.map_err(|_| TokenFileError::InvalidJson {
+            position: Position::Line(line),
+        })?;
     }
     Ok(())
 }
@@ -234,15 +233,17 @@ fn read_json(text: &str, tokens: &mut Tokens) -> Result<(), String> {
 fn next_row(
     reader: &mut csv::Reader<Limited<'_>>,
     row: &mut csv::StringRecord,
-) -> Result<Option<Position>, String> {
+) -> Result<Option<Position>, TokenFileError> {
     reader.get_mut().budget = RECORD_BYTES_MAX;
     let position = Position::Line(reader.position().line());
     // A flexible reader over valid UTF-8 has no other errors.
-    let has_row = reader.read_record(row).map_err(|_| too_long(position))?;
+    let has_row = reader
+        .read_record(row)
+        .map_err(|_| TokenFileError::RecordTooLong { position })?;
     Ok(has_row.then_some(position))
 }
 
-fn read_csv(text: &str, tokens: &mut Tokens) -> Result<(), String> {
+fn read_csv(text: &str, tokens: &mut Tokens) -> Result<(), TokenFileError> {
     let text = text.replace("\r\n", "\n").replace('\r', "\n");
     let name_of = |cell: &str| cell.trim().to_lowercase().replace([' ', '-'], "_");
     let is_token = |cell: &str| cell.trim().eq_ignore_ascii_case("token");
@@ -274,7 +275,7 @@ fn read_csv(text: &str, tokens: &mut Tokens) -> Result<(), String> {
             let mut matching = (0..header.len()).filter(|column| header[*column] == name);
             columns.extend(matching.next().map(|column| (name, column)));
             if matching.next().is_some() {
-                return Err(format!("there are two `{name}` columns; remove one"));
+                return Err(TokenFileError::DuplicateColumn { name });
             }
         }
         let header_clause = invisible_clause("the header", &header.concat());
@@ -293,7 +294,10 @@ fn read_csv(text: &str, tokens: &mut Tokens) -> Result<(), String> {
             let fields = Value::Object(cells.collect::<Map<String, Value>>());
             tokens
                 .push(position, &fields)
-                .map_err(|error| error + &header_clause)?;
+                .map_err(|error| TokenFileError::CsvRow {
+                    error: Box::new(error),
+                    hint: header_clause.clone(),
+                })?;
         }
         return Ok(());
     }
@@ -303,26 +307,26 @@ fn read_csv(text: &str, tokens: &mut Tokens) -> Result<(), String> {
             .take(PREAMBLE_MAX)
             .zip(1..)
             .map(|(line, number)| invisible_clause(&format!("line {number}"), line));
-        let clause = clauses
+        let hint = clauses
             .find(|clause| !clause.is_empty())
             .unwrap_or_default();
-        format!("line 1: neither JSON nor a CSV header with a `token` column{clause}; {FORMAT}")
+        TokenFileError::UnknownFormat { hint }
     }))
 }
 
 /// Reads one token from its fields. Other fields are ignored.
-pub(crate) fn token(fields: &Value) -> Result<TokenLine, String> {
-    let missing = |name: &str| {
+pub(crate) fn token(fields: &Value) -> Result<TokenLine, FieldError> {
+    let missing = |name: &'static str| {
         let keys: String = fields
             .as_object()
             .into_iter()
             .flat_map(Map::keys)
             .map(String::as_str)
             .collect();
-        format!(
-            "`{name}` is missing{}; {FORMAT}",
-            invisible_clause("a field name", &keys)
-        )
+        FieldError::Missing {
+            name,
+            hint: invisible_clause("a field name", &keys),
+        }
     };
     agent_drive::secrets::add(fields["token"].as_str().unwrap_or_default());
     Ok(TokenLine {
@@ -345,7 +349,11 @@ pub(crate) fn token(fields: &Value) -> Result<TokenLine, String> {
     })
 }
 
-fn field<T: FromStr>(fields: &Value, name: &str, expected: &str) -> Result<Option<T>, String> {
+fn field<T: FromStr>(
+    fields: &Value,
+    name: &'static str,
+    expected: &'static str,
+) -> Result<Option<T>, FieldError> {
     let value = &fields[name];
     let text = value.as_str().map(str::trim);
     if value.is_null() || matches!(text, Some("" | "NULL" | "\\N")) {
@@ -353,9 +361,10 @@ fn field<T: FromStr>(fields: &Value, name: &str, expected: &str) -> Result<Optio
     }
     text.and_then(|text| text.parse().ok())
         .map(Some)
-        .ok_or_else(|| {
-            let clause = invisible_clause("it", text.unwrap_or_default());
-            format!("`{name}` is invalid{clause}; expected {expected}")
+        .ok_or_else(|| FieldError::Invalid {
+            name,
+            expected,
+            hint: invisible_clause("it", text.unwrap_or_default()),
         })
 }
 
@@ -413,7 +422,7 @@ mod tests {
             "{\"token\":\u{200b}\"hunter2\"}",
             "[{\"token\u{200b}\":\"hunter2\"}]",
         ] {
-            let error = parse_tokens(text).unwrap_err();
+            let error = parse_tokens(text).unwrap_err().to_string();
             assert!(
                 error.contains("U+200B (zero-width space)") && !error.contains("hunter2"),
                 "{error}"
@@ -434,7 +443,7 @@ mod tests {
                 "entry 1: `token` is missing",
             ),
         ] {
-            let error = parse_tokens(&text).unwrap_err();
+            let error = parse_tokens(&text).unwrap_err().to_string();
             assert!(error.starts_with(expected), "{error}");
         }
     }
@@ -453,7 +462,8 @@ mod tests {
             let error = parse_tokens(&format!(
                 "token,cluster_id,node_name\r\nhunter2,c1,n1\r\n{row}"
             ))
-            .unwrap_err();
+            .unwrap_err()
+            .to_string();
             assert!(
                 error.starts_with(expected) && !error.contains("hunter2"),
                 "{error}"

@@ -1,16 +1,17 @@
 //! The user's description of an agent build: its command, binaries and release key.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
+use std::{fs, io};
 
+use mock_portal::keys::AnyKeyError;
 use portal_core::Settings;
 use protocol::id::AgentVersion;
 use protocol::sign::SigningKey;
 use record::result::Protocol;
 
-use super::placeholders::{expand, is_plain};
+use super::placeholders::{PlaceholderError, expand, is_plain};
 use crate::plan::NotStarted;
 
 pub(super) const PBX: &[&str] = &[
@@ -30,6 +31,30 @@ pub(super) const CHECK_IN: &[&str] = &[
     "url", "site_id", "api_key", "node", "ca_file", "dir", "binary", "tempo",
 ];
 const BINARY_BYTES_MAX: u64 = 256 << 20;
+const KEY_BYTES_MAX: u64 = 4096;
+
+/// An option of a build, or the file that it names, is unusable.
+#[derive(Debug, thiserror::Error)]
+enum BuildError {
+    #[error(transparent)]
+    Command(#[from] PlaceholderError),
+    #[error("{option} {}: {source}", path.display())]
+    Unreadable {
+        option: &'static str,
+        path: PathBuf,
+        source: io::Error,
+    },
+    #[error("{option} {}: expected a regular file of at most {bytes_max} bytes", path.display())]
+    UnsuitableFile {
+        option: &'static str,
+        path: PathBuf,
+        bytes_max: u64,
+    },
+    #[error("--signing-key {}: {source}", path.display())]
+    InvalidKey { path: PathBuf, source: AnyKeyError },
+    #[error("--update: version {version} is given twice")]
+    DuplicateUpdate { version: AgentVersion },
+}
 
 /// The options of the same names.
 #[derive(Debug, Clone, Default)]
@@ -92,34 +117,27 @@ impl BuildOptions {
     pub fn load(self, protocol: Protocol) -> Result<Build, NotStarted> {
         self.resolve()?
             .read_files(protocol)
-            .map_err(|error| NotStarted::Usage(vec![error]))
+            .map_err(|error| NotStarted::Usage(vec![error.to_string()]))
     }
 
-    fn read_files(self, protocol: Protocol) -> Result<Build, String> {
+    fn read_files(self, protocol: Protocol) -> Result<Build, BuildError> {
         if let Some(command) = &self.command {
             agent_drive::secrets::add_command(command);
             expand(command, setting_names(protocol), |name| match name {
-                "binary" if self.install.is_none() => {
-                    Err("--command: {binary} needs --install FILE".to_owned())
-                }
+                "binary" if self.install.is_none() => Err(PlaceholderError::NoBinary),
                 _ => Ok(String::new()),
             })?;
         }
         let read_key = |path: PathBuf| {
-            let text = read("--signing-key", &path, 4096)?;
+            let text = read("--signing-key", &path, KEY_BYTES_MAX)?;
             mock_portal::keys::read_any(&text)
-                .map_err(|error| format!("--signing-key {}: {error}", path.display()))
+                .map_err(|source| BuildError::InvalidKey { path, source })
         };
         let mut updates = BTreeMap::new();
         for (version, path) in self.updates {
-            if updates
-                .insert(
-                    version.clone(),
-                    read("--update", &path, BINARY_BYTES_MAX)?.into(),
-                )
-                .is_some()
-            {
-                return Err(format!("--update: version {version} is given twice"));
+            let binary = read("--update", &path, BINARY_BYTES_MAX)?;
+            if updates.insert(version.clone(), binary.into()).is_some() {
+                return Err(BuildError::DuplicateUpdate { version });
             }
         }
         Ok(Build {
@@ -154,15 +172,21 @@ impl Build {
     }
 }
 
-fn read(option: &str, path: &Path, bytes_max: u64) -> Result<Vec<u8>, String> {
-    let error = |cause: &dyn std::fmt::Display| format!("{option} {}: {cause}", path.display());
-    let metadata = fs::metadata(path).map_err(|it| error(&it))?;
+fn read(option: &'static str, path: &Path, bytes_max: u64) -> Result<Vec<u8>, BuildError> {
+    let unreadable = |source| BuildError::Unreadable {
+        option,
+        path: path.to_owned(),
+        source,
+    };
+    let metadata = fs::metadata(path).map_err(unreadable)?;
     if !metadata.is_file() || metadata.len() > bytes_max {
-        return Err(error(&format!(
-            "expected a regular file of at most {bytes_max} bytes"
-        )));
+        return Err(BuildError::UnsuitableFile {
+            option,
+            path: path.to_owned(),
+            bytes_max,
+        });
     }
-    fs::read(path).map_err(|it| error(&it))
+    fs::read(path).map_err(unreadable)
 }
 
 pub(super) fn setting_names(protocol: Protocol) -> &'static [&'static str] {

@@ -28,7 +28,7 @@ use tokio::sync::mpsc::{Receiver, channel};
 use super::clock::FakeClock;
 use super::command::{Build, setting_names, variable};
 use super::output::Output;
-use super::placeholders::{expand, is_plain};
+use super::placeholders::{PlaceholderError, expand, is_plain};
 
 /// The requests of one agent that may be in flight or wait for their evaluation. Further ones are held back.
 const CAPTURES_MAX: usize = 16;
@@ -163,10 +163,9 @@ impl Node {
             if is_plain(&value) || name.ends_with("url") {
                 Ok(value)
             } else {
-                Err(format!(
-                    "--command: the value of {{{name}}} has characters that a shell interprets; write \"${}\" instead",
-                    variable(name)
-                ))
+                Err(PlaceholderError::SpecialCharacters {
+                    name: name.to_owned(),
+                })
             }
         };
         let script = build

@@ -3,7 +3,26 @@
 //! Only values without a special character are inserted. They need no quoting, so they stay text in any position: inside quotes, in
 //! a here-document, and in the script of a nested shell.
 
-use super::command::{CHECK_IN, PBX};
+use super::command::{CHECK_IN, PBX, variable};
+
+/// A placeholder in `--command` cannot be replaced.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum PlaceholderError {
+    #[error("--command: the placeholder {name} is misspelt; write {{{name}}}")]
+    Misspelt { name: String },
+    #[error("--command: unknown placeholder {{{name}}}; use {}, or put a space after the brace", known.join(", "))]
+    Unknown {
+        name: String,
+        known: &'static [&'static str],
+    },
+    #[error("--command: {{binary}} needs --install FILE")]
+    NoBinary,
+    #[error(
+        "--command: the value of {{{name}}} has characters that a shell interprets; write \"${}\" instead",
+        variable(name)
+    )]
+    SpecialCharacters { name: String },
+}
 
 /// Whether no shell gives any character of `text` a meaning inside a word.
 pub(super) fn is_plain(text: &str) -> bool {
@@ -32,9 +51,9 @@ fn expects_value(script: &str) -> bool {
 /// Replaces each `{name}` by its value. Other braces belong to the shell or to a program such as awk, unless they look like a mistake.
 pub(super) fn expand(
     command: &str,
-    names: &[&str],
-    value: impl Fn(&str) -> Result<String, String>,
-) -> Result<String, String> {
+    names: &'static [&'static str],
+    value: impl Fn(&str) -> Result<String, PlaceholderError>,
+) -> Result<String, PlaceholderError> {
     let is_name_char = |it: char| it.is_ascii_alphanumeric() || "_-.".contains(it);
     let mut parts = command.split('{');
     let mut previous = parts.next().unwrap_or_default();
@@ -57,18 +76,18 @@ pub(super) fn expand(
             // A variable of `curl --write-out`, which also has `%{url}`.
             _ if previous.ends_with('%') => script.extend(["{", part]),
             _ if is_misspelt => {
-                return Err(format!(
-                    "--command: the placeholder {name} is misspelt; write {{{name}}}"
-                ));
+                return Err(PlaceholderError::Misspelt {
+                    name: name.to_owned(),
+                });
             }
             Some(tail) if is_known => script.extend([&value(name)?, tail]),
             Some(_)
                 if !name.contains("..") && (resembles_setting(name) || expects_value(&script)) =>
             {
-                return Err(format!(
-                    "--command: unknown placeholder {{{name}}}; use {}, or put a space after the brace",
-                    names.join(", ")
-                ));
+                return Err(PlaceholderError::Unknown {
+                    name: name.to_owned(),
+                    known: names,
+                });
             }
             _ => script.extend(["{", part]),
         }
@@ -81,7 +100,7 @@ pub(super) fn expand(
 mod tests {
     use super::*;
 
-    fn expanded(command: &str) -> Result<String, String> {
+    fn expanded(command: &str) -> Result<String, PlaceholderError> {
         expand(command, &["dir", "node"], |_| Ok("/a".to_owned()))
     }
 

@@ -6,6 +6,7 @@
 pub mod adapter;
 pub mod calls;
 pub mod cancellation;
+mod error;
 mod inspector;
 pub mod interceptor;
 pub mod request_ids;

@@ -103,7 +103,7 @@ impl Coordinator {
             _ => Ok(false),
         };
         let is_complete = is_complete.unwrap_or_else(|error| {
-            self.stop_reason = Some(error);
+            self.stop_reason = Some(error.to_string());
             false
         });
         // A single shard has no reports to wait for.

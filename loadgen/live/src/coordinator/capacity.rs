@@ -22,7 +22,7 @@ use tokio::sync::watch;
 
 use super::Coordinator;
 use crate::capacity::{Event, Plan, running_on};
-use crate::distributed::{Membership, ReportSum, Summable, unevaluated};
+use crate::distributed::{Membership, MessageError, ReportSum, Summable, unevaluated};
 use crate::shard::{CloseWindow, OpenWindow, Resize, ShardTotals, StartPaused, UnfinishedRequests};
 use crate::user_requests::Interrupt;
 
@@ -233,8 +233,10 @@ impl Searcher<'_> {
         self.meet((), |searcher, ()| searcher.second + ahead).await
     }
 
-    fn or_stop<T>(&mut self, result: Result<T, String>) -> Option<T> {
-        result.map_err(|it| self.run.stop_reason = Some(it)).ok()
+    fn or_stop<T>(&mut self, result: Result<T, MessageError>) -> Option<T> {
+        result
+            .map_err(|error| self.run.stop_reason = Some(error.to_string()))
+            .ok()
     }
 
     async fn pause_all(&mut self) -> Option<()> {

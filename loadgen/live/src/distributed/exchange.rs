@@ -10,6 +10,11 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::value::{RawValue, to_raw_value};
 
+/// The body of a message does not have the expected form.
+#[derive(Debug, thiserror::Error)]
+#[error("cannot read a message from another shard: {0}")]
+pub(crate) struct MessageError(serde_json::Error);
+
 /// A report or a ruling.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Message {
@@ -28,9 +33,8 @@ impl Message {
         self.round
     }
 
-    fn body<T: DeserializeOwned>(&self) -> Result<T, String> {
-        serde_json::from_slice(self.body.get().as_bytes())
-            .map_err(|it| format!("cannot read a message from another shard: {it}"))
+    fn body<T: DeserializeOwned>(&self) -> Result<T, MessageError> {
+        serde_json::from_slice(self.body.get().as_bytes()).map_err(MessageError)
     }
 }
 
@@ -93,7 +97,10 @@ impl Exchange {
     }
 
     /// The ruling for `round`, once it has arrived.
-    pub(crate) fn ruling_for<T: DeserializeOwned>(&self, round: u64) -> Result<Option<T>, String> {
+    pub(crate) fn ruling_for<T: DeserializeOwned>(
+        &self,
+        round: u64,
+    ) -> Result<Option<T>, MessageError> {
         let ruling = self.ruling().filter(|it| it.round == round);
         ruling.map(|it| it.body()).transpose()
     }
@@ -140,7 +147,7 @@ impl<R: Summable> ReportSum<R> {
         exchange: &Exchange,
         first_round: u64,
         count: u64,
-    ) -> Result<bool, String> {
+    ) -> Result<bool, MessageError> {
         let incoming = std::mem::take(&mut exchange.lock().incoming);
         for (shard, message) in incoming {
             if message.round >= first_round && self.shards.insert(shard) {
@@ -186,14 +193,14 @@ mod tests {
         assert!(!deliver(2, 1, 5_000));
         assert!(deliver(2, 2, 100));
         assert_eq!(sum.finish(1), 111);
-        assert_eq!(sum.receive(&exchange, 3, 3), Ok(false));
+        assert!(!sum.receive(&exchange, 3, 3).unwrap());
     }
 
     #[test]
     fn earlier_ruling_is_not_taken_for_the_current_one() {
         let exchange = Exchange::default();
         exchange.rule(1, &7);
-        assert_eq!(exchange.ruling_for::<u64>(2), Ok(None));
-        assert_eq!(exchange.ruling_for::<u64>(1), Ok(Some(7)));
+        assert_eq!(exchange.ruling_for::<u64>(2).unwrap(), None);
+        assert_eq!(exchange.ruling_for::<u64>(1).unwrap(), Some(7));
     }
 }

@@ -7,10 +7,15 @@ use protocol::verified::ReleaseKeys;
 
 use super::{Checks, Exchange, Invariant, Recent};
 
+/// A document that the portal has sent. A valid form of a generation takes precedence over an invalid one.
+enum SentDocument {
+    Valid { release: ReleaseVersion },
+    Invalid { defect: String },
+}
+
 pub(super) struct Documents {
     keys: ReleaseKeys,
-    /// The release of each document that was sent in a valid form, or else its defect.
-    sent: Recent<Generation, Option<Result<ReleaseVersion, String>>>,
+    sent: Recent<Generation, Option<SentDocument>>,
     verified: Recent<ReleaseVersion, ()>,
     versions: Recent<AgentVersion, ()>,
     offered: Option<AgentVersion>,
@@ -46,13 +51,17 @@ impl Documents {
             (_, Some(ResponseBody::Sync(response))) => {
                 match response.desired.as_ref().map(|it| DesiredState::read(it)) {
                     Some(Ok(desired)) => {
-                        *self.sent.entry(desired.generation) = Some(Ok(desired.release));
+                        *self.sent.entry(desired.generation) = Some(SentDocument::Valid {
+                            release: desired.release,
+                        });
                     }
                     Some(Err(error)) => {
                         if let Some(generation) = error.generation() {
                             self.sent
                                 .entry(generation)
-                                .get_or_insert(Err(error.to_string()));
+                                .get_or_insert(SentDocument::Invalid {
+                                    defect: error.to_string(),
+                                });
                         }
                     }
                     None => {}
@@ -99,16 +108,25 @@ impl Documents {
             );
         } else if generation.0 > previous {
             let defect = match self.sent.get(&generation).and_then(Option::as_ref) {
-                Some(Ok(release)) if self.verified.get(release).is_some() => None,
-                Some(Ok(release)) => Some(format!("the agent got no valid manifest of {release}")),
-                Some(Err(defect)) => Some(defect.clone()),
+                Some(SentDocument::Valid { release }) if self.verified.get(release).is_some() => {
+                    None
+                }
+                Some(SentDocument::Valid { release }) => {
+                    Some(format!("the agent got no valid manifest of {release}"))
+                }
+                Some(SentDocument::Invalid { defect }) => Some(defect.clone()),
                 None => Some("it was never sent".to_owned()),
             };
+            let expected = "a document is applied only with a verified manifest and sealed \
+                            secrets (SYNC-4, SEAL-2)";
             checks.ensure(
                 Invariant::VerifiedManifests,
                 defect.is_none(),
-                "a document is applied only with a verified manifest and sealed secrets (SYNC-4, SEAL-2)",
-                format_args!("generation {generation} reported as applied, although {}", defect.unwrap_or_default()),
+                expected,
+                format_args!(
+                    "generation {generation} reported as applied, although {}",
+                    defect.unwrap_or_default()
+                ),
             );
         }
     }

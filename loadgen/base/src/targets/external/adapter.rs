@@ -20,13 +20,14 @@ use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep_until};
 
 use super::cancellation::Cancellation;
+use super::error::{CallFailure, OpenError};
 use crate::evidence::error_text;
 use crate::plan::command_log::CommandLog;
 use crate::plan::credentials::kill_group;
 
-const CALL_TIMEOUT: Duration = Duration::from_secs(30);
+pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// The waits before each retry, which together outlast the restart of an instance.
-const RETRY_DELAYS_MS: [u64; 5] = [250, 500, 1_000, 2_000, 4_000];
+pub(super) const RETRY_DELAYS_MS: [u64; 5] = [250, 500, 1_000, 2_000, 4_000];
 const RESPONSE_BYTES_MAX: usize = 4 << 20;
 
 /// The value of `--control`.
@@ -76,17 +77,17 @@ pub(super) struct Response {
 pub(super) enum CallError {
     /// It was cancelled, and has had no effect.
     NotSent,
-    Failed(String),
+    Failed(CallFailure),
 }
 
 enum AttemptError {
     NotSent,
-    Transient(String),
-    Final(String),
+    Transient(CallFailure),
+    Final(CallFailure),
 }
 
-impl From<String> for AttemptError {
-    fn from(reason: String) -> Self {
+impl From<CallFailure> for AttemptError {
+    fn from(reason: CallFailure) -> Self {
         Self::Final(reason)
     }
 }
@@ -120,7 +121,7 @@ impl Adapter {
         source: &ControlSource,
         headers: &ControlHeaders,
         client: &Client,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, OpenError> {
         Ok(match source {
             ControlSource::Url(base) => Self::Http(HttpAdapter::new(base, headers, client)?),
             ControlSource::Command(command) => {
@@ -138,9 +139,7 @@ impl Adapter {
         tokio::select! {
             biased;
             result = self.send_with_retries(call, cancellation) => result,
-            () = cancellation.abandoned() => Err(CallError::Failed(
-                "no response before the run ended; the call may have taken effect".to_owned(),
-            )),
+            () = cancellation.abandoned() => Err(CallError::Failed(CallFailure::Abandoned)),
         }
     }
 
@@ -156,7 +155,7 @@ impl Adapter {
                 Ok(Response { status, .. })
                     if status == 429 || (call.is_repeatable && matches!(status, 502..=504)) =>
                 {
-                    format!("status {status}")
+                    CallFailure::Unavailable { status }
                 }
                 Ok(response) => return Ok(response),
                 Err(AttemptError::Transient(reason)) => reason,
@@ -165,12 +164,10 @@ impl Adapter {
                     return Err(previous_failure.map_or(CallError::NotSent, CallError::Failed));
                 }
             };
-            let delay = delays.next().ok_or_else(|| {
-                CallError::Failed(format!(
-                    "{reason} (after {} retries)",
-                    RETRY_DELAYS_MS.len()
-                ))
-            })?;
+            let Some(delay) = delays.next() else {
+                let last = Box::new(reason);
+                return Err(CallError::Failed(CallFailure::RetriesExhausted { last }));
+            };
             previous_failure = Some(reason);
             tokio::select! {
                 () = cancellation.cancelled() => {}
@@ -195,16 +192,9 @@ impl Adapter {
                     () = cancellation.cancelled() => return Err(AttemptError::NotSent),
                     slot = slot.lock() => slot,
                 };
-                let mut process = slot
-                    .take()
-                    .ok_or("the command was stopped after an earlier failure".to_owned())?;
+                let mut process = slot.take().ok_or(CallFailure::CommandStopped)?;
                 let response = tokio::time::timeout(CALL_TIMEOUT, process.exchange(call)).await;
-                let response = response.map_err(|_| {
-                    format!(
-                        "no response within {} s; flush stdout after each line",
-                        CALL_TIMEOUT.as_secs()
-                    )
-                })??;
+                let response = response.map_err(|_| CallFailure::CommandTimedOut)??;
                 *slot = Some(process);
                 Ok(response)
             }
@@ -213,8 +203,12 @@ impl Adapter {
 }
 
 impl HttpAdapter {
-    fn new(base: &BaseUrl, headers: &ControlHeaders, client: &Client) -> Result<Self, String> {
-        let proxy = client.proxy()?.filter(|_| !base.is_loopback());
+    fn new(base: &BaseUrl, headers: &ControlHeaders, client: &Client) -> Result<Self, OpenError> {
+        let invalid_options = |message| OpenError::ClientOptions { message };
+        let proxy = client
+            .proxy()
+            .map_err(invalid_options)?
+            .filter(|_| !base.is_loopback());
         let mut settings = Settings {
             proxy: proxy.and_then(|url| url.to_string().parse().ok()),
             answer_bytes_max: RESPONSE_BYTES_MAX,
@@ -223,13 +217,13 @@ impl HttpAdapter {
         settings.time_outs.request = CALL_TIMEOUT;
         let transport = Transport::customized(
             base.clone(),
-            &client.tls()?,
+            &client.tls().map_err(invalid_options)?,
             settings,
             headers.initial.clone(),
             Vec::new(),
         );
         Ok(Self {
-            transport: headers.reread_by(transport.map_err(|error| error.to_string())?),
+            transport: headers.reread_by(transport?),
             idle: Mutex::default(),
             needs_base_path: AtomicBool::new(false),
         })
@@ -249,10 +243,12 @@ impl HttpAdapter {
 
     async fn send_to(&self, path: &str, call: &Call) -> Result<Response, AttemptError> {
         let json = HeaderValue::from_static("application/json");
+        let mut headers = HeaderMap::new();
+        headers.insert(ACCEPT, HeaderValue::from_static("*/*"));
         let mut exchange = Exchange {
-            method: Method::from_str(call.method).map_err(|error| error.to_string())?,
+            method: Method::from_str(call.method).map_err(CallFailure::Method)?,
             path,
-            headers: HeaderMap::from_iter([(ACCEPT, HeaderValue::from_static("*/*"))]),
+            headers,
             body: Default::default(),
             patience: TimeoutMode::Whole,
         };
@@ -269,21 +265,23 @@ impl HttpAdapter {
         let response = connection.exchange(exchange, &mut ()).await;
         self.idle.lock().await.push(connection);
         let response = response.map_err(|failure| match failure {
-            Failure::AnswerTooLarge => format!("{failure}; the limit is 4 MiB").into(),
-            Failure::ConnectRefused => AttemptError::Transient(failure.to_string()),
+            Failure::AnswerTooLarge => AttemptError::Final(CallFailure::TooLarge),
+            Failure::ConnectRefused => AttemptError::Transient(CallFailure::Transport(failure)),
             Failure::Reset(_) | Failure::ClosedEarly | Failure::StaleConnection
                 if call.is_repeatable =>
             {
-                AttemptError::Transient(failure.to_string())
+                AttemptError::Transient(CallFailure::Transport(failure))
             }
-            _ => failure.to_string().into(),
+            _ => AttemptError::Final(CallFailure::Transport(failure)),
         })?;
         let status = response.status;
-        if let (401 | 403, Some(error)) = (status, self.transport.header_file_error()) {
-            return Err(format!("status {status} with the previous headers; {error}").into());
+        if let (401 | 403, Some(file_error)) = (status, self.transport.header_file_error()) {
+            return Err(CallFailure::StaleHeaders { status, file_error }.into());
         }
         let body = match response.describe_obstacle() {
-            Some(obstacle) if (200..300).contains(&status) => return Err(obstacle.into()),
+            Some(description) if (200..300).contains(&status) => {
+                return Err(CallFailure::UnreadableBody { description }.into());
+            }
             Some(obstacle) => json!({"detail": obstacle}),
             None => serde_json::from_slice(&response.body).unwrap_or_else(|_| {
                 error_text(status, &response.body).map_or(Value::Null, |it| json!({"detail": it}))
@@ -294,10 +292,10 @@ impl HttpAdapter {
 }
 
 impl Process {
-    fn start(command: &str) -> Result<Self, String> {
+    fn start(command: &str) -> Result<Self, OpenError> {
         agent_drive::secrets::add_command(command);
-        let failed = |error| format!("cannot start the command: {error}");
-        let (log, stderr) = CommandLog::start().map_err(failed)?;
+
+        let (log, stderr) = CommandLog::start().map_err(OpenError::Start)?;
         // In its own group it survives Ctrl-C, so the run can still look up operations for its report.
         let mut child = Command::new("sh")
             .args(["-c", command])
@@ -306,7 +304,7 @@ impl Process {
             .stderr(stderr)
             .process_group(0)
             .spawn()
-            .map_err(failed)?;
+            .map_err(OpenError::Start)?;
         Ok(Self {
             input: child.stdin.take().expect("stdin is piped"),
             output: BufReader::new(child.stdout.take().expect("stdout is piped")),
@@ -315,25 +313,20 @@ impl Process {
         })
     }
 
-    async fn exchange(&mut self, call: &Call) -> Result<Response, String> {
-        const EXITED: &str =
-            "the command exited; it must keep answering one JSON line per request line";
-        let request = serde_json::to_string(call).map_err(|error| error.to_string())? + "\n";
+    async fn exchange(&mut self, call: &Call) -> Result<Response, CallFailure> {
+        let request = serde_json::to_string(call).map_err(CallFailure::Serialize)? + "\n";
         self.input
             .write_all(request.as_bytes())
             .await
-            .map_err(|_| EXITED)?;
+            .map_err(|_| CallFailure::CommandExited)?;
         let mut line = Vec::new();
         match (&mut self.output)
             .take(RESPONSE_BYTES_MAX as u64)
             .read_until(b'\n', &mut line)
             .await
         {
-            Ok(0) | Err(_) => Err(EXITED.to_owned()),
-            Ok(_) => serde_json::from_slice(&line).map_err(|_| {
-                r#"expected one line of {"status": …, "body": …}, at most 4 MiB; log to stderr"#
-                    .to_owned()
-            }),
+            Ok(0) | Err(_) => Err(CallFailure::CommandExited),
+            Ok(_) => serde_json::from_slice(&line).map_err(|_| CallFailure::InvalidLine),
         }
     }
 }
@@ -431,6 +424,9 @@ mod tests {
         let (result, ()) = tokio::join!(adapter.send(&call, &cancellation), async {
             cancellation.cancel();
         });
-        assert!(matches!(result, Err(CallError::Failed(it)) if it.starts_with("status 429")));
+        assert!(matches!(
+            result,
+            Err(CallError::Failed(CallFailure::Unavailable { status: 429 }))
+        ));
     }
 }

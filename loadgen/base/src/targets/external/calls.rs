@@ -1,6 +1,7 @@
 //! The subset of the mock portal's control API that an adapter implements. `docs/own-portal.md` specifies it.
 
 use std::collections::BTreeSet;
+use std::fmt::Display;
 use std::sync::{Arc, OnceLock};
 
 use agent_drive::secrets::{SecretSet, redact_start};
@@ -19,6 +20,7 @@ use tokio::sync::Mutex;
 
 use super::adapter::{Adapter, Call, CallError, Response};
 use super::cancellation::Cancellation;
+use super::error::ResponseError;
 use crate::content::audit::StoredOperation;
 use crate::plan::names::scenario_names;
 use crate::plan::population::{artifact_hash, first_release};
@@ -30,6 +32,9 @@ use crate::targets::control::{
 
 /// Calls in flight for each shard.
 const CONCURRENCY: usize = 8;
+/// How much of a failure's reason is redacted, and how much of the result is shown.
+const REDACTED_BYTES_MAX: usize = 4_096;
+const REASON_CHARS_MAX: usize = 300;
 
 /// Typed control calls.
 #[derive(Clone)]
@@ -122,7 +127,7 @@ impl ControlClient {
                 .success()?
                 .get("last_report")
                 .cloned()
-                .ok_or_else(|| "`last_report` is missing".to_owned())
+                .ok_or(ResponseError::NoLastReport)
         };
         let results = self.send_all(calls, read).await.into_iter();
         results
@@ -183,7 +188,7 @@ impl ControlClient {
         let results = self
             .send_all(calls, |response| {
                 let [token]: [Value; 1] = field(&response.success()?, "tokens")?;
-                token_file::token(&token)
+                Ok(token_file::token(&token)?)
             })
             .await;
         self.clusters
@@ -299,7 +304,7 @@ impl ControlClient {
     async fn send_one<T>(
         &self,
         call: Call,
-        read: impl Fn(Response) -> Result<T, String>,
+        read: impl Fn(Response) -> Result<T, ResponseError>,
     ) -> ControlResult<T> {
         match self.adapter.send(&call, &self.cancellation).await {
             Ok(response) => read(response).map_err(|reason| self.error(&call, &reason)),
@@ -312,7 +317,7 @@ impl ControlClient {
     async fn send_all<T>(
         &self,
         calls: impl Iterator<Item = Call>,
-        read: impl Fn(Response) -> Result<T, String>,
+        read: impl Fn(Response) -> Result<T, ResponseError>,
     ) -> Vec<ControlResult<T>> {
         let unreachable = OnceLock::<ControlError>::new();
         let send = async |call: Call| {
@@ -337,12 +342,16 @@ impl ControlClient {
             .await
     }
 
-    fn error(&self, call: &Call, reason: &str) -> ControlError {
-        let reason = redact_start(reason, 4_096, &SecretSet::default());
+    fn error(&self, call: &Call, reason: &dyn Display) -> ControlError {
+        let reason = redact_start(
+            &reason.to_string(),
+            REDACTED_BYTES_MAX,
+            &SecretSet::default(),
+        );
         let reason: String = reason
             .chars()
             .filter(|c| !c.is_control())
-            .take(300)
+            .take(REASON_CHARS_MAX)
             .collect();
         ControlError::external(format!("{} {}: {reason}", call.method, call.path))
     }
@@ -353,29 +362,22 @@ fn not_sent() -> ControlError {
 }
 
 impl Response {
-    fn success(self) -> Result<Value, String> {
-        let hint = match self.status {
-            200..=299 => return Ok(self.body),
-            401 | 403 => "; pass credentials with --control-header",
-            404 => {
-                "; check the adapter's base URL and routes; that of a mock portal is its lab_url"
-            }
-            _ => "",
-        };
-        let detail = self.body["detail"]
-            .as_str()
-            .map_or_else(String::new, |text| format!(": {text}"));
-        Err(format!("status {}{detail}{hint}", self.status))
+    fn success(self) -> Result<Value, ResponseError> {
+        match self.status {
+            200..=299 => Ok(self.body),
+            status => Err(ResponseError::Status {
+                status,
+                detail: self.body["detail"].as_str().map(str::to_owned),
+            }),
+        }
     }
 }
 
-fn field<T: DeserializeOwned>(body: &Value, name: &str) -> Result<T, String> {
-    T::deserialize(&body[name]).map_err(|_| {
-        format!("`{name}` is missing or invalid in the response; see docs/own-portal.md")
-    })
+fn field<T: DeserializeOwned>(body: &Value, name: &'static str) -> Result<T, ResponseError> {
+    T::deserialize(&body[name]).map_err(|_| ResponseError::Field { name })
 }
 
-fn operation(body: &Value) -> Result<PortalOperation, String> {
+fn operation(body: &Value) -> Result<PortalOperation, ResponseError> {
     let end = operation_end(field(body, "state")?);
     let is_final = |event: &&Value| event["step"].is_null() && event["state"] != "started";
     Ok(PortalOperation {
