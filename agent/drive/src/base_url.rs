@@ -15,6 +15,11 @@ use protocol::text::mask_url;
 
 pub use crate::deprecated::in_base_url::*;
 
+pub(crate) const HTTP_PORT: u16 = 80;
+const HTTPS_PORT: u16 = 443;
+/// How much of an invalid URL its error message quotes.
+const QUOTED_CHARS_MAX: usize = 200;
+
 /// A base URL that an agent may call, for example `https://agents.example.com` or `https://example.com/prefix`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BaseUrl {
@@ -104,8 +109,8 @@ impl BaseUrl {
         let authority = uri.authority().map_or("", |a| a.as_str()).to_owned();
         let port_suffix = authority.get(uri.host().unwrap_or_default().len()..);
         let port = match port_suffix.unwrap_or_default().strip_prefix(':') {
-            None if secure => 443,
-            None => 80,
+            None if secure => HTTPS_PORT,
+            None => HTTP_PORT,
             Some(digits) => match digits.parse::<u16>() {
                 Ok(port) if port > 0 => port,
                 _ => return Err(invalid_url(url, format!("{digits:?} is not a valid port"))),
@@ -206,7 +211,7 @@ impl Host {
 
 fn invalid_url(url: &str, reason: impl Into<String>) -> InvalidUrl {
     InvalidUrl {
-        url: mask_url(url).chars().take(200).collect(),
+        url: mask_url(url).chars().take(QUOTED_CHARS_MAX).collect(),
         why: reason.into(),
     }
 }

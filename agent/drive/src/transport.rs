@@ -13,6 +13,7 @@
 //! A load test can choose a client like Go's instead, which has its own rules in `go`.
 
 mod active;
+mod dial;
 mod go;
 mod stream;
 mod usage;
@@ -27,15 +28,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::header::{ACCEPT_ENCODING, HOST};
-use http::uri::Scheme;
+
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Uri};
 use protocol::limits;
 use protocol::text::{describe_compression, describe_redirect};
 use record::internal::{HttpClient, HttpVersion};
+use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
-use rustls::{ClientConfig, HandshakeKind};
-use tokio::net::TcpStream;
-use tokio::time::{Instant, sleep_until, timeout_at};
+
+use tokio::time::{Instant, sleep_until};
 use tokio_rustls::TlsConnector;
 
 use self::active::{ActiveConnection, ExchangeError, RequestTimeout};
@@ -49,7 +50,7 @@ use crate::header_files::{HeaderFiles, HeaderSource};
 use crate::intercept::NoResponse;
 use crate::keep_alive::IdleTimeout;
 use crate::observe::Observer;
-use crate::{dns, http2, tcp, tls, tunnel};
+use crate::{dns, tcp, tls};
 
 pub use crate::deprecated::in_transport::*;
 
@@ -595,70 +596,6 @@ impl Connection {
         let (mut stream, _) = self.idle_stream.take()?;
         (is_reusable && stream.is_silent()).then_some(stream)
     }
-
-    async fn connect(
-        &self,
-        request_deadline: Instant,
-        observer: &mut (impl Observer + ?Sized),
-    ) -> Result<Stream, Failure> {
-        let deadline = request_deadline.min(Instant::now() + self.shared.timeouts.connect);
-        let connected = timeout_at(deadline, self.dial(observer)).await;
-        connected.unwrap_or(Err(Failure::TimedOutConnect))
-    }
-
-    /// Resolves the name, connects and performs the TLS handshake.
-    async fn dial(&self, observer: &mut (impl Observer + ?Sized)) -> Result<Stream, Failure> {
-        let shared = &*self.shared;
-        let started = Instant::now();
-        if let (Some(proxy), Some(_)) = (&shared.proxy, &shared.secure) {
-            let tcp = Box::pin(shared.tunnel(proxy, self.source)).await?;
-            observer.tcp(started.elapsed());
-            return self.handshake_tls(tcp, observer).await;
-        }
-        let mut addresses = shared.addresses(observer).await?;
-        let Some(&first) = addresses.first() else {
-            let reason = "no usable address; plain http is for loopback only";
-            return Err(Failure::Dns(io::Error::other(reason)));
-        };
-        // A source address that the user chose is never replaced silently.
-        if let Some(source) = self.source.filter(|_| self.is_source_fixed) {
-            addresses.retain(|address| address.is_ipv4() == source.is_ipv4());
-        }
-        if addresses.is_empty() {
-            let reason = format!("{first} and the source address are of different IP versions");
-            return Err(Failure::ConnectOther(io::Error::other(reason)));
-        }
-        let started = Instant::now();
-        let tcp = tcp::connect(self.source, &addresses).await?;
-        observer.tcp(started.elapsed());
-        self.handshake_tls(tcp, observer).await
-    }
-
-    /// Performs the TLS handshake if the base URL is `https`.
-    async fn handshake_tls(
-        &self,
-        tcp: TcpStream,
-        observer: &mut (impl Observer + ?Sized),
-    ) -> Result<Stream, Failure> {
-        if let Some(extensions) = self.go {
-            // Like Go, connect even if the system has no such option.
-            let _ = extensions.enable_tcp_keepalive(&tcp);
-        }
-        let (Some(tls), Some(secure)) = (&self.tls, &self.shared.secure) else {
-            return Ok(Stream::Plain(tcp));
-        };
-        let started = Instant::now();
-        let stream = tls
-            .connect(secure.name.clone(), tcp)
-            .await
-            .map_err(|error| match self.go {
-                Some(_) => Failure::Tls(error),
-                None => Failure::Tls(http2::explain_handshake_error(error)),
-            })?;
-        let resumed = stream.get_ref().1.handshake_kind() == Some(HandshakeKind::Resumed);
-        observer.tls(started.elapsed(), resumed);
-        Ok(Stream::Tls(Box::new(stream)))
-    }
 }
 
 impl Shared {
@@ -681,53 +618,6 @@ impl Shared {
             request.headers_mut().append(name, value.clone());
         }
         Ok(request)
-    }
-
-    /// The portal's addresses in the resolver's order, without those that WIRE-3 forbids.
-    async fn addresses(
-        &self,
-        observer: &mut (impl Observer + ?Sized),
-    ) -> Result<Vec<SocketAddr>, Failure> {
-        let port = self.base.port();
-        let name = match self.base.host() {
-            Host::Address(address) => return Ok(vec![SocketAddr::new(*address, port)]),
-            Host::Name(name) => name,
-        };
-        let started = Instant::now();
-        let resolved = self.addresses.lookup(name, port).await;
-        let resolved = resolved.map_err(Failure::Dns)?;
-        observer.dns(started.elapsed());
-        Ok(resolved
-            .into_iter()
-            .filter(|address| self.base.allows(address))
-            .collect())
-    }
-
-    /// Opens a tunnel to the portal through a proxy. The proxy resolves the portal's name.
-    async fn tunnel(&self, proxy: &Uri, source: Option<IpAddr>) -> Result<TcpStream, Failure> {
-        let host = proxy.host().unwrap_or_default();
-        let port = proxy.port_u16().unwrap_or(80);
-        let failed = |error: &dyn fmt::Display| {
-            Failure::ConnectOther(io::Error::other(format!("proxy {host}:{port}: {error}")))
-        };
-        if proxy.scheme() != Some(&Scheme::HTTP) {
-            return Err(failed(&"its URL must begin with http://"));
-        }
-        let portal: Uri = format!("https://{}", self.base.authority())
-            .parse()
-            .map_err(|error| failed(&error))?;
-        let addresses = self.addresses.lookup(host, port).await;
-        let addresses = addresses.map_err(|error| failed(&error))?;
-        let mut stream = match tcp::connect(source, &addresses).await {
-            Ok(stream) => stream,
-            Err(limit @ (Failure::ClientPorts | Failure::ClientFiles)) => return Err(limit),
-            Err(failure) => return Err(failed(&failure)),
-        };
-        let authority = format!("{}:{}", portal.host().unwrap_or_default(), self.base.port());
-        tunnel::open(&mut stream, &authority)
-            .await
-            .map_err(|error| failed(&error))?;
-        Ok(stream)
     }
 }
 
