@@ -7,6 +7,7 @@ mod error;
 use std::fs::File;
 use std::io::Read as _;
 use std::net::{IpAddr, UdpSocket};
+use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 
 use http::header::{CONNECTION, CONTENT_LENGTH, HOST, TRANSFER_ENCODING, USER_AGENT};
@@ -24,6 +25,8 @@ use crate::transport::{Settings, Transport};
 
 /// The size limit of a certificate, key, header or dialect file.
 const FILE_BYTES_MAX: usize = 1 << 20;
+/// The lengths at which any name in braces is taken for a placeholder.
+const PLACEHOLDER_NAME_BYTES: RangeInclusive<usize> = 2..=20;
 
 /// In the value of a `--header`, stands for a new ID for each request.
 #[doc(hidden)]
@@ -313,7 +316,7 @@ pub(crate) fn has_placeholder(text: &str) -> bool {
 pub(crate) fn without_placeholders(headers: &HeaderMap) -> HeaderMap {
     let fixed = headers
         .iter()
-        .filter(|it| !has_placeholder(&String::from_utf8_lossy(it.1.as_bytes())));
+        .filter(|(_, value)| !has_placeholder(&String::from_utf8_lossy(value.as_bytes())));
     fixed
         .map(|(name, value)| (name.clone(), value.clone()))
         .collect()
@@ -343,7 +346,8 @@ fn misspelt_placeholder(value: &str) -> Option<String> {
         }
         let is_in_word =
             before.ends_with(char::is_alphanumeric) || after.starts_with(char::is_alphanumeric);
-        (is_similar || (!is_in_word && (2..=20).contains(&name.trim().len()))).then_some(written)
+        (is_similar || (!is_in_word && PLACEHOLDER_NAME_BYTES.contains(&name.trim().len())))
+            .then_some(written)
     })
 }
 
@@ -417,7 +421,8 @@ fn key_offset(text: &str, key: &[String]) -> Option<usize> {
     for name in tables {
         table = table.get(name.as_str())?.get_ref().as_table()?;
     }
-    Some(table.get_key_value(last.as_str())?.0.span().start)
+    let (name, _) = table.get_key_value(last.as_str())?;
+    Some(name.span().start)
 }
 
 pub(crate) fn read_text(option: &str, path: &Path) -> Result<String, FileError> {

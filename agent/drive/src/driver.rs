@@ -321,7 +321,9 @@ where
         };
         self.is_busy = true;
         let (resource, input) = ready!(current.as_mut().poll(context));
-        (self.resource, self.current, self.is_busy) = (Some(resource), None, false);
+        self.resource = Some(resource);
+        self.current = None;
+        self.is_busy = false;
         if let Some(work) = self.waiting.pop_front() {
             // Each agent has six queues, and they are empty most of the time.
             self.waiting.shrink_to_fit();

@@ -51,17 +51,24 @@ fn read_lines(option: &str, path: &Path) -> Result<Vec<String>, FileError> {
     }
 }
 
-/// The identity, size and change time of a file; none if it is missing or not a regular file.
-type Version = Option<[i128; 4]>;
+/// The identity, size and change time of a file.
+#[derive(PartialEq, Eq)]
+struct Version {
+    inode: u64,
+    bytes: u64,
+    changed_seconds: i64,
+    changed_nanoseconds: i64,
+}
 
-fn version(path: &Path) -> Version {
-    let it = path.metadata().ok().filter(|it| it.is_file())?;
-    Some([
-        it.ino().into(),
-        it.len().into(),
-        it.ctime().into(),
-        it.ctime_nsec().into(),
-    ])
+/// Returns `None` if the file is missing or not a regular file.
+fn version(path: &Path) -> Option<Version> {
+    let metadata = path.metadata().ok().filter(|it| it.is_file())?;
+    Some(Version {
+        inode: metadata.ino(),
+        bytes: metadata.len(),
+        changed_seconds: metadata.ctime(),
+        changed_nanoseconds: metadata.ctime_nsec(),
+    })
 }
 
 /// The current headers of an option that names files.
@@ -76,7 +83,7 @@ pub(crate) struct HeaderFiles {
 struct State {
     sources: Vec<HeaderSource>,
     /// Empty before the first request, because a file may have changed since it was read.
-    versions: Vec<Version>,
+    versions: Vec<Option<Version>>,
     headers: Arc<HeaderMap>,
     error: Option<HeaderError>,
 }
@@ -107,7 +114,7 @@ impl HeaderFiles {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Looks at the files for every request, because one request with an expired token can stop an agent. While a file is missing,
+    /// Checks the files for every request, because one request with an expired token can stop an agent. While a file is missing,
     /// empty or invalid, as it is in the middle of a rewrite, the previous headers stay.
     pub(crate) fn current(&self) -> Arc<HeaderMap> {
         let versions: Vec<_> = self.paths.iter().map(|it| version(it)).collect();
@@ -136,16 +143,20 @@ impl HeaderFiles {
                 name: name.clone(),
             });
         }
-        for (name, value) in state.headers.iter().filter(|it| !it.1.is_sensitive()) {
+        for (name, value) in state
+            .headers
+            .iter()
+            .filter(|(_, value)| !value.is_sensitive())
+        {
             headers.entry(name).or_insert(value.clone());
         }
         state.headers = Arc::new(headers);
         let initial = state.sources.iter().flat_map(|it| &it.lines);
         let is_template = |line: &&String| has_placeholder(line);
-        if initial
+        let has_same_templates = initial
             .filter(is_template)
-            .eq(lines.iter().filter(is_template))
-        {
+            .eq(lines.iter().filter(is_template));
+        if has_same_templates {
             Ok(())
         } else {
             Err(HeaderError::PlaceholderChanged {

@@ -65,12 +65,11 @@ impl<M: Meter> HttpManager<M> {
 
     /// Sets the status of postsrsd for the following check-ins.
     pub fn set_postsrsd(&mut self, status: Option<ServiceReport>) {
-        self.set_other_daemons(
-            status
-                .map(|it| (Daemon::Postsrsd, it))
-                .into_iter()
-                .collect::<Vec<_>>(),
-        );
+        let daemons = match status {
+            Some(status) => vec![(Daemon::Postsrsd, status)],
+            None => Vec::new(),
+        };
+        self.set_other_daemons(daemons);
     }
 
     /// Sets the daemons that the following check-ins list in addition to the services.
@@ -85,8 +84,11 @@ impl<M: Meter> HttpManager<M> {
     /// Fails if there is no response.
     pub async fn report_last_access(&mut self, service_id: u64) -> Result<u16, Unreachable> {
         // hyper omits the length of an empty body, and some proxies require it for a POST.
-        let mut headers = HeaderMap::from_iter([(CONTENT_LENGTH, HeaderValue::from(0))]);
-        headers.extend(self.authorization.clone().map(|it| (AUTHORIZATION, it)));
+        let mut headers = HeaderMap::new();
+        headers.insert(CONTENT_LENGTH, HeaderValue::from(0));
+        if let Some(authorization) = &self.authorization {
+            headers.insert(AUTHORIZATION, authorization.clone());
+        }
         let exchange = Exchange {
             method: Method::POST,
             path: &checkin::last_access_path(service_id),
@@ -105,14 +107,13 @@ impl<M: Meter> HttpManager<M> {
     fn headers(&self, request: &CheckIn) -> HeaderMap {
         let mut headers = HeaderMap::with_capacity(4);
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
-        let tag = request.tag.as_ref().map(|tag| {
-            HeaderValue::from_str(tag.as_str()).expect("tags are validated as printable ASCII")
-        });
-        let authorization = self.authorization.clone();
-        for (name, value) in [(IF_NONE_MATCH, tag), (AUTHORIZATION, authorization)] {
-            if let Some(value) = value {
-                headers.insert(name, value);
-            }
+        if let Some(tag) = &request.tag {
+            let tag =
+                HeaderValue::from_str(tag.as_str()).expect("tags are validated as printable ASCII");
+            headers.insert(IF_NONE_MATCH, tag);
+        }
+        if let Some(authorization) = &self.authorization {
+            headers.insert(AUTHORIZATION, authorization.clone());
         }
         headers
     }

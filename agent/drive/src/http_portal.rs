@@ -118,9 +118,16 @@ pub struct HttpPortal<S, M = ()> {
     dialect_headers: DialectHeaders,
     signer: S,
     meter: M,
-    caches: Option<(RequestWriter, ReplyReader)>,
+    caches: Option<Caches>,
     /// Set only if the dialect can use it.
     node: Option<Box<NodeNames>>,
+}
+
+/// See [`HttpPortal::with_reply_cache`].
+#[derive(Debug, Default)]
+struct Caches {
+    requests: RequestWriter,
+    replies: ReplyReader,
 }
 
 /// The names that a dialect can put into a request.
@@ -178,7 +185,7 @@ impl<S: Signer, M: Meter> HttpPortal<S, M> {
         let dialect = self.dialect_headers.dialect();
         let endpoint = request.endpoint();
         let body = match &mut self.caches {
-            Some((requests, _)) => requests.body(request),
+            Some(Caches { requests, .. }) => requests.body(request),
             None => request.body(),
         };
         if !dialect.shapes_requests() {
@@ -209,7 +216,7 @@ impl<S: Signer, M: Meter> HttpPortal<S, M> {
     /// does both every time.
     #[must_use]
     pub fn with_reply_cache(mut self) -> Self {
-        self.caches = Some(Default::default());
+        self.caches = Some(Caches::default());
         self
     }
 
@@ -290,7 +297,7 @@ where
                     .map(|(name, value)| (name.as_str(), value.as_bytes()))
                     .collect();
                 let mut reply = match &mut self.caches {
-                    Some((_, replies)) => {
+                    Some(Caches { replies, .. }) => {
                         replies.read(dialect, endpoint, raw.status, &headers, &raw.body)
                     }
                     None => read_reply(dialect, endpoint, raw.status, &headers, &raw.body),

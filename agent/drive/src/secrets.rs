@@ -1,7 +1,8 @@
 //! The registry of this process's secrets, and their removal from text.
 //!
 //! A secret is registered where it is read. Text from another program passes through [`redact`] before it is shortened or stored, or
-//! through [`redact_start`] if it can be long. Finished output passes through [`scrub`]. The state is global, because every thread prints and a header file can change at any time.
+//! through [`redact_start`] if it can be long. Finished output passes through [`scrub`]. The state is global, because every thread
+//! prints and a header file can change at any time.
 
 mod identifiers;
 mod recognize;
@@ -19,6 +20,10 @@ use redaction::{VALUE_BYTES_MIN, replace_ranges};
 pub use self::recognize::is_sensitive_name;
 
 const CREDENTIAL_BYTES_MIN: usize = 4;
+/// A shorter credential could occur in our own output by chance, so [`scrub`] leaves it.
+const DISTINCTIVE_BYTES_MIN: usize = 8;
+/// From this length on, lower-case letters are not taken for a word or a field name.
+const NOT_A_WORD_BYTES_MIN: usize = 32;
 /// Bounds the memory for the secrets that a portal chooses. The user's credentials are always added.
 const HASHES_MAX: usize = 1 << 22;
 /// How far [`redact_start`] reads beyond its cut: enough to recognize the start of a secret in nested escapes, or a key by its shape.
@@ -59,18 +64,21 @@ pub fn add_credential(value: &str) {
     if value.len() >= CREDENTIAL_BYTES_MIN {
         registry.all.insert(value);
     }
-    let is_word = value.len() < 32 && value.chars().all(|it| it.is_ascii_lowercase() || it == '_');
-    if value.len() >= 8 && !is_word && value.contains(char::is_alphabetic) {
+    let is_word = value.len() < NOT_A_WORD_BYTES_MIN
+        && value.chars().all(|it| it.is_ascii_lowercase() || it == '_');
+    if value.len() >= DISTINCTIVE_BYTES_MIN && !is_word && value.contains(char::is_alphabetic) {
         registry.distinctive.insert(value);
     }
 }
 
 /// Registers the value of a header that the user has set, unless its name shows that it is harmless.
 pub(crate) fn add_header(name: &str, value: &str) {
-    let register = match is_sensitive_name(name) {
-        true => add_credential,
-        false if recognize::is_harmless_header(name) => return,
-        false => add,
+    let register = if is_sensitive_name(name) {
+        add_credential
+    } else if recognize::is_harmless_header(name) {
+        return;
+    } else {
+        add
     };
     for part in recognize::in_header(value) {
         register(&part);

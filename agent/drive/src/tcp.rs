@@ -32,11 +32,16 @@ pub(crate) async fn connect(
 
 /// Alternates IPv4 and IPv6, so that a broken path for one version costs a single delay.
 fn alternate_versions(addresses: &[SocketAddr]) -> Vec<SocketAddr> {
-    let mut counts = [0, 0];
+    let mut ipv4_count = 0;
+    let mut ipv6_count = 0;
     let mut ranked: Vec<_> = addresses
         .iter()
         .map(|address| {
-            let count = &mut counts[usize::from(address.is_ipv6())];
+            let count = if address.is_ipv6() {
+                &mut ipv6_count
+            } else {
+                &mut ipv4_count
+            };
             *count += 1;
             (*count, *address)
         })

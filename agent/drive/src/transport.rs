@@ -191,8 +191,9 @@ struct Shared {
     header_files: Option<HeaderFiles>,
     /// The headers that carry a request's ID. Those of the same name in `headers` are added to them.
     id_names: Vec<HeaderName>,
-    /// Source addresses for round-robin assignment, and the index of the next one.
-    sources: (Vec<IpAddr>, AtomicUsize),
+    /// Source addresses for round-robin assignment.
+    sources: Vec<IpAddr>,
+    next_source: AtomicUsize,
     secure: Option<TlsTarget>,
     timeouts: Timeouts,
     proxy: Option<Uri>,
@@ -247,7 +248,8 @@ impl Transport {
             headers: Arc::new(headers),
             header_files: None,
             id_names: Vec::new(),
-            sources: (sources, AtomicUsize::new(0)),
+            sources,
+            next_source: AtomicUsize::new(0),
             secure,
             timeouts: settings.time_outs,
             proxy: settings.proxy,
@@ -348,13 +350,17 @@ impl Transport {
                 secure.map(|it| tls::with_session_store(&it.config)),
             ),
         };
-        let (sources, next_index) = &self.shared.sources;
+        let Shared {
+            sources,
+            next_source,
+            ..
+        } = &*self.shared;
         Connection {
             shared: Arc::clone(&self.shared),
             source: if self.is_source_fixed || sources.is_empty() {
                 self.source
             } else {
-                Some(sources[next_index.fetch_add(1, Relaxed) % sources.len()])
+                Some(sources[next_source.fetch_add(1, Relaxed) % sources.len()])
             },
             is_source_fixed: self.is_source_fixed || !sources.is_empty(),
             tls: config.map(TlsConnector::from),
@@ -385,7 +391,7 @@ pub struct Connection {
     /// Whether addresses of another IP version than that of `source` are excluded.
     is_source_fixed: bool,
     tls: Option<TlsConnector>,
-    /// With the time of its last response.
+    /// The stream between two exchanges, and the time of its last response.
     idle_stream: Option<(Stream, Instant)>,
     /// The address at the other end of the latest connection.
     peer: Option<IpAddr>,
@@ -396,7 +402,7 @@ pub struct Connection {
     go: Option<&'static dyn go::Extensions>,
     /// Takes the place of `idle_stream` if the server chose HTTP/2.
     session: Option<Box<dyn go::Session>>,
-    /// Of the latest exchange.
+    /// How the latest exchange used the connection.
     usage: ConnectionUsage,
 }
 
@@ -422,7 +428,7 @@ impl Connection {
     pub fn idle_time(&self) -> Option<Duration> {
         match &self.session {
             Some(session) => Some(session.idle_time()),
-            None => Some(self.idle_stream.as_ref()?.1.elapsed()),
+            None => self.idle_stream.as_ref().map(|(_, since)| since.elapsed()),
         }
     }
 

@@ -311,12 +311,12 @@ impl Checker {
     /// it to [`Self::check`].
     pub(crate) fn response(&mut self, agent: usize, body: &ResponseBody) -> Option<NewContent> {
         let history = &mut self.agents[agent];
-        let new = |document, operation| NewContent {
-            document,
-            operation,
-        };
+
         match body {
-            ResponseBody::Enroll(_) => Some(new(false, false)),
+            ResponseBody::Enroll(_) => Some(NewContent {
+                document: false,
+                operation: false,
+            }),
             ResponseBody::Sync(sync) => {
                 if let Some(recent) = self.reports.get_mut(agent) {
                     recent.acknowledged();
@@ -327,7 +327,10 @@ impl Checker {
                 let document = sync.desired.as_ref();
                 let document = document.is_some_and(|raw| history.documents.is_new(raw));
                 let operation = history.operations.is_new(sync.operation.as_ref());
-                (document || operation).then_some(new(document, operation))
+                (document || operation).then_some(NewContent {
+                    document,
+                    operation,
+                })
             }
             ResponseBody::Events(response) => {
                 let lost = history.operations.lost_events(response.accepted_sequence);
@@ -430,7 +433,9 @@ impl Checker {
 
     /// Ends the checks, and moves their results into `results`.
     pub fn finish(&mut self, results: &mut CheckResults) {
-        (0..self.agents.len()).for_each(|agent| self.search(agent));
+        for agent in 0..self.agents.len() {
+            self.search(agent);
+        }
         results.releases.append(&mut self.releases);
         let names = self.agents.iter().map(|it| it.name.clone());
         results
@@ -469,7 +474,37 @@ pub fn violated_by_faults(scenario: &Scenario) -> Vec<Invariant> {
         Fault::Operation(_) => &[Invariant::OperationContent, Invariant::AcknowledgedStored],
         // Unlike a flipped high bit, a flipped low bit can leave valid JSON.
         Fault::FlipBit(Bit::OfByte(_)) => &RESPONSE_INVARIANTS,
-        _ => &[],
+        Fault::Refuse
+        | Fault::Revoke
+        | Fault::Pause
+        | Fault::Partition
+        | Fault::ApiDown
+        | Fault::Unhealthy
+        | Fault::Delay(_)
+        | Fault::Reset(_)
+        | Fault::Close(_)
+        | Fault::Hang(_)
+        | Fault::Slow(_)
+        | Fault::FlipBit(_)
+        | Fault::Framing(_)
+        | Fault::Http(_)
+        | Fault::Tls(_)
+        | Fault::Problem(_)
+        | Fault::Page(_)
+        | Fault::Redirect(_)
+        | Fault::ContentType(_)
+        | Fault::Json(_)
+        | Fault::Clock(_)
+        | Fault::DateOffsetMs(_)
+        | Fault::Manifest(_)
+        | Fault::Snapshot(_)
+        | Fault::Task(_)
+        | Fault::Crash(_)
+        | Fault::Fetch(_)
+        | Fault::Disk(_)
+        | Fault::BootDelay(_)
+        | Fault::NodeClock(_)
+        | Fault::K3s(_) => &[],
     };
     let rules = scenario.fault_rules();
     rules

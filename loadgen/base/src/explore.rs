@@ -55,8 +55,14 @@ struct State {
     runs: u64,
     is_out_of_time: bool,
     is_stopped: bool,
-    /// The agents and steps of the smallest failing scenario so far.
-    smallest: Option<(u64, usize)>,
+    /// The smallest failing scenario so far.
+    smallest: Option<ScenarioSize>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct ScenarioSize {
+    agents: u64,
+    steps: usize,
 }
 
 /// The result of a search.
@@ -93,7 +99,7 @@ impl Explorer {
         let state = self.state();
         match state.smallest {
             None => format!("runs: {}", state.runs),
-            Some((agents, steps)) => {
+            Some(ScenarioSize { agents, steps }) => {
                 let runs = state.runs;
                 format!("runs: {runs}; shrinking, agents: {agents}, steps: {steps}")
             }
@@ -153,7 +159,8 @@ impl Explorer {
         if let Some((index, has_failed)) = end
             && has_failed?
         {
-            (search.schedules, search.failed) = (index as u64 + 1, 1);
+            search.schedules = index as u64 + 1;
+            search.failed = 1;
             search.findings.truncate(1);
         }
         Ok(search)
@@ -221,7 +228,7 @@ impl Search {
         self.failed += 1;
         let mut findings = self.findings.iter_mut();
         match findings.find(|(_, known)| known.name() == case.name()) {
-            Some(known) if known.0 < seed => {}
+            Some((known_seed, _)) if *known_seed < seed => {}
             Some(known) => *known = (seed, case),
             None => self.findings.push((seed, case)),
         }
@@ -268,7 +275,10 @@ impl Runner for Explorer {
     }
 
     fn progress(&self, draft: &Draft) {
-        self.state().smallest = Some((draft.agents(), draft.steps()));
+        self.state().smallest = Some(ScenarioSize {
+            agents: draft.agents(),
+            steps: draft.steps(),
+        });
     }
 }
 

@@ -55,7 +55,9 @@ impl PanicLog {
         let mut panics = self.lock();
         let is_added =
             panics.len() < PANICS_MAX && panics.iter().all(|it| it.location != panic.location);
-        panics.extend(is_added.then_some(panic));
+        if is_added {
+            panics.push(panic);
+        }
         is_added
     }
 

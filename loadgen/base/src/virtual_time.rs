@@ -57,8 +57,8 @@ pub use crate::deprecated::scenario::{SimulationOutcome, simulate, unsupported_r
 
 /// The differences between virtual time and a live run. Everything else uses the same code,
 /// including fault injection.
-pub const DIFFERENCES_FROM_LIVE: &str = "requests take a simulated 10 to 80 ms and never start late, connections survive broken responses and idle periods, and \
- encryption is simulated";
+pub const DIFFERENCES_FROM_LIVE: &str = "requests take a simulated 10 to 80 ms and never start late, \
+     connections survive broken responses and idle periods, and encryption is simulated";
 
 /// The number of agents in a partition, before rounding to whole clusters. Their state, their nodes
 /// and their portal fit into one CPU's cache. Changing this number changes the run for every seed.

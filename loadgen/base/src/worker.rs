@@ -31,6 +31,8 @@ pub use crate::deprecated::worker::{Worker, WorkerRequest, serve};
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The exit code of a worker that cannot start its threads.
 const EXIT_NO_THREADS: i32 = 1;
+/// The signal with which the kernel ends a process when memory runs out.
+const SIGKILL: i32 = 9;
 /// How long a process may take to exit after its output has closed.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Starts an output line that is a [`Panic`] instead of a response. No JSON value starts with it.
@@ -372,7 +374,7 @@ fn parse_line<T: DeserializeOwned>(line: &str) -> serde_json::Result<T> {
 
 fn describe_exit(status: ExitStatus) -> String {
     match status.signal() {
-        Some(9) => "killed, possibly out of memory".to_owned(),
+        Some(SIGKILL) => "killed, possibly out of memory".to_owned(),
         _ => status.to_string(),
     }
 }

@@ -132,7 +132,7 @@ pub struct PopulationContext {
     /// The settings that live and virtual runs have in common.
     pub kind: PopulationConfig,
     pub transport: Transport,
-    /// The dialect and its header names.
+    /// The dialect in which the agents send requests, with its parsed header names.
     pub spoken: DialectHeaders,
     /// The API key for a Manager.
     pub api_key: Option<String>,
@@ -378,14 +378,18 @@ async fn run_boots(
         loop {
             tokio::select! {
                 biased;
-                is_alive = presence.sleep_unless_stopped(up_at) => match is_alive {
-                    true if std::mem::take(&mut is_booting) => match node.boot_delay() {
+                is_alive = presence.sleep_unless_stopped(up_at) => {
+                    if !is_alive {
+                        return;
+                    }
+                    if !std::mem::take(&mut is_booting) {
+                        break;
+                    }
+                    match node.boot_delay() {
                         Duration::ZERO => break,
                         delay => up_at += delay,
-                    },
-                    true => break,
-                    false => return,
-                },
+                    }
+                }
                 // A power cut aborts the boot in progress, and the node boots again afterwards.
                 duration = Outage::wait_for_next(&mut outages, spec.index) => {
                     let now = context.since_start();

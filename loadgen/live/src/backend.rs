@@ -109,7 +109,7 @@ impl External {
         let Some(control) = &self.control else {
             return;
         };
-        let mut pending = results.reports.iter().collect::<Vec<_>>();
+        let mut pending: Vec<_> = results.reports.iter().collect();
         let findings = &mut results.findings;
         while !pending.is_empty() {
             let stored = control.last_reports(pending.iter().map(|it| &it.id)).await;
@@ -123,7 +123,7 @@ impl External {
                 }
             }
             if !wrong.is_empty() && wait_for_replicas().await {
-                pending.extend(wrong.drain(..).map(|it| it.0));
+                pending.extend(wrong.drain(..).map(|(sent, _)| sent));
             }
             for (sent, violation) in wrong {
                 let source = Source::of_agent(sent.agent.name());
@@ -194,7 +194,10 @@ impl<P> FleetControl for Backend<'_, P> {
     async fn confirm_revocation(&mut self, identities: Vec<AgentId>) -> Result<(), WorkerLost> {
         let (at, _) = self.now();
         self.agents
-            .send(ConfirmRevocation(identities.into_iter().collect(), at))
+            .send(ConfirmRevocation {
+                identities: identities.into_iter().collect(),
+                at,
+            })
             .await
     }
 
@@ -345,10 +348,9 @@ impl PortalControl for Backend<'_, External> {
         Ok(if self.portal.is_first {
             let is_new = self.portal.control().publish(&manifest).await;
             is_new.map(|is_new| {
-                self.portal
-                    .releases()
-                    .not_replaced
-                    .extend((!is_new).then_some(manifest));
+                if !is_new {
+                    self.portal.releases().not_replaced.push(manifest);
+                }
             })
         } else {
             at_relay

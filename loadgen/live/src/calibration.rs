@@ -47,6 +47,9 @@ const SYNCS_PER_SECOND_MAX: f64 = 1000.0;
 const FILES: u64 = 4 * AGENTS;
 /// The interval of an agent at the real pace.
 const INTERVAL_SECONDS: f64 = 30.0;
+/// The trial's fleet counts as started once it has this many healthy agents and successful syncs.
+const STARTED_HEALTHY_MIN: u64 = AGENTS * 9 / 10;
+const STARTED_SYNCS_MIN: u64 = 3 * AGENTS;
 const RAMP: Duration = Duration::from_millis(400);
 const SYNC_PERIOD: Duration = Duration::from_millis(600);
 const POLL_PERIOD: Duration = Duration::from_millis(50);
@@ -215,7 +218,7 @@ impl Trial {
         let started = loop {
             sleep_until(Instant::now() + POLL_PERIOD).await;
             let reading = self.read().await?;
-            if reading.healthy >= AGENTS * 9 / 10 && reading.syncs >= 3 * AGENTS {
+            if reading.healthy >= STARTED_HEALTHY_MIN && reading.syncs >= STARTED_SYNCS_MIN {
                 break reading;
             }
             if Instant::now() > deadline {

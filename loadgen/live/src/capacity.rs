@@ -101,13 +101,13 @@ impl Plan {
                        value: Option<Duration>,
                        minimum: Duration,
                        default: Duration| match value.unwrap_or(default) {
-            it if it > DURATION_MAX => Err(PlanError::TooLong { option }),
-            it if it < minimum => Err(PlanError::TooShort {
+            duration if duration > DURATION_MAX => Err(PlanError::TooLong { option }),
+            duration if duration < minimum => Err(PlanError::TooShort {
                 option,
                 minimum: minimum.into(),
                 interval: interval.into(),
             }),
-            it => Ok(whole_seconds(it)),
+            duration => Ok(whole_seconds(duration)),
         };
         let outage = match settings.outage {
             None => None,
@@ -142,13 +142,20 @@ impl Plan {
                 .iter()
                 .map(|it| format!("expected at each size: {}", it.text())),
         );
-        lines.extend(outage.map(|it| {
-            let [duration, within] = [it.lasts, it.within].map(Micros::from);
-            format!("expected at each size: {} of the agents recover within {within} of a {duration} outage", it.share)
-        }));
+        if let Some(outage) = outage {
+            let duration = Micros::from(outage.lasts);
+            let within = Micros::from(outage.within);
+            lines.push(format!(
+                "expected at each size: {} of the agents recover within {within} of a {duration} \
+                 outage",
+                outage.share
+            ));
+        }
         if scenario.populations.iter().any(|it| it.tempo != 1.0) {
             lines.push(
-                "warning: with a tempo, the request rate is that of another number of agents than are enrolled and connected".to_owned(),
+                "warning: with a tempo, the request rate is that of another number of agents than \
+                 are enrolled and connected"
+                    .to_owned(),
             );
         }
         Ok((plan, scenario, lines))
@@ -170,7 +177,8 @@ impl Plan {
     pub(super) fn sizes(
         scenario: &Scenario,
         shard: ShardId,
-        (previous, agents): (u64, u64),
+        previous: u64,
+        agents: u64,
         at: Duration,
         ramp: Duration,
     ) -> Vec<Size> {
@@ -219,7 +227,8 @@ fn apportion(counts: &[u64], mut agents: u64) -> Vec<u64> {
     let mut total: u64 = counts.iter().sum();
     let part = |count: &u64| {
         let part = (agents * count).div_ceil(total.max(1));
-        (agents, total) = (agents - part, total - count);
+        agents -= part;
+        total -= count;
         part
     };
     counts.iter().map(part).collect()

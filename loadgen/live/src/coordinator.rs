@@ -41,6 +41,7 @@ use scenario::internal::{Action, Scenario};
 use tokio::sync::watch;
 
 use self::abort::Interim;
+use self::progress::CpuSample;
 use self::steps::StepQueue;
 use super::distributed::{Membership, ReportSum, unevaluated};
 use super::shard::{Begin, SharedInstant};
@@ -81,8 +82,7 @@ pub(super) struct Coordinator {
     pub(super) panics: PanicLog,
     /// The requests that no progress line has covered yet.
     pub(super) progress_period: watch::Sender<ProgressPeriod>,
-    /// The time of the previous CPU sample, and the CPU time in microseconds at that point.
-    last_cpu_sample: (Micros, u64),
+    last_cpu_sample: CpuSample,
     /// Updated every second while it has a subscriber.
     pub(super) metrics: watch::Sender<Exposition>,
     pub(super) dashboard: watch::Sender<Dashboard>,
@@ -141,7 +141,7 @@ impl Coordinator {
             unavailable,
             panics,
             progress_period: watch::Sender::default(),
-            last_cpu_sample: (Micros::ZERO, 0),
+            last_cpu_sample: CpuSample::default(),
             scenario,
             options,
         }

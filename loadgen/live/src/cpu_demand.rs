@@ -24,6 +24,10 @@ const SUGGESTION_MARGIN: f64 = 1.3;
 const BACKLOG_SECONDS_MAX: f64 = 5.0;
 /// A shorter backlog is below the forecast's resolution, and shows mostly in the response times.
 const BACKLOG_SECONDS_MIN: f64 = 1.0;
+/// A run may be late for this share of its window, because its limit is on the 99th percentile of lateness.
+const LATE_SHARE_MAX: f64 = 0.01;
+/// Rounding errors leave shorter periods, in which one slice has begun and its neighbour has not ended.
+const PERIOD_SECONDS_MIN: f64 = 1e-3;
 /// The parts into which a stage and the range of boot times are divided.
 const SLICES: u32 = 8;
 
@@ -77,21 +81,43 @@ struct Change {
     cores: f64,
 }
 
-/// A period of constant demand, in cores for each [`Source`].
+/// The cores that each [`Source`] needs.
+#[derive(Clone, Copy, Default)]
+struct Cores {
+    syncs: f64,
+    starts: f64,
+    steps: f64,
+}
+
+impl Cores {
+    fn apply(&mut self, change: &Change) {
+        match change.source {
+            Source::Syncs => self.syncs += change.cores,
+            Source::Starts => self.starts += change.cores,
+            Source::Steps => self.steps += change.cores,
+        }
+    }
+}
+
+/// A period of constant demand.
 struct Period {
     from: f64,
     until: f64,
-    cores: [f64; 3],
+    cores: Cores,
 }
 
 impl Period {
     fn total(&self) -> f64 {
-        self.cores.iter().sum()
+        self.cores.syncs + self.cores.starts + self.cores.steps
     }
 
     /// Syncs are always there, so anything else that adds a tenth to them explains a peak.
     fn cause(&self) -> &'static str {
-        let [syncs, starts, steps] = self.cores;
+        let Cores {
+            syncs,
+            starts,
+            steps,
+        } = self.cores;
         if starts.max(steps) < 0.1 * syncs {
             "once all agents sync"
         } else if starts >= steps {
@@ -157,7 +183,7 @@ impl<'a> Demand<'a> {
                 return false;
             }
         }
-        late_seconds <= 0.01 * window
+        late_seconds <= LATE_SHARE_MAX * window
     }
 
     /// The largest fleet that fits, rounded down to two digits.
@@ -211,9 +237,17 @@ impl Changes {
     /// Spreads `work` seconds of CPU time over `length` seconds, and over at least one, which is the unit of a peak.
     fn add_work(&mut self, source: Source, from: f64, length: f64, work: f64) {
         let length = length.max(1.0);
-        for (at, cores) in [(from, work / length), (from + length, -work / length)] {
-            self.0.push(Change { at, source, cores });
-        }
+        let cores = work / length;
+        self.0.push(Change {
+            at: from,
+            source,
+            cores,
+        });
+        self.0.push(Change {
+            at: from + length,
+            source,
+            cores: -cores,
+        });
     }
 
     /// Like [`Self::add_work`], for nodes that are powered on in that time, and have to boot first.
@@ -226,8 +260,10 @@ impl Changes {
         work: f64,
     ) {
         for slice in 0..SLICES {
-            let [early, late] = [slice, slice + 1]
-                .map(|edge| boot_seconds(population, f64::from(edge) / f64::from(SLICES)));
+            let boot_time =
+                |edge: u32| boot_seconds(population, f64::from(edge) / f64::from(SLICES));
+            let early = boot_time(slice);
+            let late = boot_time(slice + 1);
             let spread = length.max(late - early);
             self.add_work(
                 source,
@@ -335,18 +371,18 @@ impl Changes {
         self.0.retain(|change| change.at < end);
         self.0.sort_by(|one, other| one.at.total_cmp(&other.at));
         let ends = self.0.iter().skip(1).map(|change| change.at).chain([end]);
-        let mut cores = [0.0; 3];
+        let mut cores = Cores::default();
         let periods = self.0.iter().zip(ends).map(|(change, until)| {
-            cores[change.source as usize] += change.cores;
+            cores.apply(change);
             Period {
                 from: change.at,
                 until,
                 cores,
             }
         });
-        // Rounding errors leave slivers in which one slice has begun and its neighbour has not ended.
+
         periods
-            .filter(|period| period.until - period.from > 1e-3)
+            .filter(|period| period.until - period.from > PERIOD_SECONDS_MIN)
             .collect()
     }
 }

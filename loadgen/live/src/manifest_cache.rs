@@ -21,8 +21,8 @@ impl ManifestCache {
     /// Returns the cached manifest that equals `fetched`, or caches and returns `fetched`.
     fn intern(&self, fetched: Arc<SignedManifest>) -> Arc<SignedManifest> {
         let mut entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let live = entries.iter().filter_map(Weak::upgrade);
-        if let Some(cached) = live.into_iter().find(|manifest| *manifest == fetched) {
+        let mut live = entries.iter().filter_map(Weak::upgrade);
+        if let Some(cached) = live.find(|manifest| *manifest == fetched) {
             return cached;
         }
         entries.retain(|manifest| manifest.strong_count() > 0);

@@ -121,7 +121,9 @@ pub(super) fn prepare_part(
     // A run against a Manager has its own message about addresses.
     let is_manager = target.as_ref().is_some_and(|it| it.address.is_manager);
     if is_loopback && !has_loopback_range() && !is_manager {
-        messages.push("all agents connect from 127.0.0.1, so limits and faults by address apply to them together".to_owned());
+        let note = "all agents connect from 127.0.0.1, so limits and faults by address apply to \
+                    them together";
+        messages.push(note.to_owned());
     }
     let scenario = Arc::new(scenario);
     let assembly = Assembly {
@@ -142,7 +144,9 @@ pub(super) fn prepare_part(
             manager = runtime.block_on(ManagerAccess::examine(&target, &scenario))?;
             messages.extend(manager.as_ref().map(ManagerAccess::announcement));
             if connected.unavailable.contains_key(&Capability::ReleaseKey) {
-                messages.push("release keys: none given, so every document will be manifest_rejected (--release-key)".to_owned());
+                let note = "release keys: none given, so every document will be manifest_rejected \
+                            (--release-key)";
+                messages.push(note.to_owned());
             }
             messages.extend(scenario.skips(&connected.unavailable).notices());
             (

@@ -181,14 +181,14 @@ impl Shard {
             slots: Vec::new(),
             pending: Vec::new(),
             agents: JoinSet::new(),
-            stage: watch::channel(Stage::Running).0,
+            stage: watch::Sender::new(Stage::Running),
             draining: Draining::default(),
-            arrivals: watch::channel(Arrivals::default()).0,
+            arrivals: watch::Sender::default(),
             outages: setup
                 .scenario
                 .populations
                 .iter()
-                .map(|_| watch::channel(Outage::default()).0)
+                .map(|_| watch::Sender::default())
                 .collect(),
             sizes: Vec::new(),
             faults: NodeFaults::new(setup.scenario.seed),

@@ -27,6 +27,14 @@ use super::shard::{
 };
 use super::shared_worker::SharedWorker;
 
+/// The pause before a value that a lagging replica may have returned is read again.
+const REPLICA_POLL_MS: u64 = 1_000;
+/// The pause between two readings of the embedded portal's counters, and how often they are compared.
+const COUNTER_POLL_MS: u64 = 100;
+const COUNTER_POLLS_MAX: u32 = 50;
+/// How many of the first agents in a ranking have their exchanges collected.
+const NAMED_PER_RANKING: usize = 2;
+
 /// A shard and its target.
 pub(super) struct ShardHandle {
     /// Its number on this machine.
@@ -130,7 +138,7 @@ impl ShardHandle {
             let now = clock.now().monotonic;
             let has_time = !is_interrupted && Micros::from_ms(now.as_ms()) < deadline;
             if has_time {
-                clock.sleep_until(now.plus_ms(1_000)).await;
+                clock.sleep_until(now.plus_ms(REPLICA_POLL_MS)).await;
             }
             has_time
         };
@@ -260,12 +268,25 @@ fn named_agents(report: &mut PartReport) -> Vec<AgentName> {
         .into_iter()
         .chain(cohorts)
     {
-        visit_rankings(fleet, &mut [], &mut |it| {
-            ranked.extend(it.names().into_iter().take(2).enumerate());
+        visit_rankings(fleet, &mut [], &mut |ranking| {
+            ranked.extend(
+                ranking
+                    .names()
+                    .into_iter()
+                    .take(NAMED_PER_RANKING)
+                    .enumerate(),
+            );
         });
     }
     for reactions in &report.details.reactions {
-        ranked.extend(reactions.failed.names().into_iter().take(2).enumerate());
+        ranked.extend(
+            reactions
+                .failed
+                .names()
+                .into_iter()
+                .take(NAMED_PER_RANKING)
+                .enumerate(),
+        );
     }
     ranked.sort_by_key(|(position, _)| *position);
     let mut agents = Vec::new();
@@ -284,8 +305,10 @@ async fn stable_counters(
     clock: SystemClock,
 ) -> Result<PortalCounters, WorkerLost> {
     let mut previous = portal.send(Count).await?;
-    for _ in 0..50 {
-        clock.sleep_until(clock.now().monotonic.plus_ms(100)).await;
+    for _ in 0..COUNTER_POLLS_MAX {
+        clock
+            .sleep_until(clock.now().monotonic.plus_ms(COUNTER_POLL_MS))
+            .await;
         let current = portal.send(Count).await?;
         if current == previous {
             break;

@@ -119,10 +119,8 @@ async fn query_name(
             } else {
                 QUERY_TIMEOUT
             };
-            (
-                a,
-                timeout(limit, aaaa).await.unwrap_or(Err(NetError::Timeout)),
-            )
+            let aaaa = timeout(limit, aaaa).await.unwrap_or(Err(NetError::Timeout));
+            (a, aaaa)
         }
         Either::Right((aaaa, a)) => {
             let limit = if aaaa.is_ok() {
@@ -130,10 +128,8 @@ async fn query_name(
             } else {
                 QUERY_TIMEOUT
             };
-            (
-                timeout(limit, a).await.unwrap_or(Err(NetError::Timeout)),
-                aaaa,
-            )
+            let a = timeout(limit, a).await.unwrap_or(Err(NetError::Timeout));
+            (a, aaaa)
         }
     };
     match (a, aaaa) {
@@ -171,7 +167,10 @@ fn describe(name: &str, errors: &[(IpAddr, NetError)]) -> io::Error {
         .filter(|(_, error)| !error.is_no_records_found())
         .map(|(server, error)| format!("; name server {server}: {error}"))
         .collect();
-    let kind = if errors.iter().any(|it| matches!(it.1, NetError::Timeout)) {
+    let has_timeout = errors
+        .iter()
+        .any(|(_, error)| matches!(error, NetError::Timeout));
+    let kind = if has_timeout {
         io::ErrorKind::TimedOut
     } else {
         io::ErrorKind::Other

@@ -1,4 +1,4 @@
-//! Tells the identifiers that explain an error from keys, although both are long words with letters and digits.
+//! Distinguishes the identifiers that explain an error from keys, although both are long words with letters and digits.
 //!
 //! Only UUIDs and names with underscores qualify. Words joined by hyphens are also the shape of a passphrase or a licence key.
 
@@ -11,6 +11,8 @@ const UUID_GROUPS: [usize; 5] = [8, 4, 4, 4, 12];
 /// Django adds 8 hexadecimal digits to the name of a constraint, and Rails 10. A migration's timestamp has 14.
 const HASH_BYTES_MAX: usize = 14;
 const WORD_BYTES_MAX: usize = 23;
+const WORD_DIGITS_MAX: usize = 4;
+const ABBREVIATION_BYTES_MAX: usize = 3;
 const NAME_WORDS_MIN: usize = 3;
 /// How far before a UUID a word such as `token` marks it as a credential.
 const CONTEXT_BYTES: usize = 96;
@@ -86,9 +88,9 @@ fn is_word(word: &str) -> bool {
         word.split(char::is_uppercase).all(is_lower_case) && capitals <= word.len().div_ceil(4);
     let is_upper_case =
         capitals + digits == word.len() && is_lower_case(&word.to_ascii_lowercase());
-    let is_abbreviation = word.len() <= 3;
+    let is_abbreviation = word.len() <= ABBREVIATION_BYTES_MAX;
     word.len() <= WORD_BYTES_MAX
-        && digits <= 4
+        && digits <= WORD_DIGITS_MAX
         && (is_camel_case || is_upper_case || is_abbreviation)
 }
 

@@ -6,9 +6,11 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
 /// The ends of the words that mark a name as that of a credential, as in `PGPASSWORD`, besides [`redaction::SECRET_WORDS`].
-const SENSITIVE: &str = "auth authentication cookie credentials creds jwt key pass pw pwd secrets session sessionid sig signature";
+const SENSITIVE: &str = "auth authentication cookie credentials creds jwt key \
+                         pass pw pwd secrets session sessionid sig signature";
 /// The words of a name that only describes a credential.
-const DESCRIPTIVE: &str = "cluster count desktop dir file host method mode name path port stdin timeout ttl type url user username version";
+const DESCRIPTIVE: &str = "cluster count desktop dir file host method mode name \
+                           path port stdin timeout ttl type url user username version";
 /// Standard and conventional headers whose values are public. A part of a name shows nothing: `X-Origin-Verify` holds a secret.
 const HARMLESS_HEADERS: &str = "accept accept-charset accept-encoding accept-language accept-version api-version cache-control \
                                 content-encoding content-language content-type host origin user-agent x-api-version \
@@ -73,9 +75,9 @@ pub(super) fn in_header(value: &str) -> Vec<String> {
         let word = word.trim_end_matches('=');
         let word = word
             .split_once('=')
-            .map_or(word, |it| it.1)
+            .map_or(word, |(_, value)| value)
             .trim_matches(['"', '\'']);
-        let password = word.split_once(':').map(|it| it.1);
+        let password = word.split_once(':').map(|(_, password)| password);
         let long = password
             .into_iter()
             .chain([word])
@@ -93,7 +95,7 @@ pub(super) fn in_header(value: &str) -> Vec<String> {
 /// Some services take a key as the user name, without a password.
 fn password_of(pair: &str) -> &str {
     let pair = pair.trim_end_matches(':');
-    pair.split_once(':').map_or(pair, |it| it.1)
+    pair.split_once(':').map_or(pair, |(_, password)| password)
 }
 
 /// The password and the sensitive query parameters of a URL.
@@ -102,14 +104,17 @@ pub(super) fn in_url(url: &str) -> Vec<String> {
         return Vec::new();
     };
     let (address, query) = rest.split_once('?').unwrap_or((rest, ""));
-    let user = address.rsplit_once('@').map(|it| it.0).filter(|it| {
-        protocol::text::mask_urls(url).contains("…@")
-            && (it.contains(':') || scheme.contains("http"))
-    });
+    let user = address
+        .rsplit_once('@')
+        .map(|(user, _)| user)
+        .filter(|user| {
+            protocol::text::mask_urls(url).contains("…@")
+                && (user.contains(':') || scheme.contains("http"))
+        });
     let parameters = query.split('&').filter_map(|it| it.split_once('='));
     let values = parameters
-        .filter(|it| is_sensitive_name(it.0))
-        .map(|it| it.1);
+        .filter(|(name, _)| is_sensitive_name(name))
+        .map(|(_, value)| value);
     values
         .chain(user.map(password_of))
         .map(str::to_owned)
@@ -122,8 +127,8 @@ pub(super) fn in_command(command: &str) -> Vec<String> {
     found.retain(|value| {
         let is_expanded = value.starts_with(['$', '`']) && !command.contains(&format!("'{value}"));
         let braced = value.strip_prefix('{').and_then(|it| it.split_once('}'));
-        let is_placeholder =
-            braced.is_some_and(|it| it.0.chars().all(|it| it.is_ascii_lowercase() || it == '_'));
+        let is_placeholder = braced
+            .is_some_and(|(name, _)| name.chars().all(|it| it.is_ascii_lowercase() || it == '_'));
         !value.is_empty() && !is_expanded && !is_placeholder
     });
     found
@@ -148,8 +153,8 @@ fn in_script(script: &str) -> Vec<String> {
             .into_iter()
             .find_map(argument_of);
         // `docker run -u 1000:1000` names a group.
-        let user = user.filter(|it| {
-            it.contains(':') && !it.contains("://") && it.contains(char::is_alphabetic)
+        let user = user.filter(|user| {
+            user.contains(':') && !user.contains("://") && user.contains(char::is_alphabetic)
         });
         let mut values: Vec<_> = user.map(password_of).into_iter().collect();
         values.extend(password_option.and_then(argument_of));
@@ -158,8 +163,8 @@ fn in_script(script: &str) -> Vec<String> {
         }
         // A quoted word may be the script of a nested shell, or a connection string.
         let is_script = word.contains(char::is_whitespace) && word.len() < script.len();
-        for (name, value) in settings(word, '=') {
-            let value = &word[value..];
+        for (name, value_start) in settings(word, '=') {
+            let value = &word[value_start..];
             let first = value.split([';', '&', ' ']).next().unwrap_or(value);
             let is_whole = !is_script
                 || script.contains(&format!("{name}='"))
@@ -180,9 +185,9 @@ fn in_script(script: &str) -> Vec<String> {
             values.push(word);
         }
         found.extend(values.into_iter().map(str::to_owned));
-        for (name, value) in settings(word, ':') {
+        for (name, value_start) in settings(word, ':') {
             // A header or a JSON field, and not a host with its port or an image with its tag.
-            let value = &word[value..];
+            let value = &word[value_start..];
             let is_header = at > 0 && ["-H", "--header"].contains(&words[at - 1].as_str());
             if is_sensitive_name(name) && (is_header || value.starts_with([' ', '"'])) {
                 let mut quoted = value.trim_start_matches([' ', '"']).split(['"', '\'']);
@@ -195,9 +200,11 @@ fn in_script(script: &str) -> Vec<String> {
             in_url(word)
         });
         let program = word.rsplit('/').next().unwrap_or(word);
-        let known = PASSWORD_OPTIONS.iter().find(|it| program.starts_with(it.0));
+        let known = PASSWORD_OPTIONS
+            .iter()
+            .find(|(name, _)| program.starts_with(name));
         password_option = known
-            .map(|it| it.1)
+            .map(|(_, option)| *option)
             .or(password_option.filter(|it| !word.starts_with(it)));
     }
     found
@@ -221,9 +228,9 @@ pub(super) fn is_key_char(char: char) -> bool {
 
 /// Base64 has slashes too, but rarely two lower-case words between them.
 fn is_path(word: &str) -> bool {
-    let is_name = |it: &&str| {
-        it.len() >= 3
-            && it
+    let is_name = |part: &&str| {
+        part.len() >= 3
+            && part
                 .chars()
                 .all(|it| it.is_ascii_lowercase() || "_-".contains(it))
     };

@@ -45,11 +45,8 @@ pub(super) fn addition(old: &Value, new: &Value) -> Option<String> {
 pub(super) fn field_path(path: &str, name: &str) -> String {
     let separator = if path.is_empty() { "" } else { "." };
     // Every field of every document gets a path, and escaping is slow.
-    if name.len() <= NAME_CHARS_MAX
-        && name
-            .bytes()
-            .all(|it| matches!(it, b'a'..=b'z' | b'0'..=b'9' | b'_'))
-    {
+    let is_plain = |byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'_');
+    if name.len() <= NAME_CHARS_MAX && name.bytes().all(is_plain) {
         return [path, separator, name].concat();
     }
     let name: String = name.escape_debug().take(NAME_CHARS_MAX).collect();
@@ -119,14 +116,15 @@ fn compare_items(path: &str, expected: &[Value], actual: &[Value]) -> Vec<Change
                 let path = field_path(path, addon["name"].as_str().unwrap_or_default());
                 compare(&path, addon, matching.unwrap_or(&Value::Null))
             })
-            .collect::<Vec<_>>(),
+            .collect(),
         "maintenance_window.days" => {
             let is_subset = |a: &[Value], b: &[Value]| a.iter().all(|day| b.contains(day));
             let is_changed = !is_subset(expected, actual) || !is_subset(actual, expected);
-            is_changed
-                .then(|| Change::Other(format!("{path} has other days")))
-                .into_iter()
-                .collect::<Vec<_>>()
+            if is_changed {
+                vec![Change::Other(format!("{path} has other days"))]
+            } else {
+                Vec::new()
+            }
         }
         _ if expected.len() != actual.len() => vec![Change::Other(format!(
             "{path} has {} items instead of {}",

@@ -86,8 +86,16 @@ struct Operations {
     receipts: Vec<Receipt>,
     /// The offer in the previous sync response.
     offer: Option<OperationOffer>,
-    /// The receipt of the latest events request, and its highest sequence number.
-    reporting: Option<(usize, u64)>,
+    reporting: Option<EventsRequest>,
+}
+
+/// The latest request with events.
+#[derive(Debug, Clone, Copy)]
+struct EventsRequest {
+    /// The index of the operation's receipt.
+    index: usize,
+    /// The highest sequence number in the request.
+    last_sent: u64,
 }
 
 impl Operations {
@@ -166,7 +174,10 @@ impl OperationHistory {
         }
         let index = operations.receipt(agent, operation);
         let last = body.events().iter().map(|it| it.sequence).max();
-        operations.reporting = Some((index, last.unwrap_or(0)));
+        operations.reporting = Some(EventsRequest {
+            index,
+            last_sent: last.unwrap_or(0),
+        });
         let receipt = &mut operations.receipts[index];
         for event in body.events() {
             receipt.ended_at = receipt.ended_at.or(event.is_final().then_some(now));
@@ -203,7 +214,7 @@ impl OperationHistory {
     /// events, so the portal's record at the end of the run would not show it.
     pub(super) fn lost_events(&self, accepted: u64) -> Option<String> {
         let operations = self.0.as_ref()?;
-        let (index, last_sent) = operations.reporting?;
+        let EventsRequest { index, last_sent } = operations.reporting?;
         let receipt = &operations.receipts[index];
         (accepted < receipt.accepted.min(last_sent)).then(|| {
             format!(
@@ -218,7 +229,7 @@ impl OperationHistory {
         let Some(operations) = &mut self.0 else {
             return;
         };
-        if let Some((index, _)) = operations.reporting.take() {
+        if let Some(EventsRequest { index, .. }) = operations.reporting.take() {
             let receipt = &mut operations.receipts[index];
             receipt.acknowledgement_source = source.map(Source::detached);
             // A sequence number beyond the last sent event does not acknowledge later events.

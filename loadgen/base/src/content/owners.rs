@@ -255,14 +255,9 @@ pub fn join_tokens(secrets: &Secrets) -> Option<u64> {
 /// k3s accepts a token as `PASSWORD` or as `K10<CA hash>::USER:PASSWORD`.
 fn join_password(token: &str) -> &str {
     let password = || {
-        Some(
-            token
-                .strip_prefix("K10")?
-                .split_once("::")?
-                .1
-                .split_once(':')?
-                .1,
-        )
+        let (_ca_hash, credentials) = token.strip_prefix("K10")?.split_once("::")?;
+        let (_user, password) = credentials.split_once(':')?;
+        Some(password)
     };
     password().unwrap_or(token)
 }

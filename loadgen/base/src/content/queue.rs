@@ -55,11 +55,17 @@ pub(crate) struct Queued<'a> {
 struct Cluster {
     servers: Vec<(Recipient, IdleSyncs)>,
     count: u64,
-    /// Of the operations so far, the one that ended last, and when its agent first reported that.
-    last_to_end: Option<(Micros, String)>,
+    /// Of the operations so far, the one that ended last.
+    last_to_end: Option<EndedOperation>,
     /// The previous operation and its state.
     previous: Option<(String, Option<OperationEnd>)>,
     is_blocked: bool,
+}
+
+struct EndedOperation {
+    name: String,
+    /// When its agent first reported the end.
+    at: Micros,
 }
 
 /// Follows the queues of all clusters. Operations must be passed in the order in which they were queued.
@@ -70,9 +76,9 @@ impl Queues {
     /// Checks only the clusters of these agents.
     pub(super) fn new(agents: Vec<(Recipient, IdleSyncs)>) -> Self {
         let mut queues = Self::default();
-        for agent in agents {
-            let cluster = queues.0.entry(agent.0.cluster.clone()).or_default();
-            cluster.servers.push(agent);
+        for (agent, syncs) in agents {
+            let cluster = queues.0.entry(agent.cluster.clone()).or_default();
+            cluster.servers.push((agent, syncs));
         }
         queues
     }
@@ -105,9 +111,9 @@ impl Queues {
         };
         let is_open = operation.end == Some(OperationEnd::Unfinished);
         let offers = receipts().filter_map(|it| Some((it.offered_at?, it)));
-        if let Some((offered_at, receipt)) = offers.min_by_key(|it| it.0) {
-            let earlier = cluster.last_to_end.as_ref().filter(|it| it.0 > offered_at);
-            let violation = earlier.map(|(_, earlier)| {
+        if let Some((offered_at, receipt)) = offers.min_by_key(|(at, _)| *at) {
+            let earlier = cluster.last_to_end.as_ref().filter(|it| it.at > offered_at);
+            let violation = earlier.map(|EndedOperation { name: earlier, .. }| {
                 format!(
                     "{}: wrong order: {name} was offered before {earlier} had ended",
                     receipt.agent
@@ -121,8 +127,8 @@ impl Queues {
         } else if is_open
             && receipts().next().is_none()
             && !cluster.is_blocked
-            && let Some((agent, idle)) =
-                cluster.idle_time(operation).filter(|it| it.1 > REPLICA_LAG)
+            && let Some((agent, idle)) = cluster.idle_time(operation)
+            && idle > REPLICA_LAG
         {
             let previous = match &cluster.previous {
                 Some((previous, Some(end))) => {
@@ -143,8 +149,11 @@ impl Queues {
         // A portal may also cancel or forget an operation, at a time that agents cannot see.
         let reported = receipts().filter_map(|it| it.ended_at).min();
         let ended_at = reported.or(is_open.then_some(Micros(u64::MAX)));
-        if ended_at > cluster.last_to_end.as_ref().map(|it| it.0) {
-            cluster.last_to_end = ended_at.map(|at| (at, name.clone()));
+        if ended_at > cluster.last_to_end.as_ref().map(|it| it.at) {
+            cluster.last_to_end = ended_at.map(|at| EndedOperation {
+                name: name.clone(),
+                at,
+            });
         }
         cluster.previous = Some((name, operation.end));
     }
@@ -156,7 +165,8 @@ impl Cluster {
         let mut from = operation.at;
         let mut until = Micros(u64::MAX);
         for (_, syncs) in &self.servers {
-            (from, until) = (from.max(syncs.since?), until.min(syncs.until));
+            from = from.max(syncs.since?);
+            until = until.min(syncs.until);
         }
         // A portal may hold an operation without a target until a server leads.
         let (agent, eligible_since) =

@@ -22,13 +22,17 @@ impl Checker {
             return;
         };
         let elapsed = call.started.since(revoked_at);
-        let violation = match call.outcome.is_success() {
-            true if elapsed > Micros::from_seconds(REVOCATION_SECONDS) => Some(format!(
+        let is_accepted = call.outcome.is_success();
+        let violation = if is_accepted && elapsed > Micros::from_seconds(REVOCATION_SECONDS) {
+            Some(format!(
                 "{}: the portal accepted its {} request {elapsed} after the revocation",
                 self.agents[agent].name, call.endpoint
-            )),
-            false if call.outcome.class() == Class::Answered => None,
-            _ => return,
+            ))
+        } else if !is_accepted && call.outcome.class() == Class::Answered {
+            None
+        } else {
+            // Neither an early acceptance nor a request without a response shows whether the revocation works.
+            return;
         };
         let violation = violation.map(|text| (ContentKind::IgnoredRevocation, text));
         self.findings.check(Invariant::Revocation, violation);

@@ -93,7 +93,8 @@ impl Capture {
         response: Result<(u16, &Value), String>,
     ) -> Self {
         let json = HeaderValue::from_static("application/json");
-        let headers = HeaderMap::from_iter([(CONTENT_TYPE, json)]);
+        let mut headers = HeaderMap::new();
+        headers.insert(CONTENT_TYPE, json);
         let encode = |body: &Value| match body {
             Value::Null => bytes::Bytes::new(),
             _ => body.to_string().into(),
@@ -119,9 +120,9 @@ impl Capture {
 
     /// A copy that does not keep the connection's read buffer in memory.
     pub(super) fn compacted(&self) -> Self {
-        let response = self.response.as_ref().map(|it| RawResponse {
-            status: it.status,
-            headers: it
+        let response = self.response.as_ref().map(|response| RawResponse {
+            status: response.status,
+            headers: response
                 .headers
                 .iter()
                 .filter_map(|(name, value)| {
@@ -131,7 +132,7 @@ impl Capture {
                     ))
                 })
                 .collect(),
-            body: bytes::Bytes::copy_from_slice(&it.body),
+            body: bytes::Bytes::copy_from_slice(&response.body),
         });
         Self {
             response: response.map_err(String::clone),

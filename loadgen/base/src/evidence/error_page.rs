@@ -14,6 +14,7 @@ pub fn error_text(status: u16, body: &[u8]) -> Option<&str> {
     {
         return Some(text);
     }
-    let title = text.split_once("<title>")?.1.split_once("</title>")?.0;
+    let (_, after_tag) = text.split_once("<title>")?;
+    let (title, _) = after_tag.split_once("</title>")?;
     (text.starts_with('<') && title.len() <= MESSAGE_BYTES_MAX).then(|| title.trim())
 }

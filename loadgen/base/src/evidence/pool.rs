@@ -29,20 +29,20 @@ pub fn build_pool(
         ..redact(&stored.capture, &stored.agent().to_string())
     };
     let of_agent = |agent: &AgentName, offence: Option<(u64, &str)>| {
-        let until = offence.map_or(u64::MAX, |it| it.0);
+        let until = offence.map_or(u64::MAX, |(number, _)| number);
         let own = captures
             .iter()
             .rev()
             .filter(|it| it.number <= until && it.is_of(agent));
         let problem = |number| {
             offence
-                .filter(|it| it.0 == number)
-                .map(|it| it.1.trim().to_owned())
+                .filter(|(offending, _)| *offending == number)
+                .map(|(_, message)| message.trim().to_owned())
         };
         let records = own
             .take(GROUP_LENGTH)
             .map(|it| record(it, problem(it.number)));
-        records.into_iter().collect::<Vec<_>>()
+        records.collect::<Vec<_>>()
     };
     let mut groups = Vec::new();
     for offences in &offences.0 {

@@ -65,7 +65,7 @@ pub(super) enum Body {
     Of(Message),
     CheckIn,
     Control,
-    /// Of a portal whose dialect is not known yet, so that a field's name is all there is to go by.
+    /// Of a portal whose dialect is not known yet, so that a field's name is the only evidence.
     Foreign,
     Unknown,
 }
@@ -92,9 +92,9 @@ impl Values {
     ) -> Self {
         let mut values = Self::default();
         let canonical = match body {
-            Body::Of(Message::SyncResponse) => {
-                dialect.sync_response_to_canonical(wire).map(|it| it.0)
-            }
+            Body::Of(Message::SyncResponse) => dialect
+                .sync_response_to_canonical(wire)
+                .map(|(body, _)| body),
             Body::Of(message) => dialect.to_canonical(message, wire),
             _ => Ok(wire.into()),
         };
@@ -122,22 +122,23 @@ impl Values {
     fn sort(&mut self, body: Body, checked: &BTreeSet<String>, path: &str, value: &mut Value) {
         let text = match value {
             Value::Object(fields) => {
-                return fields.iter_mut().for_each(|(name, it)| {
+                for (name, field) in fields.iter_mut() {
                     // Otherwise a field named `host.ingress_mode` would count as a known one.
                     let name = name.replace('.', " ");
-                    self.sort(
-                        body,
-                        checked,
-                        format!("{path}.{name}").trim_start_matches('.'),
-                        it,
-                    );
-                });
+                    let path = format!("{path}.{name}");
+                    self.sort(body, checked, path.trim_start_matches('.'), field);
+                }
+                return;
             }
             Value::Array(items) => {
-                return items.iter_mut().for_each(|it| match it {
-                    Value::Object(_) => self.sort(body, checked, &format!("{path}[]"), it),
-                    _ => self.sort(body, checked, path, it),
-                });
+                for item in items.iter_mut() {
+                    if item.is_object() {
+                        self.sort(body, checked, &format!("{path}[]"), item);
+                    } else {
+                        self.sort(body, checked, path, item);
+                    }
+                }
+                return;
             }
             Value::String(text) => text.clone(),
             Value::Number(number) => number.to_string(),

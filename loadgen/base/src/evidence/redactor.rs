@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use agent_drive::Transport;
 use agent_drive::secrets::{REDACTED, SecretSet, is_sensitive_name, redact, redact_start};
+use agent_drive::{RawResponse, Transport};
 use http::{HeaderMap, HeaderName};
 use protocol::dialect::{Dialect, Message};
 use protocol::endpoint::{Endpoint, route};
@@ -25,6 +25,9 @@ const PUBLIC_HEADERS: &str = "accept accept-encoding age allow cache-control con
 
 /// The base URL under which calls to the control adapter are shown. Its real URL may be a credential, and a command has none.
 const CONTROL_URL: &str = "http://control-adapter.invalid";
+
+/// The length of a W3C `traceparent` value.
+const TRACEPARENT_BYTES: usize = 55;
 
 /// Redacts the exchanges with one target.
 #[derive(Debug, Clone)]
@@ -96,7 +99,7 @@ impl Redactor {
             let redacted = headers
                 .iter()
                 .map(|(name, value)| self.header(name, value.to_str().ok(), capture, &mask));
-            redacted.into_iter().collect::<Vec<_>>().into_iter()
+            redacted.collect::<Vec<_>>().into_iter()
         };
         RecordedExchange {
             at: capture.at,
@@ -110,17 +113,20 @@ impl Redactor {
                 capture.body.len(),
             ),
             status: response.map(|it| it.status),
-            response: response.map_or_else(RecordedMessage::default, |it| {
-                let body = match error_text(it.status, &it.body) {
-                    Some(text) if text.len() < it.body.trim_ascii().len() => format!(
-                        "{} (from a page of {} bytes)",
-                        mask.text(text),
-                        it.body.len()
-                    ),
+            response: response.map_or_else(RecordedMessage::default, |response| {
+                let RawResponse {
+                    status,
+                    headers,
+                    body,
+                } = response;
+                let shown = match error_text(*status, body) {
+                    Some(text) if text.len() < body.trim_ascii().len() => {
+                        format!("{} (from a page of {} bytes)", mask.text(text), body.len())
+                    }
                     Some(text) => mask.text(text),
-                    None => mask.body(&it.body, &received, &self.checked),
+                    None => mask.body(body, &received, &self.checked),
                 };
-                RecordedMessage::new(response_headers(&it.headers), &body, it.body.len())
+                RecordedMessage::new(response_headers(headers), &shown, body.len())
             }),
             error: capture.response.as_ref().err().map(|it| mask.text(it)),
             request_id: capture.request_id.clone(),
@@ -167,7 +173,8 @@ impl Redactor {
         let shown = value.and_then(|value| match request_id {
             // The rest of the value is the user's, and may be a credential.
             Some(id) if value.contains(id) => {
-                let is_trace = value.len() == 55 && value.starts_with(&format!("00-{id}-"));
+                let is_trace =
+                    value.len() == TRACEPARENT_BYTES && value.starts_with(&format!("00-{id}-"));
                 Some(if value == id || is_trace {
                     value.to_owned()
                 } else {

@@ -67,8 +67,9 @@ impl StoredCapture {
 
     fn bytes(&self) -> usize {
         let response = self.capture.response.as_ref();
-        let received = response.map_or(0, |it| {
-            it.body.len() + it.headers.values().map(HeaderValue::len).sum::<usize>()
+        let received = response.map_or(0, |response| {
+            let header_bytes: usize = response.headers.values().map(HeaderValue::len).sum();
+            response.body.len() + header_bytes
         });
         OVERHEAD_BYTES + self.capture.body.len() + received
     }
@@ -155,7 +156,9 @@ impl Store {
             let kind = (endpoint, stored.status());
             if self.failed.len() < GROUPS_PER_KIND || self.failed.contains_key(&kind) {
                 let first = self.failed.entry(kind).or_default();
-                first.extend((first.len() < GROUPS_PER_TOPIC).then_some(stored));
+                if first.len() < GROUPS_PER_TOPIC {
+                    first.push(stored);
+                }
             }
             return;
         }
@@ -182,7 +185,9 @@ impl Store {
         };
         for excess in excesses {
             let slowest = self.over_limit.entry(excess.expectation).or_default();
-            keep_slowest(slowest, (excess, Arc::clone(&stored)), |it| it.0.measured);
+            keep_slowest(slowest, (excess, Arc::clone(&stored)), |(excess, _)| {
+                excess.measured
+            });
         }
     }
 
@@ -200,11 +205,12 @@ impl Store {
 
     /// The latest notable exchange in which the agent can have received sealed secrets.
     pub(crate) fn latest_with_secrets(&self, agent: &AgentName) -> Option<Source> {
-        self.source(self.notable.captures.iter().rfind(|it| {
-            matches!(it.endpoint, Endpoint::Enroll | Endpoint::Sync)
-                && !it.has_failed()
-                && it.is_of(agent)
-        })?)
+        let stored = self.notable.captures.iter().rfind(|stored| {
+            matches!(stored.endpoint, Endpoint::Enroll | Endpoint::Sync)
+                && !stored.has_failed()
+                && stored.is_of(agent)
+        })?;
+        self.source(stored)
     }
 
     fn source(&self, stored: &Arc<StoredCapture>) -> Option<Source> {

@@ -24,6 +24,37 @@ pub(super) fn counted(count: u64, one: &str, many: &str) -> String {
     )
 }
 
+/// A number of agents, followed by the singular or plural form of a phrase.
+fn counted_agents(count: u64, one: &str, many: &str) -> String {
+    counted(count, &format!("agent {one}"), &format!("agents {many}"))
+}
+
+/// `cause` names the scenario's faults, if they explain the rejections.
+fn describe_bad_signature(count: u64, cause: Option<&str>) -> String {
+    if let Some(cause) = cause {
+        let agents = counted_agents(count, "has", "have");
+        return format!("{agents} stopped on `bad_signature` because of {cause}");
+    }
+    let agents = counted_agents(
+        count,
+        "has stopped because the portal rejected its",
+        "have stopped because the portal rejected their",
+    );
+    format!(
+        "{agents} signature (`bad_signature`); check --dialect, and that no proxy changes the \
+         path, headers or body"
+    )
+}
+
+fn describe_idle_timeout(count: u64) -> String {
+    let requests = counted(count, "request", "requests");
+    format!(
+        "{requests} ended as `stale_connection`: the likely cause is the idle timeout of the \
+         target or its proxy; announce it in a `Keep-Alive: timeout=SECONDS` response header, or \
+         raise it well above the sync interval"
+    )
+}
+
 /// The count and the first message for each kind of problem.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(from = "Vec<ProblemEntry>", into = "Vec<ProblemEntry>")]
@@ -131,9 +162,9 @@ impl AgentProblems {
     /// Merges the problems from another collector.
     pub fn add(&mut self, other: Self) {
         for (problem, (count, first)) in other.0 {
-            let entry = self.0.entry(problem).or_default();
-            entry.0 += count;
-            entry.1 = entry.1.take().or(first);
+            let (total, own_first) = self.0.entry(problem).or_default();
+            *total += count;
+            *own_first = own_first.take().or(first);
         }
     }
 
@@ -156,39 +187,43 @@ impl AgentProblems {
         let bad_signature = cause(None, ProblemCode::BadSignature);
         let no_manifest = cause(Some(Endpoint::Manifest), ProblemCode::NotFound);
         self.0.iter().map(move |(problem, (count, first))| {
-            let agents = |one: &str, many: &str| counted(*count, &format!("agent {one}"), &format!("agents {many}"));
+            let agents = |one, many| counted_agents(*count, one, many);
             let summary = match problem {
                 ProblemKind::Operation(kind, state) => {
-                    let operations = counted(*count, &format!("`{kind}` operation"), &format!("`{kind}` operations"));
+                    let operations = counted(
+                        *count,
+                        &format!("`{kind}` operation"),
+                        &format!("`{kind}` operations"),
+                    );
                     format!("{operations} ended as `{state}`")
                 }
                 ProblemKind::Document(result) => {
                     let their = if *count == 1 { "its" } else { "their" };
-                    format!("{} `{result}` for {their} last document", agents("reports", "report"))
+                    format!(
+                        "{} `{result}` for {their} last document",
+                        agents("reports", "report")
+                    )
                 }
                 ProblemKind::NotEnrolled(last) => format!(
                     "{} last attempt ended as `{last}`",
                     agents("is not enrolled; its", "are not enrolled; their")
                 ),
-                ProblemKind::BadSignature => match &bad_signature {
-                    Some(cause) => format!("{} stopped on `bad_signature` because of {cause}", agents("has", "have")),
-                    None => format!(
-                        "{} signature (`bad_signature`); check --dialect, and that no proxy changes the path, headers or body",
-                        agents("has stopped because the portal rejected its", "have stopped because the portal rejected their")
-                    ),
-                },
+                ProblemKind::BadSignature => {
+                    describe_bad_signature(*count, bad_signature.as_deref())
+                }
                 ProblemKind::NoManifest => match &no_manifest {
-                    Some(cause) => format!("{} no manifest because of {cause}", agents("got", "got")),
+                    Some(cause) => {
+                        format!("{} no manifest because of {cause}", agents("got", "got"))
+                    }
                     None => format!("{} sent an unpublished release", agents("was", "were")),
                 },
-                ProblemKind::IdleTimeout => format!(
-                    "{} ended as `stale_connection`: the likely cause is the idle timeout of the target or its proxy; \
-                     announce it in a `Keep-Alive: timeout=SECONDS` response header, or raise it well above the sync interval",
-                    counted(*count, "request", "requests")
-                ),
+                ProblemKind::IdleTimeout => describe_idle_timeout(*count),
                 ProblemKind::GivenUp(reason) => {
                     let send = if *count == 1 { "sends" } else { "send" };
-                    format!("{} given up (`{reason}`) and {send} no more requests", agents("has", "have"))
+                    format!(
+                        "{} given up (`{reason}`) and {send} no more requests",
+                        agents("has", "have")
+                    )
                 }
             };
             match first {

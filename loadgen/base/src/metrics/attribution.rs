@@ -65,7 +65,7 @@ impl<'a> Attribution<'a> {
         let mut failures = Failures::default();
         for (endpoint, counters) in self.result.account.by_endpoint() {
             let ended = counters.ended.counted();
-            for (outcome, count) in ended.filter(|it| is_selected(endpoint, it.0)) {
+            for (outcome, count) in ended.filter(|(outcome, _)| is_selected(endpoint, *outcome)) {
                 let errors = self.result.fleet.responses.errors.iter();
                 let marked: u64 = errors
                     .filter(|it| it.kind.injected)
@@ -97,9 +97,10 @@ impl<'a> Attribution<'a> {
         };
         let mut total = 0;
         let mut counted_until = Micros::ZERO;
-        for cause in self.causes.iter().filter(|it| {
-            it.endpoint.is_none_or(|only| only == endpoint) && it.outcomes.contains(&outcome)
-        }) {
+        let possible_causes = self.causes.iter().filter(|cause| {
+            cause.endpoint.is_none_or(|only| only == endpoint) && cause.outcomes.contains(&outcome)
+        });
+        for cause in possible_causes {
             // The series counts only whole buckets.
             let from = Micros(cause.window.from.0 / width * width);
             let until = Micros(

@@ -77,7 +77,7 @@ pub struct MetricsCollector {
     pub gauges: ByLabel<Gauge, u64>,
     /// The operations that agents accepted, with their state at the agent.
     pub operations: BTreeMap<OperationId, AcceptedOperation>,
-    /// The problems that agents reported.
+    /// The problems that agents reported, such as failed operations and rejected documents.
     pub complaints: AgentProblems,
     /// The invariant checkers, which observe every agent's events.
     pub referees: InvariantCheckers,

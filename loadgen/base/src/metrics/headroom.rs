@@ -65,7 +65,7 @@ impl fmt::Display for Headroom {
         ];
         let nearest = limits
             .iter()
-            .max_by(|one, other| one.1.total_cmp(&other.1))
+            .max_by(|(_, one), (_, other)| one.total_cmp(other))
             .map_or("", |(name, _)| name);
         write!(f, "peak use of the generator's limits: ")?;
         for (name, percent) in limits {

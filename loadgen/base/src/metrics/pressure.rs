@@ -1,17 +1,54 @@
 //! Sums up a machine's CPU use over the intervals in which the generator was late. An average over the whole run would hide a burst.
 
-use std::array;
+use std::ops::Add;
 
 use record::Micros;
 use record::internal::{CpuPressure, CpuUsage};
 
 use crate::usage::contention::Contention;
 
-/// Microseconds that passed, that the generator and all programs used, and that were stolen; then all and throttled periods.
-type Counters = [u64; 6];
+/// The machine's CPU counters at one time, or their growth over an interval.
+#[derive(Debug, Clone, Copy, Default)]
+struct Counters {
+    elapsed_us: u64,
+    generator_us: u64,
+    /// The CPU time of all programs, including the generator.
+    programs_us: u64,
+    /// The CPU time that the hypervisor took away.
+    stolen_us: u64,
+    /// The scheduling periods of the cgroup.
+    periods: u64,
+    throttled_periods: u64,
+}
 
-fn sum(one: Counters, other: Counters) -> Counters {
-    array::from_fn(|index| one[index] + other[index])
+impl Counters {
+    fn since(self, earlier: Self) -> Self {
+        Self {
+            elapsed_us: self.elapsed_us.saturating_sub(earlier.elapsed_us),
+            generator_us: self.generator_us.saturating_sub(earlier.generator_us),
+            programs_us: self.programs_us.saturating_sub(earlier.programs_us),
+            stolen_us: self.stolen_us.saturating_sub(earlier.stolen_us),
+            periods: self.periods.saturating_sub(earlier.periods),
+            throttled_periods: self
+                .throttled_periods
+                .saturating_sub(earlier.throttled_periods),
+        }
+    }
+}
+
+impl Add for Counters {
+    type Output = Self;
+
+    fn add(self, other: Self) -> Self {
+        Self {
+            elapsed_us: self.elapsed_us + other.elapsed_us,
+            generator_us: self.generator_us + other.generator_us,
+            programs_us: self.programs_us + other.programs_us,
+            stolen_us: self.stolen_us + other.stolen_us,
+            periods: self.periods + other.periods,
+            throttled_periods: self.throttled_periods + other.throttled_periods,
+        }
+    }
 }
 
 #[derive(Debug, Default)]
@@ -21,31 +58,32 @@ pub struct PressureMeter {
     while_late: Counters,
     /// The previous interval, unless it counts as late already. A request is recorded only after the stall that delayed it.
     previous: Counters,
-    /// The last two intervals, the latest first.
-    recent: [Counters; 2],
+    last_interval: Counters,
+    interval_before_last: Counters,
 }
 
 impl PressureMeter {
     /// `was_late` refers to the requests since the previous sample.
     pub fn observe(&mut self, at: Micros, own_us: u64, machine: Contention, was_late: bool) {
         let cgroup = machine.throttling.unwrap_or_default();
-        let now = [
-            at.0,
-            own_us,
-            machine.programs_us,
-            machine.stolen_us,
-            cgroup.periods,
-            cgroup.throttled,
-        ];
+        let now = Counters {
+            elapsed_us: at.0,
+            generator_us: own_us,
+            programs_us: machine.programs_us,
+            stolen_us: machine.stolen_us,
+            periods: cgroup.periods,
+            throttled_periods: cgroup.throttled,
+        };
         let Some((before, _)) = self.latest.replace((now, machine)) else {
             return;
         };
-        let interval = array::from_fn(|it| now[it].saturating_sub(before[it]));
-        self.recent = [interval, self.recent[0]];
-        self.whole_run = sum(self.whole_run, interval);
+        let interval = now.since(before);
+        self.interval_before_last = self.last_interval;
+        self.last_interval = interval;
+        self.whole_run = self.whole_run + interval;
         let previous = std::mem::take(&mut self.previous);
         if was_late {
-            self.while_late = sum(self.while_late, sum(previous, interval));
+            self.while_late = self.while_late + previous + interval;
         } else {
             self.previous = interval;
         }
@@ -53,7 +91,7 @@ impl PressureMeter {
 
     /// `None` if the machine's counters could not be read.
     pub fn finish(&self, shard: Option<u64>) -> Option<CpuPressure> {
-        let [late_us, ..] = self.while_late;
+        let late_us = self.while_late.elapsed_us;
         let counters = if late_us > 0 {
             self.while_late
         } else {
@@ -64,25 +102,28 @@ impl PressureMeter {
 
     /// Like [`Self::finish`], for the intervals that can have delayed the requests of the latest sample.
     pub fn recent(&self) -> Option<CpuPressure> {
-        let counters = sum(self.recent[0], self.recent[1]);
-        Some(CpuPressure::new(None, counters[0], self.usage(counters)?))
+        let counters = self.last_interval + self.interval_before_last;
+        Some(CpuPressure::new(
+            None,
+            counters.elapsed_us,
+            self.usage(counters)?,
+        ))
     }
 
-    fn usage(
-        &self,
-        [elapsed, own, programs, stolen, periods, throttled]: Counters,
-    ) -> Option<CpuUsage> {
+    fn usage(&self, counters: Counters) -> Option<CpuUsage> {
         let (_, machine) = self.latest.filter(|(_, it)| it.cores > 0)?;
         let percent = |part: u64, whole| u32::try_from((100 * part).checked_div(whole)?).ok();
         let mut usage = CpuUsage::default();
         usage.available = 100 * machine.cores;
-        usage.generator = percent(own, elapsed)?;
-        usage.other_programs = percent(programs.saturating_sub(own), elapsed)?;
-        usage.hypervisor = percent(stolen, elapsed)?;
+        let other_programs_us = counters.programs_us.saturating_sub(counters.generator_us);
+        usage.generator = percent(counters.generator_us, counters.elapsed_us)?;
+        usage.other_programs = percent(other_programs_us, counters.elapsed_us)?;
+        usage.hypervisor = percent(counters.stolen_us, counters.elapsed_us)?;
         usage.limit = machine
             .throttling
             .map(|it| (100.0 * it.cores).round() as u32);
-        usage.throttled_percent = percent(throttled, periods).unwrap_or(0);
+        usage.throttled_percent =
+            percent(counters.throttled_periods, counters.periods).unwrap_or(0);
         Some(usage)
     }
 }

@@ -138,7 +138,8 @@ impl ResultMerger {
         part.portal = portal;
         part.timeline = timeline;
         part.notes.extend(notes);
-        (part.unchecked_content, part.details) = (unchecked_content, details);
+        part.unchecked_content = unchecked_content;
+        part.details = details;
         self.problems.add(shard.complaints);
         self.result
             .merge(part)

@@ -87,7 +87,8 @@ impl Identities {
         match lock_file.try_lock() {
             Ok(()) => Ok(lock_file),
             Err(TryLockError::WouldBlock) => {
-                let reason = "another run is using these identities; wait for it, or choose another directory";
+                let reason = "another run is using these identities; wait for it, or \
+                              choose another directory";
                 Err(CredentialError::new(directory.display(), reason))
             }
             Err(TryLockError::Error(error)) => Err(to_error(error)),

@@ -4,13 +4,16 @@ use protocol::checkin::SiteId;
 use scenario::Population;
 use scenario::internal::Injection;
 
+/// The length at which a population's name is cut, which leaves room for a number.
+const PREFIX_CHARS_MAX: usize = 40;
+
 /// The prefix of a population's node and cluster names. It is short enough to append a number.
 pub(crate) fn name_prefix(name: &str) -> String {
     let sanitized = name.chars().map(|c| match c {
         c if c.is_ascii_alphanumeric() => c,
         _ => '-',
     });
-    let prefix: String = sanitized.take(40).collect();
+    let prefix: String = sanitized.take(PREFIX_CHARS_MAX).collect();
     match prefix.trim_matches('-') {
         "" => "nodes".to_owned(),
         prefix => prefix.to_owned(),

@@ -148,8 +148,10 @@ pub struct PopulationConfig {
     faults: NodeFaults,
     /// The defects of the agent binaries that the scenario releases.
     quirks: Arc<Quirks>,
-    /// The population's index, and the number of populations.
-    position: (u64, u64),
+    /// The population's index in its scenario.
+    position: u64,
+    /// The number of populations in its scenario.
+    populations: u64,
     /// The agents that this process runs.
     range: IndexRange,
 }
@@ -180,10 +182,8 @@ impl PopulationConfig {
                 programs: defects(scenario),
                 ..Quirks::default()
             }),
-            position: (
-                population_index.unwrap_or(0) as u64,
-                scenario.populations.len() as u64,
-            ),
+            position: population_index.unwrap_or(0) as u64,
+            populations: scenario.populations.len() as u64,
             range: IndexRange {
                 first: 0,
                 count: population.count,
@@ -226,8 +226,7 @@ impl PopulationConfig {
     /// The agent's own source address for a portal on this machine. The populations' addresses are
     /// interleaved, so an address does not depend on the population sizes.
     pub fn address(&self, spec: &AgentSpec) -> Ipv4Addr {
-        let (position, populations) = self.position;
-        loopback_address(spec.index * populations + position)
+        loopback_address(spec.index * self.populations + self.position)
     }
 
     /// The facts that the agent receives at its first boot.
@@ -294,6 +293,7 @@ pub fn crash_remnants(spec: &AgentSpec) -> CrashRemnants {
     let draw = spec.lineage.derive(Purpose::CrashLeaves).number();
     CrashRemnants {
         task: Interruption {
+            // With equal probability, 0 to 3 of the task's effects survive, or all of them.
             effects: match draw % 5 {
                 4 => u32::MAX,
                 effects => effects as u32,

@@ -21,6 +21,9 @@ pub use crate::deprecated::in_preflight::*;
 const FILES_SPARE: u64 = 200;
 /// Memory of a timeline step with a small document.
 const STEP_BYTES: u64 = 8 * 1024;
+/// Memory of a separately evaluated window: its histograms, and each agent's sync coverage.
+const HISTOGRAMS_PER_WINDOW: u64 = 5;
+const WINDOW_BYTES_PER_AGENT: u64 = 16;
 /// The minimum CPU time of a sync on an otherwise idle generator, and below on the portal
 /// (measured, docs/benchmarks.md).
 const SYNC_US: u64 = 60;
@@ -138,17 +141,18 @@ pub fn fit_with_cpu(
     let histogram = |samples: u64| (2 + samples.min(64)) * 1024;
     // Each thread collects its own. An evaluation copies one of those, and sums them twice.
     let copies = available.cpus + 3;
-    let documents = scenario.timeline.iter().filter(|it| {
+    let documents = scenario.timeline.iter().filter(|step| {
         matches!(
-            it.action,
+            step.action,
             Action::SetDocument { .. } | Action::SetSite { .. }
         )
     });
     let per_agent_times =
         (documents.count() + scenario.recoveries().len()) as u64 * histogram(requirements.agents);
-    let windows = scenario.excerpts().into_iter().map(|it| {
-        5 * histogram((it.until.since(it.from).as_seconds() * requirements.syncs_a_second) as u64)
-            + 16 * requirements.agents
+    let windows = scenario.excerpts().into_iter().map(|window| {
+        let seconds = window.until.since(window.from).as_seconds();
+        let syncs = (seconds * requirements.syncs_a_second) as u64;
+        HISTOGRAMS_PER_WINDOW * histogram(syncs) + WINDOW_BYTES_PER_AGENT * requirements.agents
     });
     let bytes = copies * (per_agent_times + windows.sum::<u64>())
         + scenario.timeline.len() as u64 * STEP_BYTES;

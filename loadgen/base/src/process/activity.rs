@@ -5,9 +5,16 @@ use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// The nanoseconds that each thread has run, and that it has waited.
+/// The times of each thread, by its directory in procfs.
 #[derive(Default)]
-pub struct Activity(BTreeMap<PathBuf, [u64; 2]>);
+pub struct Activity(BTreeMap<PathBuf, ThreadTimes>);
+
+/// How long a thread has run, and how long it has waited for a processor.
+#[derive(Clone, Copy, Default)]
+struct ThreadTimes {
+    running_ns: u64,
+    waiting_ns: u64,
+}
 
 impl Activity {
     /// Reads a process and its descendants. Any of them may end meanwhile.
@@ -26,8 +33,14 @@ impl Activity {
                         .flat_map(str::parse::<u64>)
                         .collect::<Vec<_>>()
                 };
-                if let Some(times) = numbers("schedstat").first_chunk() {
-                    threads.insert(thread.path(), *times);
+                if let [running_ns, waiting_ns, ..] = numbers("schedstat")[..] {
+                    threads.insert(
+                        thread.path(),
+                        ThreadTimes {
+                            running_ns,
+                            waiting_ns,
+                        },
+                    );
                 }
                 pending.extend(numbers("children"));
             }
@@ -48,32 +61,35 @@ impl Activity {
             .flatten()
             .flat_map(|it| fs::read_link(it.path()));
         let sockets = files.filter(|it| it.to_string_lossy().starts_with("socket:"));
-        sockets.into_iter().collect::<BTreeSet<_>>().len() as u64
+        sockets.collect::<BTreeSet<_>>().len() as u64
     }
 
     /// The longest time that one thread, which existed `earlier` too, has waited for a processor since then.
     pub fn longest_wait(&self, earlier: &Self) -> Duration {
-        let waits = self.0.iter().filter_map(|(thread, [_, waited])| {
-            Some(waited.saturating_sub(earlier.0.get(thread)?[1]))
+        let waits = self.0.iter().filter_map(|(thread, times)| {
+            let before = earlier.0.get(thread)?;
+            Some(times.waiting_ns.saturating_sub(before.waiting_ns))
         });
         Duration::from_nanos(waits.max().unwrap_or(0))
     }
 
     /// The longest time that one thread has waited for a processor since it started.
     pub fn longest_total_wait(&self) -> Duration {
-        let waits = self.0.values().map(|[_, waited]| *waited);
+        let waits = self.0.values().map(|times| times.waiting_ns);
         Duration::from_nanos(waits.max().unwrap_or(0))
     }
 
-    /// Running counts only up to `running_max`, since an agent may always have a busy thread. Waiting is the machine's doing.
+    /// Running counts only up to `running_max`, since an agent may always have a busy thread. Waiting always counts, because
+    /// the machine causes it.
     pub fn since(&self, earlier: &Self, running_max: Duration) -> Duration {
-        let [running, waiting] = [0, 1].map(|kind| {
-            let added = self.0.iter().map(|(thread, times)| {
-                times[kind].saturating_sub(earlier.0.get(thread).map_or(0, |it| it[kind]))
-            });
-            Duration::from_nanos(added.sum())
-        });
-        running.min(running_max) + waiting
+        let mut added = ThreadTimes::default();
+        for (thread, times) in &self.0 {
+            let before = earlier.0.get(thread).copied().unwrap_or_default();
+            added.running_ns += times.running_ns.saturating_sub(before.running_ns);
+            added.waiting_ns += times.waiting_ns.saturating_sub(before.waiting_ns);
+        }
+        Duration::from_nanos(added.running_ns).min(running_max)
+            + Duration::from_nanos(added.waiting_ns)
     }
 }
 
@@ -81,28 +97,35 @@ impl Activity {
 mod tests {
     use super::*;
 
-    fn activity<const N: usize>(threads: [(&str, [u64; 2]); N]) -> Activity {
+    fn times(running_ns: u64, waiting_ns: u64) -> ThreadTimes {
+        ThreadTimes {
+            running_ns,
+            waiting_ns,
+        }
+    }
+
+    fn activity<const N: usize>(threads: [(&str, ThreadTimes); N]) -> Activity {
         Activity(threads.map(|(name, times)| (name.into(), times)).into())
     }
 
     #[test]
     fn ended_threads_do_not_hide_the_work_of_others() {
-        let earlier = activity([("kept", [10, 0]), ("ended", [900, 900])]);
-        let later = activity([("kept", [15, 0]), ("new", [1, 1])]);
+        let earlier = activity([("kept", times(10, 0)), ("ended", times(900, 900))]);
+        let later = activity([("kept", times(15, 0)), ("new", times(1, 1))]);
         assert_eq!(later.since(&earlier, Duration::MAX).as_nanos(), 7);
     }
 
     #[test]
     fn a_new_process_has_only_a_total_wait() {
-        let earlier = activity([("ended", [10, 900])]);
-        let later = activity([("shell", [1, 2]), ("agent", [30, 70])]);
+        let earlier = activity([("ended", times(10, 900))]);
+        let later = activity([("shell", times(1, 2)), ("agent", times(30, 70))]);
         assert_eq!(later.longest_wait(&earlier).as_nanos(), 0);
         assert_eq!(later.longest_total_wait().as_nanos(), 70);
     }
 
     #[test]
     fn only_running_is_limited() {
-        let later = activity([("busy", [50, 700])]);
+        let later = activity([("busy", times(50, 700))]);
         let limit = Duration::from_nanos(3);
         assert_eq!(later.since(&Activity::default(), limit).as_nanos(), 703);
     }

@@ -101,7 +101,7 @@ impl BuildOptions {
                 .to_string_lossy()
                 .strip_prefix("pbx-agent-")
                 && let Ok(version) = AgentVersion::new(version)
-                && self.updates.iter().all(|it| it.0 != version)
+                && self.updates.iter().all(|(given, _)| *given != version)
             {
                 self.updates.push((version, file.path()));
             }

@@ -107,11 +107,12 @@ impl Exchange {
             .any(|it| matches!(it, Fault::Slow(_)));
         if endpoint == Endpoint::CheckIn {
             let reply = checkin::read_reply(response.status, &headers, &response.body);
-            (self.outcome, self.manager_reply) =
-                (Outcome::of_check_in(&reply), arrives.then_some(reply));
+            self.outcome = Outcome::of_check_in(&reply);
+            self.manager_reply = arrives.then_some(reply);
         } else {
             let reply = read_reply(dialect, endpoint, response.status, &headers, &response.body);
-            (self.outcome, self.reply) = (Outcome::of(&reply), arrives.then_some(reply));
+            self.outcome = Outcome::of(&reply);
+            self.reply = arrives.then_some(reply);
         }
     }
 
@@ -241,7 +242,34 @@ fn loss(fault: &Fault) -> Option<Outcome> {
         Fault::Close(_) => Some(Outcome::ClosedEarly),
         Fault::Hang(_) => Some(Outcome::TimedOutAnswer),
         Fault::FlipBit(_) | Fault::Framing(_) => Some(Outcome::BrokenAnswer),
-        _ => None,
+        Fault::Refuse
+        | Fault::Revoke
+        | Fault::Pause
+        | Fault::Partition
+        | Fault::ApiDown
+        | Fault::Unhealthy
+        | Fault::Delay(_)
+        | Fault::Slow(_)
+        | Fault::Http(_)
+        | Fault::Tls(_)
+        | Fault::Problem(_)
+        | Fault::Page(_)
+        | Fault::Redirect(_)
+        | Fault::ContentType(_)
+        | Fault::Json(_)
+        | Fault::Clock(_)
+        | Fault::DateOffsetMs(_)
+        | Fault::Document(_)
+        | Fault::Operation(_)
+        | Fault::Manifest(_)
+        | Fault::Snapshot(_)
+        | Fault::Task(_)
+        | Fault::Crash(_)
+        | Fault::Fetch(_)
+        | Fault::Disk(_)
+        | Fault::BootDelay(_)
+        | Fault::NodeClock(_)
+        | Fault::K3s(_) => None,
     }
 }
 

@@ -87,7 +87,8 @@ impl<K: PartialEq, V: Default> Recent<K, V> {
         self.0
             .push_front(known.unwrap_or_else(|| (key, V::default())));
         self.0.truncate(Self::ENTRIES_MAX);
-        &mut self.0[0].1
+        let (_, value) = &mut self.0[0];
+        value
     }
 }
 
@@ -198,13 +199,13 @@ impl Monitor {
         let violation = exchange
             .rejection()
             .filter(|_| is_agents_error)
-            .map(|it| Violation {
-                expected: format!("{} ({})", it.expected, it.rule),
-                received: match it.signature.as_ref().map(|it| &it.near_miss) {
+            .map(|rejection| Violation {
+                expected: format!("{} ({})", rejection.expected, rejection.rule),
+                received: match rejection.signature.as_ref().map(|it| &it.near_miss) {
                     Some(NearMiss::Found { mistake, .. } | NearMiss::OtherKey { mistake }) => {
                         format!("{name}: {mistake}")
                     }
-                    _ => format!("{name}: {}", it.came),
+                    _ => format!("{name}: {}", rejection.came),
                 },
             });
         checks.0.push((Invariant::ValidRequests, violation));

@@ -11,6 +11,10 @@ const FILE_BYTES_MAX: usize = 4 << 20;
 /// The output that is searched for a cause, which a long stack trace may follow.
 const TAIL_BYTES: usize = 64 << 10;
 const QUOTE_CHARS_MAX: usize = 400;
+/// The capacity of a large pipe.
+const DRAINED_BYTES_MAX: u64 = 1 << 20;
+/// How many of the last lines are searched for a logged error.
+const LOGGED_LINES_MAX: usize = 5;
 
 pub(super) struct Output {
     reader: PipeReader,
@@ -54,7 +58,10 @@ impl Output {
     /// Stores the pending output: at most the capacity of a large pipe, because a process may keep refilling it.
     pub(super) fn drain(&mut self) -> io::Result<()> {
         let mut bytes = Vec::new();
-        match (&self.reader).take(1 << 20).read_to_end(&mut bytes) {
+        match (&self.reader)
+            .take(DRAINED_BYTES_MAX)
+            .read_to_end(&mut bytes)
+        {
             Err(error) if error.kind() != io::ErrorKind::WouldBlock => Err(error),
             _ => self.store(&bytes),
         }
@@ -63,7 +70,8 @@ impl Output {
     fn store(&mut self, bytes: &[u8]) -> io::Result<()> {
         if self.file_bytes + bytes.len() > FILE_BYTES_MAX {
             fs::rename(&self.path, self.path.with_extension("log.1"))?;
-            (self.file, self.file_bytes) = (File::create(&self.path)?, 0);
+            self.file = File::create(&self.path)?;
+            self.file_bytes = 0;
         }
         self.file.write_all(bytes)?;
         self.file_bytes += bytes.len();
@@ -112,7 +120,13 @@ fn cause(lines: &[&str]) -> Option<String> {
             (is_go || is_exception(line)).then(|| (*line).to_owned())
         }
     });
-    let logged = || lines.iter().rev().take(5).find(|it| mentions_error(it));
+    let logged = || {
+        lines
+            .iter()
+            .rev()
+            .take(LOGGED_LINES_MAX)
+            .find(|it| mentions_error(it))
+    };
     crash.or_else(|| logged().map(|it| (*it).to_owned()))
 }
 

@@ -22,15 +22,18 @@ impl Storage {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
         listener.set_nonblocking(true)?;
         let url = format!("http://{}", listener.local_addr()?);
-        let mut documents = Vec::from_iter(&mut scenario.portal.document);
+        let mut documents: Vec<_> = scenario.portal.document.iter_mut().collect();
         let mut folders = Vec::new();
         for step in &mut scenario.timeline {
             match &mut step.action {
                 Action::SetDocument { document, .. } => documents.push(document),
-                Action::Operation(it) if it.kind == OperationKind::S3Verify => {
-                    it.params.insert("endpoint".to_owned(), url.as_str().into());
+                Action::Operation(operation) if operation.kind == OperationKind::S3Verify => {
+                    operation
+                        .params
+                        .insert("endpoint".to_owned(), url.as_str().into());
                     let text = |key: &str| {
-                        it.params
+                        operation
+                            .params
                             .get(key)
                             .and_then(|it| it.as_str())
                             .unwrap_or_default()

@@ -30,6 +30,10 @@ use crate::targets::address::TargetAddress;
 use crate::targets::external::adapter::{Adapter, ControlSource};
 use crate::targets::external::calls::ControlClient;
 
+const RUN_ID_CHARS: usize = 8;
+/// The pause between two attempts to reach the target.
+const RETRY_DELAY_MS: u64 = 500;
+
 /// An external target whose options and files are valid.
 pub struct ValidatedTarget {
     pub address: TargetAddress,
@@ -169,7 +173,9 @@ impl ValidatedTarget {
         let control_url = match &external.control {
             Some(ControlSource::Url(url)) => Some(url.clone()),
             Some(ControlSource::Command(_)) if !external.control_headers.is_empty() => {
-                return Err(usage("--control-header: a `cmd:` adapter gets no headers; pass the value in its environment".to_owned()));
+                let error = "--control-header: a `cmd:` adapter gets no headers; pass the value \
+                             in its environment";
+                return Err(usage(error.to_owned()));
             }
             _ => None,
         };
@@ -356,9 +362,9 @@ fn unavailable(
     scenario: &Scenario,
 ) -> Unavailable {
     const NO_RESET: &str = "only the embedded portal can be reset or restarted without its data";
-    let loses_data = scenario.timeline.iter().any(|it| {
+    let loses_data = scenario.timeline.iter().any(|step| {
         matches!(
-            it.action,
+            step.action,
             Action::ResetPortal | Action::RestartPortal { with_data: false }
         )
     });
@@ -380,7 +386,7 @@ fn unavailable(
 pub fn run_id() -> String {
     // Tests start together in one process, and containers have equal process IDs. Each `RandomState` has its own random keys.
     let unique = RandomState::new().hash_one(()).to_string();
-    Sha256Hex::of(unique.as_bytes()).to_string()[..8].to_owned()
+    Sha256Hex::of(unique.as_bytes()).to_string()[..RUN_ID_CHARS].to_owned()
 }
 
 /// Describes a failure, with a hint if it is a TLS error.
@@ -414,7 +420,9 @@ async fn wait_until_reachable(transport: &Transport, within: Duration) -> Result
                 Ok(_) => return,
                 Err(failure) => last_error = describe_failure(&failure),
             }
-            clock.sleep_until(clock.now().monotonic.plus_ms(500)).await;
+            clock
+                .sleep_until(clock.now().monotonic.plus_ms(RETRY_DELAY_MS))
+                .await;
         }
     };
     let reached = tokio::select! {

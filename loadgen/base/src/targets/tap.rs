@@ -56,7 +56,8 @@ impl Tap {
         connection: &mut Connection,
         exchange: Exchange<'_>,
         observer: &mut (dyn Observer + Send),
-        (endpoint, request_id): (Option<Endpoint>, Option<String>),
+        endpoint: Option<Endpoint>,
+        request_id: Option<String>,
     ) -> Result<RawResponse, NoResponse> {
         let at = Timestamp::from_unix_ms(self.clock.now().wall.unix_ms());
         let mut capture = Capture::of_request(&exchange, at);
@@ -106,7 +107,9 @@ impl Tap {
             if announces_close {
                 collector.record_announced_close(index);
             }
-            collector.traces.extend(trace.map(|it| (index, it)));
+            if let Some(trace) = trace {
+                collector.traces.insert(index, trace);
+            }
             collector.keep_exchange(index, &self.spec, endpoint, capture);
             for (name, outcome) in outcomes {
                 if outcome.is_err() {
@@ -143,7 +146,8 @@ impl Interceptor for Tap {
             call.connection,
             call.exchange,
             call.observer,
-            (endpoint, None),
+            endpoint,
+            None,
         ))
     }
 }

@@ -268,11 +268,10 @@ impl Interpreter {
                 }
                 count_once(backend.restart(*with_data).await?);
             }
-            Action::Release(release) => count_once(
-                backend
-                    .publish(Publish::of(release, backend.now().1))
-                    .await?,
-            ),
+            Action::Release(release) => {
+                let (_, now) = backend.now();
+                count_once(backend.publish(Publish::of(release, now)).await?);
+            }
             Action::Inject(injection) => {
                 let injection = resolve_names(injection, populations);
                 // A rule replaces any rule of its name, including one on the other side.
@@ -340,9 +339,8 @@ impl Interpreter {
         backend: &mut (impl PortalControl + FleetControl),
     ) -> Result<StepResult, WorkerLost> {
         let mut step = StepResult::default();
-        let mut requests = self
-            .selection
-            .operations(scenario, operation, backend.now().1);
+        let (_, now) = backend.now();
+        let mut requests = self.selection.operations(scenario, operation, now);
         // k3s appends the node and the time to a snapshot's name, so a restore takes the name from the result of the save.
         let (saves, restores): (Vec<_>, Vec<_>) = requests
             .iter_mut()

@@ -78,14 +78,14 @@ impl Selection {
 
     /// The sites of the agents that check in, by population.
     pub(crate) fn sites(&self, populations: &[Population]) -> Vec<Vec<SiteId>> {
-        let sites = |(population_index, range): (usize, &IndexRange)| match populations
-            [population_index]
-            .protocol
-        {
-            Protocol::Pbx => Vec::new(),
-            Protocol::CheckIn => (range.first..range.end())
-                .map(|index| site_of(populations, population_index, index))
-                .collect(),
+        let sites = |(population_index, range): (usize, &IndexRange)| {
+            let protocol = populations[population_index].protocol;
+            match protocol {
+                Protocol::Pbx => Vec::new(),
+                Protocol::CheckIn => (range.first..range.end())
+                    .map(|index| site_of(populations, population_index, index))
+                    .collect(),
+            }
         };
         self.ranges.iter().enumerate().map(sites).collect()
     }
@@ -200,7 +200,9 @@ impl Selection {
         let mut selected = BTreeSet::new();
         while (selected.len() as u64) < share.of(agents) {
             let index = cursor.reverse_bits() >> (u64::BITS - slots.ilog2());
-            selected.extend((index < agents).then_some(index));
+            if index < agents {
+                selected.insert(index);
+            }
             *cursor = (*cursor + 1) % slots;
         }
         let mut offset = 0;

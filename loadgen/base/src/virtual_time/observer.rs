@@ -25,8 +25,8 @@ use crate::metrics::collector::{MetricsCollector, run_time};
 pub(super) struct PartitionObserver {
     /// One collector for each population that has separate metrics, and one for the rest.
     pub(super) collectors: Vec<MetricsCollector>,
-    /// For each agent, the index of its collector and its index in that collector.
-    slots: Vec<(usize, usize)>,
+    /// Each agent's position among the collectors.
+    slots: Vec<AgentSlot>,
     /// Each agent's request in flight.
     calls: Vec<Option<InFlightRequest>>,
     /// Each agent's node name.
@@ -34,6 +34,13 @@ pub(super) struct PartitionObserver {
     trace: Option<Trace>,
     /// Each agent's state as last traced. Empty without a trace.
     traced_states: Vec<Gauge>,
+}
+
+/// The index of an agent's collector, and the agent's index in that collector.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct AgentSlot {
+    pub(super) collector: usize,
+    pub(super) index: usize,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -56,7 +63,7 @@ impl PartitionObserver {
     }
 
     /// Adds an agent that has been registered with a collector.
-    pub(super) fn add_agent(&mut self, node: NodeName, slot: (usize, usize)) {
+    pub(super) fn add_agent(&mut self, node: NodeName, slot: AgentSlot) {
         self.slots.push(slot);
         self.calls.push(None);
         self.names.push(node);
@@ -67,7 +74,7 @@ impl PartitionObserver {
 
     /// An agent's collector, and its index in that collector.
     pub(super) fn collector(&mut self, agent: usize) -> (&mut MetricsCollector, usize) {
-        let (collector, index) = self.slots[agent];
+        let AgentSlot { collector, index } = self.slots[agent];
         (&mut self.collectors[collector], index)
     }
 

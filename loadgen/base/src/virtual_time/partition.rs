@@ -27,7 +27,7 @@ use record::timeline::{Step, StepStatus, Unavailable};
 use scenario::internal::{Action, Scenario};
 
 use self::backend::immediately;
-use super::observer::PartitionObserver;
+use super::observer::{AgentSlot, PartitionObserver};
 use super::{FinishedPartition, Options, layout, monotonic, ms};
 use crate::content::{CheckResults, violated_by_faults};
 use crate::metrics::GRACE;
@@ -249,7 +249,7 @@ impl<'a> Partition<'a> {
         if expects_rejection(&config.population, spec.index) {
             observer.collectors[collector].expect_rejection(index);
         }
-        observer.add_agent(spec.node.clone(), (collector, index));
+        observer.add_agent(spec.node.clone(), AgentSlot { collector, index });
     }
 
     fn node_clock(&self, config: &PopulationConfig, spec: &AgentSpec) -> NodeClock {
@@ -283,11 +283,11 @@ impl<'a> Partition<'a> {
             let CrashRemnants { task, write } = crash_remnants(spec);
             // An agent that has not booted yet crashes as soon as it has.
             let at = monotonic(crash).max(up_at);
-            let lasts_ms = 0;
+
             let cut = PowerCut {
                 task,
                 write,
-                lasts_ms,
+                lasts_ms: 0,
             };
             self.simulation.cut_power_at(number, at, cut);
         }

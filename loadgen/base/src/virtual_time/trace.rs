@@ -74,7 +74,8 @@ impl Trace {
             let prefix = name_prefix(&population.name);
             let count = population.count;
             let number = number.filter(|number| (1..=count).contains(number));
-            if number.is_some_and(|number| scenario_names(population, number - 1).1 == node) {
+            let names = number.map(|number| scenario_names(population, number - 1));
+            if names.is_some_and(|(_, name)| name == node) {
                 return Ok(Self {
                     agent: Some(node.into()),
                     ..Self::to(writer)

@@ -102,8 +102,9 @@ pub(super) async fn run_check_ins(
             },
                             duration = power_cut() => {
                                 recorder.set_state(Gauge::Down);
-                                power_restored_at = power_restored_at.max(context.since_start() + duration);
-                                due = power_restored_at + context.kind.boot_time(&spec.lineage, run);
+                                let outage_end = context.since_start() + duration;
+                    power_restored_at = power_restored_at.max(outage_end);
+                    due = power_restored_at + context.kind.boot_time(&spec.lineage, run);
                             }
                         }
         };

@@ -59,11 +59,8 @@ impl ProcessAgent {
             recorder,
             ..
         } = &self;
-        if context
-            .wait_for_arrival(context.kind.start_of(spec.index))
-            .await
-            .is_none()
-        {
+        let planned = context.kind.start_of(spec.index);
+        if context.wait_for_arrival(planned).await.is_none() {
             return;
         }
         recorder.agent_started();
@@ -138,8 +135,8 @@ impl ProcessAgent {
                 Checks(vec![(Invariant::ValidRequests, Some(violation))])
             }
         };
-        self.recorder.with_collector(|it, index| {
-            it.process_checked(index, self.context.clock.now(), checks);
+        self.recorder.with_collector(|collector, index| {
+            collector.process_checked(index, self.context.clock.now(), checks);
         });
     }
 

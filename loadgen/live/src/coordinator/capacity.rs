@@ -1,7 +1,7 @@
 //! Runs a capacity search: resizes one fleet, lets it settle, and measures it, for each size that the search chooses.
 //!
 //! In a distributed run, every shard runs the same search on its own agents. They meet wherever the fleet must act together: each
-//! reports to shard 0, which rules on the times of the next window, or evaluates the sum of the last one.
+//! reports to shard 0, which decides the times of the next window, or evaluates the sum of the last one.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -95,7 +95,7 @@ impl Coordinator {
             running: 0,
             enrolled: 0,
         };
-        let mut steps = Vec::<Measurement>::new();
+        let mut steps: Vec<Measurement> = Vec::new();
         let mut evaluations = Vec::new();
         while let Some((agents, purpose)) = searcher.run.scenario.next_size(&plan.search, &steps) {
             notify(Event::Started(agents, purpose));
@@ -133,7 +133,8 @@ impl Coordinator {
                 evaluations,
             ),
             Some(_) => {
-                (result.capacity, result.expectations) = (Some(capacity), evaluations);
+                result.capacity = Some(capacity);
+                result.expectations = evaluations;
                 unevaluated(&result)
             }
         };
@@ -185,8 +186,8 @@ impl Searcher<'_> {
                         .log(format!("  {problem}; measuring again"));
                     continue;
                 }
-                (step.verdict, step.reason) =
-                    (Verdict::Overloaded, format!("{problem} {ATTEMPTS} times"));
+                step.verdict = Verdict::Overloaded;
+                step.reason = format!("{problem} {ATTEMPTS} times");
             }
             return Some((step, evaluations));
         }
@@ -200,7 +201,7 @@ impl Searcher<'_> {
             .sum()
     }
 
-    /// Waits for the reports of all shards, and returns what shard 0 rules on their sum.
+    /// Waits for the reports of all shards, and returns shard 0's decision about their sum.
     async fn meet<R: Summable, T: Serialize + DeserializeOwned>(
         &mut self,
         report: R,
@@ -257,14 +258,16 @@ impl Searcher<'_> {
         let resize = Resize(Plan::sizes(
             &self.run.scenario,
             self.shard,
-            (self.running, agents),
+            self.running,
+            agents,
             at,
             ramp,
         ));
         self.run
             .broadcast(async |shard| shard.agents.send(resize.clone()).await)
             .await;
-        (self.running, self.enrolled) = (agents, self.enrolled.max(agents));
+        self.running = agents;
+        self.enrolled = self.enrolled.max(agents);
         self.wait_until(self.second + ramp_seconds).await
     }
 
@@ -289,7 +292,8 @@ impl Searcher<'_> {
         if let Some(outage) = self.plan.outage {
             // A late outage would reach into the next attempt.
             if is_on_time || is_alone {
-                let rule = json!({"name": "outage", "fault": "refuse", "lasts": format!("{}ms", outage.lasts.as_millis())});
+                let lasts = format!("{}ms", outage.lasts.as_millis());
+                let rule = json!({"name": "outage", "fault": "refuse", "lasts": lasts});
                 let rule =
                     Injection::from_json(&rule).expect("the plan has validated the duration");
                 let outcome = self.run.perform(&Action::Inject(Box::new(rule))).await;
@@ -314,7 +318,8 @@ impl Searcher<'_> {
         let running = self.running_here();
         loop {
             let is_healthy = self.tick().await?[Gauge::Healthy] >= running;
-            if self.second + 1 >= from + if is_healthy { earliest } else { longest } {
+            let length = if is_healthy { earliest } else { longest };
+            if self.second + 1 >= from + length {
                 break;
             }
         }

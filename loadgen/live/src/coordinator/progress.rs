@@ -33,6 +33,13 @@ const fn unwatched_interval_seconds(agents: u64) -> u64 {
     if agents < 2_000 { 5 } else { 20 }
 }
 
+/// The CPU time that the generator's processes had used at one time.
+#[derive(Clone, Copy, Default)]
+pub(super) struct CpuSample {
+    at: Micros,
+    cpu_us: u64,
+}
+
 impl Coordinator {
     /// The state of agent arrivals at `now`.
     fn arrivals(&self, now: Micros) -> Arrivals {
@@ -223,12 +230,15 @@ impl Coordinator {
             .iter()
             .map(|it| it.cpu_us)
             .sum();
-        self.last_cpu_sample = (self.now(), cpu_us);
+        self.last_cpu_sample = CpuSample {
+            at: self.now(),
+            cpu_us,
+        };
         self.sample_pressure(false);
     }
 
     fn sample_pressure(&mut self, was_late: bool) {
-        let (at, cpu_us) = self.last_cpu_sample;
+        let CpuSample { at, cpu_us } = self.last_cpu_sample;
         self.pressure
             .observe(at, cpu_us, Contention::read(), was_late);
     }
@@ -246,12 +256,12 @@ impl Coordinator {
         let cpu_us = all.iter().map(|process| process.cpu_us).sum();
         // The queries above may have been slow.
         let at = self.now();
-        let (since, before) = std::mem::replace(&mut self.last_cpu_sample, (at, cpu_us));
-        let cpu_used_us = cpu_us.saturating_sub(before);
+        let previous = std::mem::replace(&mut self.last_cpu_sample, CpuSample { at, cpu_us });
+        let cpu_used_us = cpu_us.saturating_sub(previous.cpu_us);
         let now = GeneratorUsage {
             processes: all.len() as u64,
             // After a late sample, the next interval is very short.
-            cpu_share: (cpu_used_us as f64 / at.since(since).0.max(1) as f64)
+            cpu_share: (cpu_used_us as f64 / at.since(previous.at).0.max(1) as f64)
                 .min(self.headroom.cores.limit),
             rss_bytes: all.iter().map(|process| process.rss_bytes).sum(),
             files: self.files,
@@ -297,14 +307,12 @@ impl Coordinator {
         let mut details = Details::default();
         if wanted || self.scenario.expect.iter().any(Expectation::needs_cohort) {
             let parts = self.broadcast(async |shard| shard.agents.send(CollectDetails).await);
-            parts.await.into_iter().for_each(|part| details.add(part));
+            for part in parts.await {
+                details.add(part);
+            }
         }
-        if self
-            .scenario
-            .expect
-            .iter()
-            .any(|it| it.each_agent().is_some())
-        {
+        let mut expectations = self.scenario.expect.iter();
+        if expectations.any(|it| it.each_agent().is_some()) {
             let command = CollectReactions {
                 at: self.now(),
                 is_final: false,

@@ -19,7 +19,10 @@ use crate::user_requests::Interrupt;
 impl Coordinator {
     /// Marks the last step that used a capability as failed, so that the expectations which depend on it neither pass nor fail.
     fn note_late_errors(&mut self, capability: Capability, errors: &[(Capability, String)]) {
-        let errors: Vec<_> = errors.iter().filter(|it| it.0 == capability).collect();
+        let errors: Vec<_> = errors
+            .iter()
+            .filter(|(failed, _)| *failed == capability)
+            .collect();
         let steps = self
             .scenario
             .timeline
@@ -41,11 +44,9 @@ impl Coordinator {
 
     /// Removes the run's clusters from an external portal, unless `--identities` keeps their agents for another run.
     async fn clean_up(&mut self) {
-        if self
-            .options
-            .portal
-            .as_ref()
-            .is_some_and(|it| it.identities.is_none())
+        let external = self.options.portal.as_ref();
+        let has_temporary_agents = external.is_some_and(|it| it.identities.is_none());
+        if has_temporary_agents
             && let Some(ShardHandle {
                 target: Target::External(portal),
                 ..
@@ -104,7 +105,10 @@ impl Coordinator {
             ));
         }
         for name in &self.scenario.processes.populations {
-            self.notes.push(format!("population `{name}` ran as real processes; its requests were counted and timed at the portal"));
+            self.notes.push(format!(
+                "population `{name}` ran as real processes; its requests were counted and timed \
+                 at the portal"
+            ));
         }
         self.notes.extend(self.scenario.substitutions());
         if cfg!(debug_assertions) {
@@ -121,7 +125,9 @@ impl Coordinator {
                 .collect(),
         });
         let mut merged = ResultMerger::new(result);
-        parts.into_iter().for_each(|part| merged.add(part));
+        for part in parts {
+            merged.add(part);
+        }
         let mut result = merged.finish();
         self.add_manager_notes(sites, &mut result);
         if let Some(lateness) = result.samples.lateness.quantile(0.99) {

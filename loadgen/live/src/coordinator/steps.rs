@@ -159,11 +159,11 @@ impl Coordinator {
                 never = cancel_on_interrupt => never,
                 results = join_all(shards.iter().map(&perform)) => results,
             };
-            let results = results
+            let results: Vec<_> = results
                 .into_iter()
-                .map(|it| it.unwrap_or_else(StepResult::lost));
-            let outcome =
-                StepResult::combine(elapsed(clock), &results.into_iter().collect::<Vec<_>>());
+                .map(|it| it.unwrap_or_else(StepResult::lost))
+                .collect();
+            let outcome = StepResult::combine(elapsed(clock), &results);
             FinishedStep {
                 is_cancelled: cancellation.is_cancelled() && outcome.refused > 0,
                 outcome,

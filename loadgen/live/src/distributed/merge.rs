@@ -74,7 +74,8 @@ pub fn merge_shards(mut shards: Vec<RunResult>) -> Result<(RunResult, Decision),
         .map_or(0, |(last, first)| last.abs_diff(first));
     let mut shards = shards.into_iter();
     let mut merged = shards.next().ok_or(MergeError::Empty)?;
-    let &[count] = counts.into_iter().collect::<Vec<_>>().as_slice() else {
+    let counts: Vec<u64> = counts.into_iter().collect();
+    let [count] = counts[..] else {
         return Err(MergeError::ShardCount);
     };
     for shard in shards {

@@ -61,14 +61,17 @@ impl Command<Shard> for CollectContent {
 
 /// Announces revocations that the portal had confirmed by this time.
 #[derive(Serialize, Deserialize)]
-pub(crate) struct ConfirmRevocation(pub(crate) BTreeSet<AgentId>, pub(crate) Micros);
+pub(crate) struct ConfirmRevocation {
+    pub(crate) identities: BTreeSet<AgentId>,
+    pub(crate) at: Micros,
+}
 
 impl Command<Shard> for ConfirmRevocation {
     type Response = ();
 
     async fn run(self, shard: &mut Shard) {
         for collector in &shard.collectors {
-            lock(collector).revoked(&self.0, self.1);
+            lock(collector).revoked(&self.identities, self.at);
         }
     }
 }

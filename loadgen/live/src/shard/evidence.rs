@@ -103,8 +103,8 @@ impl Command<Shard> for FailedChecks {
                 .evidence
                 .checks
                 .iter()
-                .filter(|it| it.1.failed > 0);
-            names.extend(failed.map(|it| it.0.clone()));
+                .filter(|(_, counts)| counts.failed > 0);
+            names.extend(failed.map(|(name, _)| name.clone()));
         }
         names
     }

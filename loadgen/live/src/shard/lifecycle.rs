@@ -29,8 +29,9 @@ impl Command<Shard> for Begin {
     type Response = ();
 
     async fn run(self, shard: &mut Shard) {
-        let (tick_ms, phase_ms) = timer_tick(&shard.scenario.populations, &shard.rosters);
-        shard.clock = SystemClock::starting_at(self.at.instant()).with_tick(tick_ms, phase_ms);
+        let tick = timer_tick(&shard.scenario.populations, &shard.rosters);
+        shard.clock =
+            SystemClock::starting_at(self.at.instant()).with_tick(tick.period_ms, tick.phase_ms);
         let contexts = shard.population_contexts();
         let mut clusters = Clusters::default();
         for PendingAgent {

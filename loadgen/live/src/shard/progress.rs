@@ -65,7 +65,8 @@ impl Command<Shard> for Show {
     type Response = AgentPage;
 
     async fn run(self, shard: &mut Shard) -> AgentPage {
-        ShowWithVersions(self).run(shard).await.0
+        let (page, _) = ShowWithVersions(self).run(shard).await;
+        page
     }
 }
 

@@ -16,8 +16,18 @@ const TICK_MS_MAX: f64 = 20.0;
 /// A tick adds to the duration of each task, so it must stay short in the agents' own time.
 const AGENT_MS_MAX: f64 = 100.0;
 
-/// The tick and its phase in milliseconds, for a shard with these agents of each population.
-pub(super) fn timer_tick(populations: &[Population], ranges: &[IndexRange]) -> (u16, u16) {
+/// The fractional part of the golden ratio. Its multiples spread the batches of any number of shards over the tick.
+const GOLDEN_FRACTION: f64 = 0.618_034;
+
+/// Timers fire at multiples of `period_ms`, plus `phase_ms`.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Tick {
+    pub(super) period_ms: u16,
+    pub(super) phase_ms: u16,
+}
+
+/// The tick for a shard with these agents of each population.
+pub(super) fn timer_tick(populations: &[Population], ranges: &[IndexRange]) -> Tick {
     let parts = || {
         populations
             .iter()
@@ -29,19 +39,24 @@ pub(super) fn timer_tick(populations: &[Population], ranges: &[IndexRange]) -> (
         .sum();
     let agents: u64 = ranges.iter().map(|range| range.count).sum();
     if rate < SYNCS_PER_SECOND_MIN && agents < AGENTS_MIN {
-        return (1, 0);
+        return Tick {
+            period_ms: 1,
+            phase_ms: 0,
+        };
     }
     let limits = parts().map(|(population, _)| AGENT_MS_MAX * population.tempo);
     let tick = limits
         .fold(TICK_MS_MAX.min(1e3 * SYNCS_PER_TICK / rate), f64::min)
         .max(1.0)
         .floor();
-    // The golden ratio spreads the batches of any number of shards over the tick.
     let largest = ranges.iter().max_by_key(|range| range.count);
     let shard = largest.map_or(0.0, |range| {
         (range.first as f64 / range.count as f64).round()
     });
-    (tick as u16, ((shard * 0.618_034).fract() * tick) as u16)
+    Tick {
+        period_ms: tick as u16,
+        phase_ms: ((shard * GOLDEN_FRACTION).fract() * tick) as u16,
+    }
 }
 
 #[cfg(test)]
@@ -50,7 +65,7 @@ mod tests {
 
     use super::*;
 
-    fn tick(tempo: f64, first: u64, count: u64) -> (u16, u16) {
+    fn tick(tempo: f64, first: u64, count: u64) -> Tick {
         let text = format!(
             "name = 's'\nduration = '1m'\npopulation = [{{ name = 'a', count = 1000000, tempo = {tempo:?} }}]\n\
              expect = [{{ enrolled = {{ exactly = 'all' }} }}]"
@@ -74,7 +89,10 @@ mod tests {
         ] {
             assert_eq!(
                 tick(tempo, 0, agents),
-                (expected, 0),
+                Tick {
+                    period_ms: expected,
+                    phase_ms: 0
+                },
                 "{agents} agents at tempo {tempo}"
             );
         }
@@ -82,7 +100,7 @@ mod tests {
 
     #[test]
     fn shards_have_different_phases() {
-        let phases = [0, 1, 2, 3, 4, 5].map(|shard| tick(1.0, shard * 9_000, 9_000).1);
+        let phases = [0, 1, 2, 3, 4, 5].map(|shard| tick(1.0, shard * 9_000, 9_000).phase_ms);
         assert_eq!(phases, [0, 12, 4, 17, 9, 1]);
     }
 }

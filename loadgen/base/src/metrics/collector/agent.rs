@@ -74,8 +74,8 @@ pub(super) struct AgentState {
     /// Whether the process is about to exit voluntarily, which is not a crash.
     pub(super) exits: bool,
     pub(super) last_call: Option<(Endpoint, Outcome)>,
-    /// When it sent its first and its latest failed request since its last sync.
-    pub(super) failing: Option<[Micros; 2]>,
+    /// Its failed requests since its last sync.
+    pub(super) failing: Option<FailurePeriod>,
     /// Whether the response to its latest request announced that the target would close the connection.
     pub(super) is_close_announced: bool,
     /// The same for the request before that.
@@ -182,6 +182,13 @@ impl AgentState {
             state => self.state == state,
         }
     }
+}
+
+/// When an agent sent the first and the latest of a series of failed requests.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct FailurePeriod {
+    pub(super) first: Micros,
+    pub(super) last: Micros,
 }
 
 /// A document that an agent is expected to apply.

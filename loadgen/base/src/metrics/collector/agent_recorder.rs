@@ -29,9 +29,16 @@ pub struct AgentRecorder {
     /// How late this boot started, which adds to the lateness of its first request.
     start_delay: Micros,
     /// Held until the request ends, to lock the collector only once.
-    body_bytes: (usize, usize),
+    body_bytes: BodyBytes,
     /// Held for the same reason.
     usage: Option<ConnectionUsage>,
+}
+
+/// The body sizes of a request and its response.
+#[derive(Debug, Clone, Copy, Default)]
+struct BodyBytes {
+    sent: usize,
+    received: usize,
 }
 
 impl AgentRecorder {
@@ -42,7 +49,7 @@ impl AgentRecorder {
             index,
             clock,
             start_delay: Micros::ZERO,
-            body_bytes: (0, 0),
+            body_bytes: BodyBytes::default(),
             usage: None,
         }
     }
@@ -150,7 +157,7 @@ impl Meter for AgentRecorder {
     }
 
     fn transferred(&mut self, sent: usize, received: usize) {
-        self.body_bytes = (sent, received);
+        self.body_bytes = BodyBytes { sent, received };
     }
 
     fn used_connection(&mut self, usage: ConnectionUsage) {
@@ -165,7 +172,7 @@ impl Meter for AgentRecorder {
     fn ended(&mut self, call: &CallRecord) {
         let sample = self.sample(call);
         self.start_delay = Micros::ZERO;
-        let (sent, received) = std::mem::take(&mut self.body_bytes);
+        let BodyBytes { sent, received } = std::mem::take(&mut self.body_bytes);
         let usage = self.usage.take();
         let compressed = usage.and_then(|it| it.compressed);
         let received = compressed.map_or(received, |it| it.bytes);

@@ -108,8 +108,9 @@ impl MetricsCollector {
                 u64::from(self.is_external && could_have_document && agent.documents_set == 0);
             self.fleet.idle += u64::from(agent.state == Gauge::Idle);
             self.fleet.duplicate_identities += agent.replaced_identities;
-            if let (None, false, Some((Endpoint::Enroll, outcome))) =
-                (agent.idle, agent.enrolled, agent.last_call)
+            if agent.idle.is_none()
+                && !agent.enrolled
+                && let Some((Endpoint::Enroll, outcome)) = agent.last_call
                 && !outcome.is_success()
             {
                 self.complaints.not_enrolled(outcome);

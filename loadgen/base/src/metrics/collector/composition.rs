@@ -10,6 +10,8 @@ use super::MetricsCollector;
 
 /// The number of points in time to which the changes of a long run are rounded.
 const POINTS_MAX: u64 = 2_000;
+/// The longest time between two of those points.
+const POINT_SECONDS_MAX: u64 = 3_600;
 
 impl MetricsCollector {
     /// Notes the version in a request, if it has changed.
@@ -53,7 +55,7 @@ impl MetricsCollector {
     fn rounded_second(&self, at: Micros) -> u64 {
         let width = (self.window.until.0 / 1_000_000)
             .div_ceil(POINTS_MAX)
-            .clamp(1, 3_600);
+            .clamp(1, POINT_SECONDS_MAX);
         at.0 / 1_000_000 / width * width
     }
 

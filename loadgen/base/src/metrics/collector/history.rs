@@ -216,22 +216,30 @@ impl MetricsCollector {
     /// Attaches the histories of this collector's agents to rankings that were made elsewhere.
     #[doc(hidden)]
     pub fn attach_histories_to(&self, fleet: &mut Fleet) {
-        visit_rankings(fleet, &mut [], &mut |it| {
-            it.attach_histories(&mut |name| self.history_of(name));
+        visit_rankings(fleet, &mut [], &mut |ranking| {
+            ranking.attach_histories(&mut |name| self.history_of(name));
         });
     }
 
     /// Attaches histories to the first agents of every ranking, after [`Self::close`].
     pub(crate) fn attach_histories(&mut self) {
         let mut wanted = BTreeMap::new();
-        visit_rankings(&mut self.fleet, self.recorder.windows_mut(), &mut |it| {
-            it.attach_histories(&mut |name| wanted.insert(name.clone(), None).flatten());
-        });
+        visit_rankings(
+            &mut self.fleet,
+            self.recorder.windows_mut(),
+            &mut |ranking| {
+                ranking.attach_histories(&mut |name| wanted.insert(name.clone(), None).flatten());
+            },
+        );
         for (name, history) in &mut wanted {
             *history = self.history_of(name);
         }
-        visit_rankings(&mut self.fleet, self.recorder.windows_mut(), &mut |it| {
-            it.attach_histories(&mut |name| wanted.get(name).cloned().flatten());
-        });
+        visit_rankings(
+            &mut self.fleet,
+            self.recorder.windows_mut(),
+            &mut |ranking| {
+                ranking.attach_histories(&mut |name| wanted.get(name).cloned().flatten());
+            },
+        );
     }
 }

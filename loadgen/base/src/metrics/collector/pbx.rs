@@ -202,7 +202,8 @@ impl MetricsCollector {
             LogEvent::UpdateFailed { .. } => self.set_updating(index, false, at),
             LogEvent::Enrolled { .. } => {
                 let agent = &mut self.agents[index];
-                (agent.set_up, agent.gap_started_at) = (true, Some(at));
+                agent.set_up = true;
+                agent.gap_started_at = Some(at);
                 self.set_state(index, Gauge::Healthy, at);
             }
             LogEvent::BootstrapUnopenable { field } => {

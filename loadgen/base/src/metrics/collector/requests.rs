@@ -220,9 +220,10 @@ impl MetricsCollector {
         release: Option<&protocol::id::ReleaseVersion>,
     ) {
         let agent = &mut self.agents[index];
-        let (true, Some((endpoint, outcome))) =
-            (std::mem::take(&mut agent.unlisted_error), agent.last_call)
-        else {
+        if !std::mem::take(&mut agent.unlisted_error) {
+            return;
+        }
+        let Some((endpoint, outcome)) = agent.last_call else {
             return;
         };
         let injected = agent.interference.caused(outcome);

@@ -9,7 +9,7 @@ use record::internal::{
 use record::{Micros, Outcome, Sample};
 
 use super::MetricsCollector;
-use super::agent::AgentState;
+use super::agent::{AgentState, FailurePeriod};
 
 /// Less lateness than this makes no request count as slow.
 const LATENESS_MIN: Micros = Micros::from_ms(100);
@@ -22,13 +22,17 @@ impl MetricsCollector {
         let is_periodic = matches!(call.endpoint, Endpoint::Sync | Endpoint::CheckIn);
         if !call.outcome.is_success() && call.outcome != Outcome::Aborted {
             if is_periodic || call.endpoint == Endpoint::Enroll {
-                agent.failing.get_or_insert([call.started; 2])[1] = call.started;
+                let first = agent.failing.map_or(call.started, |period| period.first);
+                agent.failing = Some(FailurePeriod {
+                    first,
+                    last: call.started,
+                });
             }
             return;
         }
         if is_periodic
             && call.outcome.is_success()
-            && let Some([first, last]) = agent.failing.take()
+            && let Some(FailurePeriod { first, last }) = agent.failing.take()
         {
             self.sent
                 .requests_mut()
@@ -131,7 +135,7 @@ impl MetricsCollector {
             if agent.unlisted_error {
                 record_failure(&mut sent, index, agent, None, None);
             }
-            if let Some([first, last]) = agent.failing {
+            if let Some(FailurePeriod { first, last }) = agent.failing {
                 sent.requests_mut().record_failing_agent(first, last, None);
             }
         }

@@ -77,7 +77,9 @@ impl MetricsCollector {
                 } else {
                     1
                 };
-                (0..weight.max(1)).for_each(|_| syncs.staleness.gap(gap));
+                for _ in 0..weight.max(1) {
+                    syncs.staleness.gap(gap);
+                }
             }
         }
         let gap = |condition: &ViolationRule| condition.check_sync_gap(since, at, run);

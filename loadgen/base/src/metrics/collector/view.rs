@@ -17,7 +17,11 @@ impl MetricsCollector {
 
     /// Formats the history of the followed agent again, if that is the agent at `index`.
     pub(super) fn refresh_followed(&mut self, index: usize) {
-        if self.followed.as_ref().is_some_and(|it| it.0 == index) {
+        if self
+            .followed
+            .as_ref()
+            .is_some_and(|(followed, _)| *followed == index)
+        {
             self.follow(Some((index, self.name(index))));
         }
     }

@@ -15,11 +15,13 @@ impl MetricsCollector {
         self.window = window;
         self.recorder.restart_window(window);
         self.fleet.syncs = Syncs::default();
-        self.fleet.recoveries = after_outage
-            .then(|| Recovery::after(window.from))
-            .into_iter()
-            .collect::<Vec<_>>();
+        self.fleet.recoveries = if after_outage {
+            vec![Recovery::after(window.from)]
+        } else {
+            Vec::new()
+        };
         for agent in self.agents.iter_mut() {
+            // The first entry is that of the measurement window.
             agent.syncs[0] = SyncCoverage::default();
             agent.recoveries_passed = 0;
             agent.pending_recoveries.clear();

@@ -7,6 +7,8 @@ use std::ops::Range;
 
 /// The probability that a legal agent violates [`least_sum`] at one retry.
 const FALSE_ALARM_RATE: f64 = 1e-7;
+/// The probability that a legal agent violates [`least_first_waits`].
+const FIRST_WAITS_FALSE_ALARM_RATE: f64 = 1e-5;
 const FIRST_SECONDS: f64 = 5.0;
 const LONGEST_SECONDS: f64 = 300.0;
 
@@ -41,7 +43,10 @@ pub(super) fn least_sum(waits: Range<u32>) -> f64 {
 
 /// The least sum of the first waits of `count` outages. Full jitter gives the shortest.
 pub fn least_first_waits(count: usize) -> f64 {
-    lower_quantile(std::iter::repeat_n(FIRST_SECONDS, count), 1e-5)
+    lower_quantile(
+        std::iter::repeat_n(FIRST_SECONDS, count),
+        FIRST_WAITS_FALSE_ALARM_RATE,
+    )
 }
 
 #[cfg(test)]

@@ -50,7 +50,9 @@ impl CheckIns {
     pub(super) fn restarted(&mut self) {
         // A run that was killed during an apply may not have stored the tag.
         self.current.take_if(|_| self.must_report);
-        (self.count, self.run_gap, self.must_report) = (0, None, false);
+        self.count = 0;
+        self.run_gap = None;
+        self.must_report = false;
     }
 
     pub(super) fn exited(&self, description: &str, checks: &mut Checks) {
@@ -69,7 +71,8 @@ impl CheckIns {
         {
             self.count = 0;
         }
-        (self.count, self.last_at) = (self.count + 1, exchange.ended);
+        self.count += 1;
+        self.last_at = exchange.ended;
         checks.ensure(
             Invariant::Pacing,
             self.count <= PER_RUN_MAX,
@@ -105,11 +108,15 @@ impl CheckIns {
                 .as_ref()
                 .and_then(|it| serde_json::from_slice(&it.body).ok());
             let has_changed = std::mem::replace(&mut self.content, content) != self.content;
+            let has_site = match &exchange.manager_reply {
+                Some(Reply::Snapshot { snapshot, .. }) => matches!(snapshot.site(), Ok(Some(_))),
+                _ => false,
+            };
             // The response to the closing check-in is discarded.
             self.must_report = has_changed
                 && self.count < PER_RUN_MAX
                 && !exchange.messages.faults.iter().any(is_unusable)
-                && matches!(&exchange.manager_reply, Some(Reply::Snapshot { snapshot, .. }) if matches!(snapshot.site(), Ok(Some(_))));
+                && has_site;
             self.current = self.must_report.then(|| tag.to_owned());
             self.received.entry(tag.to_owned());
         }

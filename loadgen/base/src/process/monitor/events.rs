@@ -13,7 +13,7 @@ pub(super) struct Events(Recent<OperationId, Operation>);
 #[derive(Default)]
 struct Operation {
     kind: Option<OperationKind>,
-    first_content: Recent<u64, Option<(Option<Step>, EventState, Timestamp)>>,
+    first_content: Recent<u64, Option<EventContent>>,
     highest: u64,
     acknowledged: u64,
     /// The steps in the order of their first events.
@@ -23,11 +23,20 @@ struct Operation {
     may_have_gaps: bool,
 }
 
+/// The parts of an event that must stay the same when it is sent again.
+#[derive(Clone, Copy, PartialEq)]
+struct EventContent {
+    step: Option<Step>,
+    state: EventState,
+    at: Timestamp,
+}
+
 impl Events {
     /// Whether the agent may have two keys.
     pub(super) fn is_rotating(&self) -> bool {
-        self.0.0.iter().any(|(_, it)| {
-            it.kind == Some(OperationKind::AgentRotateKey) && it.final_sequence.is_none()
+        self.0.0.iter().any(|(_, operation)| {
+            operation.kind == Some(OperationKind::AgentRotateKey)
+                && operation.final_sequence.is_none()
         })
     }
 
@@ -60,7 +69,11 @@ impl Operation {
             checks.ensure(Invariant::ResultsDelivered, holds, expected, received);
         };
         let sequence = event.sequence;
-        let content = (event.step, event.state, event.at);
+        let content = EventContent {
+            step: event.step,
+            state: event.state,
+            at: event.at,
+        };
         let first = *self.first_content.entry(sequence).get_or_insert(content);
         let once = "an operation runs once, and a repeated event is unchanged (OPS-7, OPS-8)";
         ensure(
@@ -88,8 +101,9 @@ impl Operation {
             return;
         }
         self.final_sequence.get_or_insert(sequence);
-        if let (Some(kind), EventState::Succeeded, false) =
-            (&self.kind, event.state, self.may_have_gaps)
+        if let Some(kind) = &self.kind
+            && event.state == EventState::Succeeded
+            && !self.may_have_gaps
         {
             let list = |steps: &[Step]| {
                 steps

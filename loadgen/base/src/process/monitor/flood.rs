@@ -26,7 +26,9 @@ impl Budget {
     /// Adds `count` events that use up `cost`, and returns how far ahead of its rate the agent is.
     fn spend(&mut self, at: Duration, count: u64, cost: Duration) -> Duration {
         if self.empty_at <= at {
-            (self.since, self.count, self.empty_at) = (at, 0, at);
+            self.since = at;
+            self.count = 0;
+            self.empty_at = at;
         }
         self.count += count;
         self.empty_at += cost;

@@ -21,6 +21,8 @@ const LATEST_WAITS: usize = 5;
 const CLOCK_ERROR_SECONDS_MAX: u64 = 30;
 /// Some timers fire slightly early.
 const TIMER_ERROR: Duration = Duration::from_millis(10);
+/// At a fast tempo, a correct retry can fall into the same second, and then has the same signature.
+const SIGNATURE_REUSE_MAX: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
 pub(super) struct Pacing {
@@ -62,14 +64,25 @@ impl Waits {
         }
     }
 
-    /// The numbers of all waits and of the latest ones, each with their sum.
-    fn sums(&self) -> [(Range<u32>, Duration); 2] {
-        let latest = self.count.saturating_sub(LATEST_WAITS as u32)..self.count;
-        [
-            (0..self.count, self.total),
-            (latest, self.latest.iter().sum()),
-        ]
+    fn sum_of_all(&self) -> WaitSum {
+        WaitSum {
+            numbers: 0..self.count,
+            total: self.total,
+        }
     }
+
+    fn sum_of_latest(&self) -> WaitSum {
+        WaitSum {
+            numbers: self.count.saturating_sub(LATEST_WAITS as u32)..self.count,
+            total: self.latest.iter().sum(),
+        }
+    }
+}
+
+/// The sum of consecutive waits in an outage, which are numbered from 0.
+struct WaitSum {
+    numbers: Range<u32>,
+    total: Duration,
 }
 
 /// What a response requires of the next request.
@@ -118,9 +131,10 @@ impl Pacing {
         self.check_signature(exchange, checks);
         if exchange.outcome.is_success() {
             // One backoff may serve all endpoints, and any success resets it.
-            self.failures
-                .values_mut()
-                .for_each(|it| (it.count, it.backoff) = (0, Waits::default()));
+            for failure in self.failures.values_mut() {
+                failure.count = 0;
+                failure.backoff = Waits::default();
+            }
             return;
         }
         let count = previous
@@ -152,21 +166,28 @@ impl Pacing {
                 let least = |numbers: &Range<u32>| {
                     Duration::from_secs_f64(least_sum(numbers.clone()) * self.tempo)
                 };
-                let is_enough = |(numbers, total): &(Range<u32>, Duration)| {
-                    *total + TIMER_ERROR >= least(numbers)
+                let is_enough = |sum: &WaitSum| sum.total + TIMER_ERROR >= least(&sum.numbers);
+                let all = waits.sum_of_all();
+                let decisive = if is_enough(&all) {
+                    waits.sum_of_latest()
+                } else {
+                    all
                 };
-                let [all, latest] = waits.sums();
-                let decisive = if is_enough(&all) { latest } else { all };
                 checks.ensure(
                     Invariant::Pacing,
                     is_enough(&decisive),
                     format_args!(
-                        "waits of at least {} in all, as a backoff after {} failures, the last `{}` (ANS-8)",
-                        Micros::from(least(&decisive.0)),
+                        "waits of at least {} in all, as a backoff after {} failures, the last \
+                         `{}` (ANS-8)",
+                        Micros::from(least(&decisive.numbers)),
                         waits.count,
                         failure.outcome
                     ),
-                    format_args!("{} more {name} requests within {}", decisive.0.len(), Micros::from(decisive.1)),
+                    format_args!(
+                        "{} more {name} requests within {}",
+                        decisive.numbers.len(),
+                        Micros::from(decisive.total)
+                    ),
                 );
                 return waits;
             }
@@ -223,11 +244,11 @@ impl Pacing {
             .copied()
             .unwrap_or(exchange.began);
         *self.signatures.entry(signature.clone()) = first_use;
-        // At a fast tempo, a correct retry can fall into the same second.
+
         let age = exchange.began.saturating_sub(first_use);
         checks.ensure(
             Invariant::UniqueSignatures,
-            age < Duration::from_secs(2),
+            age < SIGNATURE_REUSE_MAX,
             "a new timestamp and signature for each attempt (SIGN-5)",
             format_args!(
                 "{} with a signature from {} before",

@@ -19,18 +19,27 @@ pub(super) struct Rejections {
     last_manifest: Option<Sha256Hex>,
     /// Rejections of the token, or 401s in a row.
     unauthorized: u32,
-    stop: Option<(IdleWhy, Option<Endpoint>, Duration)>,
-    /// A new process may ask once more.
+    stop: Option<Stop>,
+    /// A new process may send one more request.
     may_probe: bool,
+}
+
+/// The response after which the agent must send nothing more.
+#[derive(Clone, Copy)]
+struct Stop {
+    reason: IdleWhy,
+    endpoint: Option<Endpoint>,
+    at: Duration,
 }
 
 impl Rejections {
     pub(super) fn restarted(&mut self) {
-        (self.bad_requests, self.may_probe) = (Recent::default(), true);
+        self.bad_requests = Recent::default();
+        self.may_probe = true;
     }
 
     pub(super) fn idle(&self) -> Option<IdleWhy> {
-        self.stop.map(|(reason, ..)| reason)
+        self.stop.map(|stop| stop.reason)
     }
 
     pub(super) fn observe(&mut self, exchange: &Exchange, has_two_keys: bool, checks: &mut Checks) {
@@ -38,7 +47,12 @@ impl Rejections {
 
         self.check_attempts(exchange, checks);
         let may_probe = std::mem::take(&mut self.may_probe);
-        if let Some((reason, endpoint, at)) = self.stop {
+        if let Some(Stop {
+            reason,
+            endpoint,
+            at,
+        }) = self.stop
+        {
             let was_in_transit =
                 endpoint != exchange.entry.endpoint && exchange.began < at + IN_TRANSIT;
             let expected = match reason {
@@ -53,11 +67,10 @@ impl Rejections {
                 exchange,
             );
         }
-        if exchange.outcome.is_success()
-            || exchange
-                .code()
-                .is_some_and(ProblemCode::is_behind_revocation)
-        {
+        let is_past_revocation_check = exchange
+            .code()
+            .is_some_and(ProblemCode::is_behind_revocation);
+        if exchange.outcome.is_success() || is_past_revocation_check {
             self.stop = None;
         }
         if exchange.outcome.is_success() {
@@ -79,7 +92,11 @@ impl Rejections {
         };
         self.unauthorized += 1;
         if self.unauthorized >= limit {
-            self.stop = Some((reason, exchange.entry.endpoint, exchange.ended));
+            self.stop = Some(Stop {
+                reason,
+                endpoint: exchange.entry.endpoint,
+                at: exchange.ended,
+            });
             checks.0.push((Invariant::StopWhenRejected, None));
         }
     }

@@ -48,9 +48,10 @@ pub(super) struct Inspector {
 /// Identifies a response apart from its `portal_time`.
 #[derive(Debug)]
 struct Fingerprint {
-    /// The lengths and hashes of the bytes before and after the time.
-    lengths: [usize; 2],
-    hashes: [u128; 2],
+    bytes_before_time: usize,
+    bytes_after_time: usize,
+    hash_before_time: u128,
+    hash_after_time: u128,
 }
 
 impl Fingerprint {
@@ -58,19 +59,23 @@ impl Fingerprint {
     fn new(body: &[u8], time: &RawValue) -> Option<Self> {
         let time = time.get().as_bytes();
         let start = body.element_offset(time.first()?)?;
-        let parts = [&body[..start], &body[start + time.len()..]];
+        let before = &body[..start];
+        let after = &body[start + time.len()..];
         Some(Self {
-            lengths: parts.map(<[u8]>::len),
-            hashes: parts.map(XxHash3_128::oneshot),
+            bytes_before_time: before.len(),
+            bytes_after_time: after.len(),
+            hash_before_time: XxHash3_128::oneshot(before),
+            hash_after_time: XxHash3_128::oneshot(after),
         })
     }
 
     fn matches(&self, body: &[u8]) -> bool {
-        let [start, rest] = self.lengths;
-        let end = body.len().saturating_sub(rest);
+        let start = self.bytes_before_time;
+        let end = body.len().saturating_sub(self.bytes_after_time);
         body.get(start..end)
             .is_some_and(|time| serde_json::from_slice::<&RawValue>(time).is_ok())
-            && [&body[..start], &body[end..]].map(XxHash3_128::oneshot) == self.hashes
+            && XxHash3_128::oneshot(&body[..start]) == self.hash_before_time
+            && XxHash3_128::oneshot(&body[end..]) == self.hash_after_time
     }
 }
 

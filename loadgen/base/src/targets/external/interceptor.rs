@@ -244,12 +244,13 @@ impl<S: Signer> AgentInterceptor<S> {
                 }
             };
         let script = passage.finish(&mut response, now());
-        if passage.applied_faults().any(|fault| {
+        let may_alter_secrets = passage.applied_faults().any(|fault| {
             matches!(
                 fault,
                 Fault::FlipBit(_) | Fault::Document(Document::Foreign | Document::OtherKey)
             )
-        }) {
+        });
+        if may_alter_secrets {
             self.recorder
                 .record(|collector, index, _| collector.secrets_altered(index));
         }
@@ -323,7 +324,8 @@ impl<S: Signer> AgentInterceptor<S> {
 
     /// Makes the target's clock appear `offset_ms` ahead by signing that much earlier. The target's own skew check decides.
     fn shift_signature(&self, exchange: &mut Exchange<'_>, stamp: Option<&Stamp>, offset_ms: i64) {
-        if let (Some(stamp), Some(signer), seconds) = (stamp, &self.signer, offset_ms / 1_000)
+        let seconds = offset_ms / 1_000;
+        if let (Some(stamp), Some(signer)) = (stamp, &self.signer)
             && seconds != 0
         {
             let mut shifted = stamp.clone();
@@ -353,28 +355,29 @@ impl<S: Signer> AgentInterceptor<S> {
         let started = Instant::now();
         let response = self
             .tap
-            .send(connection, exchange, observer, (endpoint, request_id))
+            .send(connection, exchange, observer, endpoint, request_id)
             .await?;
         if let Some(endpoint) = endpoint {
             self.record_source(endpoint, connection, &response, started.elapsed().into());
         }
         let dialect = self.shared.dialect_headers.dialect();
-        for finding in route.iter().flat_map(|route| {
+        let findings = route.iter().flat_map(|route| {
             // A response that cannot be translated is counted as a failed request.
             let canonical = canonical_response(dialect, route.endpoint, &response);
             canonical.map_or_else(Vec::new, |(response, invalid)| {
                 self.inspector
                     .inspect(route, &response, &invalid, &self.shared.release_keys)
             })
-        }) {
+        });
+        for finding in findings {
             self.recorder.record(|collector, index, at| match finding {
                 Finding::Document(generation) => collector.document_received(index, generation, at),
                 Finding::Snapshot(tag) => collector.snapshot_received(index, tag, at),
                 Finding::Text(parts) => {
                     collector.check_latest(index, |it| it.search_later(index, parts));
                 }
-                Finding::Error(endpoint) => collector.check_latest(index, |it| {
-                    it.search_error(index, endpoint, response.status, &response.body);
+                Finding::Error(endpoint) => collector.check_latest(index, |checker| {
+                    checker.search_error(index, endpoint, response.status, &response.body);
                 }),
                 Finding::Release(version, summary) => {
                     collector.content.release_served(version, summary);

@@ -240,7 +240,8 @@ impl PortalControl for Partition<'_> {
     async fn reset(&mut self) -> Result<ControlResult, WorkerLost> {
         let control = self.simulation.control();
         self.counters_before_reset.add(&injection_counters(control));
-        add_response_counters(&mut self.counters_before_reset, control.reset().0);
+        let (counters, _) = control.reset();
+        add_response_counters(&mut self.counters_before_reset, counters);
         self.forget_documents();
         Ok(Ok(()))
     }

@@ -48,11 +48,8 @@ impl Traced for internal::pbx::Agent {
                 let events = events
                     .map(|it| json!({"sequence": it.sequence, "step": it.step, "state": it.state}));
                 (
-                    format!(
-                        " of {operation}: {}",
-                        texts.into_iter().collect::<Vec<_>>().join(", ")
-                    ),
-                    json!({"operation_id": operation, "events": events.into_iter().collect::<Value>()}),
+                    format!(" of {operation}: {}", texts.collect::<Vec<_>>().join(", ")),
+                    json!({"operation_id": operation, "events": events.collect::<Value>()}),
                 )
             }
             Request::Manifest(release) => (
