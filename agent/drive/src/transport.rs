@@ -28,14 +28,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::header::{ACCEPT_ENCODING, HOST};
-
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Uri};
 use protocol::limits;
 use protocol::text::{describe_compression, describe_redirect};
 use record::internal::{HttpClient, HttpVersion};
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
-
 use tokio::time::{Instant, sleep_until};
 use tokio_rustls::TlsConnector;
 

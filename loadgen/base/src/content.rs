@@ -311,7 +311,6 @@ impl Checker {
     /// it to [`Self::check`].
     pub(crate) fn response(&mut self, agent: usize, body: &ResponseBody) -> Option<NewContent> {
         let history = &mut self.agents[agent];
-
         match body {
             ResponseBody::Enroll(_) => Some(NewContent {
                 document: false,

@@ -380,7 +380,6 @@ impl Changes {
                 cores,
             }
         });
-
         periods
             .filter(|period| period.until - period.from > PERIOD_SECONDS_MIN)
             .collect()

@@ -283,7 +283,6 @@ impl<'a> Partition<'a> {
             let CrashRemnants { task, write } = crash_remnants(spec);
             // An agent that has not booted yet crashes as soon as it has.
             let at = monotonic(crash).max(up_at);
-
             let cut = PowerCut {
                 task,
                 write,

@@ -1,4 +1,4 @@
-//! The errors of a token file. They name the line and the field but never a value, which might be a token.
+//! The errors of a token file. None quotes a value, which might be a token.
 //!
 //! Each `hint` is a clause that names an invisible character in the input, and is empty if there is none.
 

@@ -244,7 +244,6 @@ impl Pacing {
             .copied()
             .unwrap_or(exchange.began);
         *self.signatures.entry(signature.clone()) = first_use;
-
         let age = exchange.began.saturating_sub(first_use);
         checks.ensure(
             Invariant::UniqueSignatures,

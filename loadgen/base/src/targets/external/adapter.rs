@@ -294,7 +294,6 @@ impl HttpAdapter {
 impl Process {
     fn start(command: &str) -> Result<Self, OpenError> {
         agent_drive::secrets::add_command(command);
-
         let (log, stderr) = CommandLog::start().map_err(OpenError::Start)?;
         // In its own group it survives Ctrl-C, so the run can still look up operations for its report.
         let mut child = Command::new("sh")
