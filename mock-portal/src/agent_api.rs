@@ -180,12 +180,9 @@ impl AgentApi {
             .map_or(head.uri.path(), |target| target.as_str());
 
         let endpoint = self.endpoint(&head, target);
-        if head
-            .extensions
-            .get::<Arc<crate::tap::Tap>>()
-            .is_some_and(|it| it.stays_open)
-            && self.portal.is_closed(self.clock.now().monotonic_ms)
-        {
+        let tap = head.extensions.get::<Arc<crate::tap::Tap>>();
+        let stays_open = tap.is_some_and(|tap| tap.stays_open);
+        if stays_open && self.portal.is_closed(self.clock.now().monotonic_ms) {
             let check_in =
                 ManagerRoute::of(head.method.as_str(), target).map(|_| Endpoint::CheckIn);
             let mut flight = self.arrive(&head, target, endpoint.or(check_in)).await;
@@ -221,11 +218,7 @@ impl AgentApi {
             tracing::debug!(%target, reason = %aborted, "request aborted while reading its body");
         })?;
 
-        let headers: Vec<(&str, &[u8])> = head
-            .headers
-            .iter()
-            .map(|(name, value)| (name.as_str(), value.as_bytes()))
-            .collect();
+        let headers = raw_headers(&head);
         let raw = RawRequest {
             method: head.method.as_str(),
             target,
@@ -301,13 +294,8 @@ impl AgentApi {
     {
         let mut flight = self.arrive(&head, head.uri.path(), None).await;
         flight.read_body(&mut body, &self.dialect).await?;
-        let headers: Vec<(&str, &[u8])> = head
-            .headers
-            .iter()
-            .map(|(name, value)| (name.as_str(), value.as_bytes()))
-            .collect();
-        let peer = head.extensions.get::<Peer>();
-        let peer = peer.map_or(Ipv4Addr::LOCALHOST.into(), |peer| peer.0);
+        let headers = raw_headers(&head);
+        let peer = peer_address(&head);
         let now = self.clock.now().wall;
         let response = self
             .manager
@@ -341,10 +329,7 @@ impl AgentApi {
             endpoint: Some(endpoint),
         };
         let body_bytes = flight.read_body(&mut body, &self.dialect).await?;
-        let headers = head.headers.iter();
-        let headers: Vec<(&str, &[u8])> = headers
-            .map(|(name, value)| (name.as_str(), value.as_bytes()))
-            .collect();
+        let headers = raw_headers(&head);
         let raw = RawRequest {
             method: head.method.as_str(),
             target: checkin::PATH,
@@ -362,10 +347,7 @@ impl AgentApi {
         let now = self.clock.now();
         let manager_request = ManagerRequest {
             place: route,
-            peer: head
-                .extensions
-                .get::<Peer>()
-                .map_or(Ipv4Addr::LOCALHOST.into(), |peer| peer.0),
+            peer: peer_address(&head),
             method: head.method.as_str(),
             headers: &headers,
             body: body_bytes.as_deref(),
@@ -477,6 +459,21 @@ impl AgentApi {
         endpoint::route(&self.dialect, head.method.as_str(), target)
             .ok()
             .map(|route| route.endpoint)
+    }
+}
+
+/// The headers in the form that `portal-core` takes.
+fn raw_headers(head: &Parts) -> Vec<(&str, &[u8])> {
+    head.headers
+        .iter()
+        .map(|(name, value)| (name.as_str(), value.as_bytes()))
+        .collect()
+}
+
+fn peer_address(head: &Parts) -> IpAddr {
+    match head.extensions.get() {
+        Some(Peer(address)) => *address,
+        None => Ipv4Addr::LOCALHOST.into(),
     }
 }
 

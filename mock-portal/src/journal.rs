@@ -50,6 +50,9 @@ use crate::reset_gate::ResetGate;
 
 pub use crate::deprecated::in_journal::*;
 
+const DEFAULT_ENTRIES: usize = 10_000;
+const TYPICAL_BODY_BYTES: usize = 2048;
+
 /// The size limits of a journal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Capacity {
@@ -64,14 +67,14 @@ impl Capacity {
     pub const fn of(entries: usize) -> Self {
         Self {
             entries,
-            body_bytes: entries.saturating_mul(2048),
+            body_bytes: entries.saturating_mul(TYPICAL_BODY_BYTES),
         }
     }
 }
 
 impl Default for Capacity {
     fn default() -> Self {
-        Self::of(10_000)
+        Self::of(DEFAULT_ENTRIES)
     }
 }
 
@@ -257,7 +260,7 @@ pub struct Journal {
     /// Secrets that are redacted from all output.
     secrets: Arc<KnownSecrets>,
     detector: Mutex<AnomalyDetector>,
-    /// It guards no data. The wrapper keeps `Journal` unwind safe, as released.
+    /// The gate guards no data, so a panic cannot leave it inconsistent. The wrapper keeps `Journal` unwind safe, as released.
     pub(crate) gate: AssertUnwindSafe<ResetGate>,
 }
 
@@ -599,7 +602,7 @@ const REDACTED: &str = "(redacted)";
 /// The prefix of the portal's enrollment tokens.
 const TOKEN_PREFIX: &str = "pbxe_";
 
-/// The places of enrollment tokens, including those issued by another portal.
+/// The byte ranges of enrollment tokens, including those issued by another portal.
 fn find_tokens(text: &[u8]) -> Vec<Range<usize>> {
     let token = |start: usize| {
         let rest = text[start + TOKEN_PREFIX.len()..].iter();

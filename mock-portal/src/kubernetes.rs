@@ -20,6 +20,8 @@ pub const VERSION: &str = "v1.36.3+k3s1";
 /// The timestamp of every object, since nothing in the mock takes time.
 const TIMESTAMP: &str = "2026-12-01T00:00:00Z";
 
+const BODY_BYTES_MAX: usize = 1024 * 1024;
+
 /// A shared handle to the mock's state.
 #[derive(Debug, Clone, Default)]
 pub struct Kubernetes(Arc<Mutex<Objects>>);
@@ -51,7 +53,11 @@ impl Objects {
             if let ["", "apis", group, version, plural, _] = path.split('/').collect::<Vec<_>>()[..]
             {
                 let resources = groups.entry(group).or_default().entry(version).or_default();
-                resources.push(json!({"resource": plural, "scope": "Cluster", "responseKind": {"kind": object["kind"]}}));
+                resources.push(json!({
+                    "resource": plural,
+                    "scope": "Cluster",
+                    "responseKind": {"kind": object["kind"]},
+                }));
                 resources.dedup();
             }
         }
@@ -59,9 +65,13 @@ impl Objects {
             let versions = versions
                 .iter()
                 .map(|(version, resources)| json!({"version": version, "resources": resources}));
-            json!({"metadata": {"name": group}, "versions": versions.into_iter().collect::<Value>()})
+            json!({"metadata": {"name": group}, "versions": versions.collect::<Value>()})
         });
-        json!({"apiVersion": "apidiscovery.k8s.io/v2", "kind": "APIGroupDiscoveryList", "items": groups.into_iter().collect::<Value>()})
+        json!({
+            "apiVersion": "apidiscovery.k8s.io/v2",
+            "kind": "APIGroupDiscoveryList",
+            "items": groups.collect::<Value>(),
+        })
     }
 
     /// Server-side apply. The manager is always recorded as `pbx-agent`.
@@ -87,25 +97,21 @@ impl Objects {
         let complete = json!([{"type": "Complete", "status": "True"}]);
         let ready = json!({"replicas": 1, "updatedReplicas": 1, "availableReplicas": 1});
         let labels = json!({"owner": "helm", "name": name, "status": "deployed"});
-        for (path, object) in [
-            (
-                format!("/apis/batch/v1/namespaces/kube-system/jobs/helm-install-{name}"),
-                json!({
-                    "metadata": {"name": format!("helm-install-{name}"), "creationTimestamp": TIMESTAMP},
-                    "status": {"conditions": complete},
-                }),
-            ),
-            (
-                format!("/api/v1/namespaces/{namespace}/secrets/sh.helm.release.v1.{name}.v1"),
-                json!({"metadata": {"namespace": namespace, "labels": labels}}),
-            ),
-            (
-                format!("/apis/apps/v1/namespaces/{namespace}/deployments/{name}"),
-                json!({"metadata": {"name": name}, "status": ready}),
-            ),
-        ] {
-            self.put(&path, object);
-        }
+        self.put(
+            &format!("/apis/batch/v1/namespaces/kube-system/jobs/helm-install-{name}"),
+            json!({
+                "metadata": {"name": format!("helm-install-{name}"), "creationTimestamp": TIMESTAMP},
+                "status": {"conditions": complete},
+            }),
+        );
+        self.put(
+            &format!("/api/v1/namespaces/{namespace}/secrets/sh.helm.release.v1.{name}.v1"),
+            json!({"metadata": {"namespace": namespace, "labels": labels}}),
+        );
+        self.put(
+            &format!("/apis/apps/v1/namespaces/{namespace}/deployments/{name}"),
+            json!({"metadata": {"name": name}, "status": ready}),
+        );
     }
 
     /// Does the work of a controller or a kubelet just before its result is read.
@@ -116,7 +122,9 @@ impl Objects {
         {
             self.put(path, json!({"metadata": {"name": "default"}}));
         }
-        let node = path.split_once("/kube-node-lease/leases/").map(|it| it.1);
+        let node = path
+            .split_once("/kube-node-lease/leases/")
+            .map(|(_, name)| name);
         let node = node.and_then(|it| self.by_path.get(&format!("/api/v1/nodes/{it}")));
         let is_control_plane = path.contains("/kube-system/leases/kube-");
         if is_control_plane || node.is_some_and(|it| it["status"]["nodeInfo"].is_object()) {
@@ -214,15 +222,13 @@ async fn handle(State(kubernetes): State<Kubernetes>, request: Request) -> Respo
     let (parts, body) = request.into_parts();
     let kind = parts.headers.get(CONTENT_TYPE);
     let is_merge = kind.is_some_and(|kind| kind == "application/merge-patch+json");
-    let Ok(body) = axum::body::to_bytes(body, 1 << 20).await else {
+    let Ok(body) = axum::body::to_bytes(body, BODY_BYTES_MAX).await else {
         return status_response(StatusCode::PAYLOAD_TOO_LARGE, parts.uri.path());
     };
     let body: Value = serde_json::from_slice(&body).unwrap_or_default();
     let path = parts.uri.path().to_owned();
-    if ![&body, &body["metadata"]]
-        .iter()
-        .all(|it| it.is_object() || it.is_null())
-    {
+    let is_object_or_absent = |value: &Value| value.is_object() || value.is_null();
+    if !is_object_or_absent(&body) || !is_object_or_absent(&body["metadata"]) {
         return status_response(StatusCode::BAD_REQUEST, &path);
     }
     let query = parts.uri.query().unwrap_or_default().to_owned();
@@ -289,10 +295,12 @@ async fn handle(State(kubernetes): State<Kubernetes>, request: Request) -> Respo
             let namespace = body["metadata"]["namespace"].as_str();
             let namespace = namespace.map(|name| format!("/api/v1/namespaces/{name}"));
             let has_namespace = namespace.is_none_or(|path| objects.by_path.contains_key(&path));
-            match (has_namespace, objects.by_path.contains_key(&path)) {
-                (false, _) => status_response(StatusCode::NOT_FOUND, &path),
-                (true, true) => status_response(StatusCode::CONFLICT, &path),
-                (true, false) => axum::Json(objects.put(&path, body)).into_response(),
+            if !has_namespace {
+                status_response(StatusCode::NOT_FOUND, &path)
+            } else if objects.by_path.contains_key(&path) {
+                status_response(StatusCode::CONFLICT, &path)
+            } else {
+                axum::Json(objects.put(&path, body)).into_response()
             }
         }
         (method, _, _) => status_response(StatusCode::METHOD_NOT_ALLOWED, method.as_str()),

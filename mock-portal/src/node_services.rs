@@ -30,19 +30,28 @@ pub fn metadata(server: ServerId) -> Router {
 
 /// Files by path, each with its number of downloads.
 #[derive(Clone, Default)]
-pub struct Files(Arc<Mutex<BTreeMap<String, (Bytes, u64)>>>);
+pub struct Files(Arc<Mutex<BTreeMap<String, ServedFile>>>);
+
+struct ServedFile {
+    content: Bytes,
+    downloads: u64,
+}
 
 impl Files {
     pub fn add(&self, path: String, content: Arc<[u8]>) {
-        self.lock().insert(path, (Bytes::from_owner(content), 0));
+        let file = ServedFile {
+            content: Bytes::from_owner(content),
+            downloads: 0,
+        };
+        self.lock().insert(path, file);
     }
 
     pub fn downloads(&self, path: &str) -> u64 {
-        self.lock().get(path).map_or(0, |(_, count)| *count)
+        self.lock().get(path).map_or(0, |file| file.downloads)
     }
 
     pub fn all_downloads(&self) -> u64 {
-        self.lock().values().map(|(_, count)| count).sum()
+        self.lock().values().map(|file| file.downloads).sum()
     }
 
     pub fn router(&self) -> Router {
@@ -54,12 +63,12 @@ impl Files {
 
     fn download(&self, path: &str) -> Option<Bytes> {
         let mut files = self.lock();
-        let (content, count) = files.get_mut(path)?;
-        *count += 1;
-        Some(content.clone())
+        let file = files.get_mut(path)?;
+        file.downloads += 1;
+        Some(file.content.clone())
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, (Bytes, u64)>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, ServedFile>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

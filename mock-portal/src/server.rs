@@ -302,8 +302,15 @@ pub struct RunningServer {
     agent_service: AgentService,
     agents: ListenerTask,
     lab: ListenerTask,
-    taps: Vec<(SocketAddr, Arc<Tap>, ListenerTask)>,
+    taps: Vec<TapListener>,
     routers: Vec<ListenerTask>,
+}
+
+/// An additional listener of the agent API, with the data that a restart needs to open it again.
+struct TapListener {
+    address: SocketAddr,
+    tap: Arc<Tap>,
+    task: ListenerTask,
 }
 
 /// The ready line that the binary prints. Scripts depend on this format.
@@ -402,7 +409,7 @@ impl RunningServer {
     /// running, and the call can be retried.
     pub async fn restart(&mut self, with_data: bool) -> Result<(), BindError> {
         self.agents.stop(Phase::Killed).await;
-        for (.., task) in &mut self.taps {
+        for TapListener { task, .. } in &mut self.taps {
             task.stop(Phase::Killed).await;
         }
         // Clear the state only after the listener has stopped, so that every answered request has
@@ -415,10 +422,9 @@ impl RunningServer {
         }
         let listener = serve::listen_again(self.agents_address).await?;
         self.agents = self.agent_service.start(listener, None);
-        for (address, tap, task) in &mut self.taps {
-            *task = self
-                .agent_service
-                .start(serve::listen_again(*address).await?, Some(Arc::clone(tap)));
+        for TapListener { address, tap, task } in &mut self.taps {
+            let listener = serve::listen_again(*address).await?;
+            *task = self.agent_service.start(listener, Some(Arc::clone(tap)));
         }
         tracing::info!(address = %self.agents_address, with_data, "restarted");
         Ok(())
@@ -431,7 +437,7 @@ impl RunningServer {
         let tap = Arc::new(tap);
         let address = address(&listener, requested);
         let task = self.agent_service.start(listener, Some(Arc::clone(&tap)));
-        self.taps.push((address, tap, task));
+        self.taps.push(TapListener { address, tap, task });
         Ok(address)
     }
 

@@ -151,9 +151,11 @@ fn accepts_json(range: &str) -> bool {
         )
 }
 
-/// Truncates to 120 characters.
+/// How much of a target or a header an explanation quotes.
+const QUOTED_CHARS_MAX: usize = 120;
+
 fn truncate(text: &str) -> String {
-    text.chars().take(120).collect()
+    text.chars().take(QUOTED_CHARS_MAX).collect()
 }
 
 #[cfg(test)]

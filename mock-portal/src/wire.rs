@@ -62,8 +62,11 @@ pub struct Progress {
     peer: Option<IpAddr>,
 }
 
+/// The connection is idle between requests.
 const WAITING: u8 = 0;
+/// A part of a request head has arrived.
 const HEAD: u8 = 1;
+/// The head is complete, and the handler has not responded yet.
 const BUSY: u8 = 2;
 /// A script is sending the response or has ended the connection.
 const SCRIPTED: u8 = 3;
@@ -292,7 +295,8 @@ impl LineFinder {
                 self.matched += 1;
                 index += 1;
                 if self.matched == NEEDLE.len() {
-                    (found, self.matched) = (true, 0);
+                    found = true;
+                    self.matched = 0;
                 }
             } else if self.matched == 0 {
                 index += 1;

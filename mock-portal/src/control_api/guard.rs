@@ -1,7 +1,7 @@
 //! Access control for the control API. The API can revoke a whole fleet, so a web page must not be
 //! able to call it.
 //!
-//! Without a token, the API listens on loopback and the `PortalKind` header must also name a
+//! Without a token, the API listens on loopback and the `Host` header must also name a
 //! loopback address. Otherwise a page whose domain resolves to 127.0.0.1 would get access (DNS
 //! rebinding). With a token, the token replaces that check. In both cases, writes from a browser
 //! must be same-origin.
@@ -137,7 +137,7 @@ fn bearer(value: &str) -> Option<&str> {
     scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
 }
 
-/// Whether a `PortalKind` value (with or without a port) names this machine's loopback.
+/// Whether a `Host` value (with or without a port) names this machine's loopback.
 fn is_loopback(host: &str) -> bool {
     let name = match host.strip_prefix('[') {
         Some(rest) => match rest.split_once(']') {

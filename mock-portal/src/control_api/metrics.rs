@@ -37,9 +37,10 @@ pub(super) fn metrics(api: &ControlApi) -> Response {
             let series = exposition.series(metric, &labels);
             match value {
                 Value::Number(count) => series.count = count,
-                Value::Distribution(it) => {
-                    (series.count, series.sum_seconds, series.buckets) =
-                        (it.count, it.sum_seconds, it.within);
+                Value::Distribution(buckets) => {
+                    series.count = buckets.count;
+                    series.sum_seconds = buckets.sum_seconds;
+                    series.buckets = buckets.within;
                 }
             }
         }

@@ -216,10 +216,13 @@ fn unknown_call(request: ControlRequest) -> ControlApiError {
     };
     let hint = match suggestion(&request.path, paths().iter().map(String::as_str)) {
         Some(similar) => format!("did you mean {similar}? GET {BASE_PATH} lists all calls"),
-        // The paths of Toxiproxy.
-        None if request.path.contains("/proxies") || request.path.contains("/toxics") => format!(
-            r#"POST {BASE_PATH}/faults adds a fault, such as {{"name": "slow", "fault": {{"delay": "200ms"}}}}; GET {BASE_PATH} lists all calls"#
-        ),
+        // These are Toxiproxy's paths, so the caller wants to add a fault.
+        None if request.path.contains("/proxies") || request.path.contains("/toxics") => {
+            let example = r#"{"name": "slow", "fault": {"delay": "200ms"}}"#;
+            format!(
+                "POST {BASE_PATH}/faults adds a fault, such as {example}; GET {BASE_PATH} lists all calls"
+            )
+        }
         None => format!("GET {BASE_PATH} lists all calls"),
     };
     ControlApiError::not_found(detail, hint)

@@ -194,10 +194,12 @@ fn har_entry(mut line: Line) -> Value {
     let explanation = match line.explanation.as_deref() {
         None => line.is_in_flight().then(|| "in flight".to_owned()),
         // These blame no protocol rule, so nothing was expected of the request.
-        Some(it) if matches!(it.rule, "fault" | "aborted") => Some(it.came.clone()),
-        Some(it) => Some(format!(
+        Some(explanation) if matches!(explanation.rule, "fault" | "aborted") => {
+            Some(explanation.came.clone())
+        }
+        Some(explanation) => Some(format!(
             "{}: expected {}; got {}",
-            it.rule, it.expected, it.came
+            explanation.rule, explanation.expected, explanation.came
         )),
     };
     let status = http::StatusCode::from_u16(line.status).ok();

@@ -107,8 +107,21 @@ pub struct RequestTiming {
 pub struct AnomalyDetector {
     time_scale: f64,
     agents: HashMap<AgentId, AgentHistory>,
-    /// The time of each agent's last 429 or 5xx, and its early retries in a row.
-    failures: HashMap<AgentId, (Duration, u32)>,
+    failures: HashMap<AgentId, FailureHistory>,
+}
+
+/// An agent's requests that got a 429 or 5xx.
+#[derive(Debug, Default)]
+struct FailureHistory {
+    last_at: Duration,
+    /// The number of consecutive retries that came before the backoff had passed.
+    early_retries: u32,
+}
+
+#[derive(Debug, Default)]
+struct SyncAnomalies {
+    is_too_often: bool,
+    has_no_jitter: bool,
 }
 
 #[derive(Debug, Default)]
@@ -146,10 +159,14 @@ impl AnomalyDetector {
 
     /// Records a request that got a 429 or 5xx, and returns whether the agent keeps retrying early.
     pub(super) fn lacks_backoff(&mut self, agent: &AgentId, now: Duration) -> bool {
-        let (last, early) = self.failures.entry(agent.clone()).or_default();
-        let is_early = now < *last + RETRY_INTERVAL_MIN.mul_f64(self.time_scale);
-        (*last, *early) = (now, if is_early { early.saturating_add(1) } else { 0 });
-        *early > EARLY_RETRIES_MAX
+        let failures = self.failures.entry(agent.clone()).or_default();
+        if now < failures.last_at + RETRY_INTERVAL_MIN.mul_f64(self.time_scale) {
+            failures.early_retries = failures.early_retries.saturating_add(1);
+        } else {
+            failures.early_retries = 0;
+        }
+        failures.last_at = now;
+        failures.early_retries > EARLY_RETRIES_MAX
     }
 
     /// The [`report_hash`] that was last stored for an agent.
@@ -171,23 +188,26 @@ impl AnomalyDetector {
         };
         let is_overlapping = timing.began < history.ended;
         history.ended = history.ended.max(timing.ended);
-        let (is_too_often, has_no_jitter) = match timing.endpoint {
+        let sync = match timing.endpoint {
             Endpoint::Sync => history.record_sync(timing.began, time_scale),
-            _ => (false, false),
+            _ => SyncAnomalies::default(),
         };
-        let flags = [
-            (Flag::Overlapping, is_overlapping),
-            (Flag::TooOften, is_too_often),
-            (Flag::NoJitter, has_no_jitter),
-        ];
-        let flags = flags.into_iter().filter(|(_, applies)| *applies);
-        flags.map(|(flag, _)| flag).collect()
+        let mut flags = Vec::new();
+        if is_overlapping {
+            flags.push(Flag::Overlapping);
+        }
+        if sync.is_too_often {
+            flags.push(Flag::TooOften);
+        }
+        if sync.has_no_jitter {
+            flags.push(Flag::NoJitter);
+        }
+        flags
     }
 }
 
 impl AgentHistory {
-    /// Records a sync. Returns whether the agent syncs too often and whether it lacks jitter.
-    fn record_sync(&mut self, now: Duration, time_scale: f64) -> (bool, bool) {
+    fn record_sync(&mut self, now: Duration, time_scale: f64) -> SyncAnomalies {
         let interval_min = SYNC_INTERVAL_MIN.mul_f64(time_scale);
         // One early sync is allowed: the previous one may have been late, or its response lost.
         let is_too_often = self.budget_used_until > now + interval_min;
@@ -197,14 +217,21 @@ impl AgentHistory {
             let longest = self.longest.max(interval);
             let is_similar =
                 self.similar_count > 0 && longest - shortest < SPREAD_MIN.mul_f64(time_scale);
-            (self.similar_count, self.shortest, self.longest) = if is_similar {
-                (self.similar_count + 1, shortest, longest)
+            if is_similar {
+                self.similar_count += 1;
+                self.shortest = shortest;
+                self.longest = longest;
             } else {
-                (1, interval, interval)
-            };
+                self.similar_count = 1;
+                self.shortest = interval;
+                self.longest = interval;
+            }
         }
         self.last_sync = Some(now);
-        (is_too_often, self.similar_count >= JITTER_WINDOW)
+        SyncAnomalies {
+            is_too_often,
+            has_no_jitter: self.similar_count >= JITTER_WINDOW,
+        }
     }
 }
 

@@ -105,8 +105,8 @@ pub(crate) struct Outcome {
 impl Outcome {
     pub(crate) fn of(decision: &PortalResponse, dialect: &Dialect) -> Self {
         Self {
-            status: decision.success_body().map_or(decision.status(), |it| {
-                dialect.success_statuses(it.endpoint())[0]
+            status: decision.success_body().map_or(decision.status(), |body| {
+                dialect.success_statuses(body.endpoint())[0]
             }),
             code: decision.code(),
             proven: decision.agent.is_some(),
@@ -153,7 +153,13 @@ pub(crate) struct Flight<'a> {
     tapped: Option<Box<Tapped>>,
 }
 
-type Tapped = (Arc<Tap>, Messages, OwnedPermit<Capture>);
+/// The copy of an exchange that is being made for a tap's observer.
+struct Tapped {
+    tap: Arc<Tap>,
+    messages: Messages,
+    /// The slot in the observer's channel that was reserved on arrival.
+    permit: OwnedPermit<Capture>,
+}
 
 impl Journal {
     /// Records a request whose head has arrived. `node_of` looks up the node of the agent that it claims to be.
@@ -163,16 +169,12 @@ impl Journal {
         clock: Clock,
         node_of: impl FnOnce(&AgentId) -> Option<Node>,
     ) -> Flight<'_> {
-        let mut tap = None;
-        if let Some(it) = arrival.head.extensions.get::<Arc<Tap>>() {
-            // The observer may have finished.
-            tap = it
-                .observer
-                .clone()
-                .reserve_owned()
-                .await
-                .ok()
-                .map(|permit| (it, permit));
+        let mut reserved = None;
+        // The reservation fails if the observer has finished.
+        if let Some(tap) = arrival.head.extensions.get::<Arc<Tap>>()
+            && let Ok(permit) = tap.observer.clone().reserve_owned().await
+        {
+            reserved = Some((tap, permit));
         }
         let pass = self.gate.enter().await;
         let started_at = clock.elapsed();
@@ -207,12 +209,16 @@ impl Journal {
             unknown_members: Vec::new(),
         };
         let is_known = entry.node.is_some();
-        let tapped = tap.map(|(tap, permit)| {
+        let tapped = reserved.map(|(tap, permit)| {
             let messages = Messages {
                 headers: head.headers.clone(),
                 ..Messages::default()
             };
-            Box::new((Arc::clone(tap), messages, permit))
+            Box::new(Tapped {
+                tap: Arc::clone(tap),
+                messages,
+                permit,
+            })
         });
         let mut ring = self.ring();
         let id = ring.next_id();
@@ -255,21 +261,23 @@ impl Flight<'_> {
     /// The portal's time for this request.
     pub(crate) fn now(&self) -> PortalNow {
         let mut now = self.clock.now();
-        if let Some((tap, ..)) = self.tapped.as_deref() {
-            now.wall =
-                Timestamp::from_unix_ms(now.wall.unix_ms().saturating_sub((tap.clock_offset_ms)()));
+        if let Some(tapped) = &self.tapped {
+            let offset_ms = (tapped.tap.clock_offset_ms)();
+            now.wall = Timestamp::from_unix_ms(now.wall.unix_ms().saturating_sub(offset_ms));
         }
         now
     }
 
     /// Lets the tap, if there is one, change a successful response.
     pub(crate) fn rewrite(&mut self, response: &mut EncodedResponse) {
-        if let Some((tap, messages, _)) = self.tapped.as_deref_mut()
-            && let (Some(rewrite), Some(endpoint), ..300) =
-                (tap.rewrite.get(), self.endpoint, response.status)
+        if let Some(tapped) = &mut self.tapped
+            && let Some(rewrite) = tapped.tap.rewrite.get()
+            && let Some(endpoint) = self.endpoint
+            && response.status < 300
             && let Some(body) = rewrite(endpoint, &response.body)
         {
-            (response.body, messages.is_rewritten) = (body, true);
+            response.body = body;
+            tapped.messages.is_rewritten = true;
         }
     }
 
@@ -280,7 +288,7 @@ impl Flight<'_> {
         content: Option<&ResponseBody>,
         faults: Option<&RequestFaults>,
     ) {
-        if let Some((_, messages, _)) = self.tapped.as_deref_mut() {
+        if let Some(Tapped { messages, .. }) = self.tapped.as_deref_mut() {
             messages.response = Some(response.clone());
             messages.content = content.cloned();
             messages.faults = faults
@@ -291,10 +299,10 @@ impl Flight<'_> {
         }
     }
 
-    /// Ends a request that a closed port would have kept out.
+    /// Ends a request that could not have arrived if the `refuse` fault had closed the port.
     pub(crate) fn refuse(mut self) {
         self.outcome = Some(Outcome::aborted("a `refuse` fault closed the connection"));
-        if let Some((_, messages, _)) = self.tapped.as_deref_mut() {
+        if let Some(Tapped { messages, .. }) = self.tapped.as_deref_mut() {
             messages.faults = vec![scenario::internal::Fault::Refuse];
         }
     }
@@ -349,7 +357,7 @@ impl Flight<'_> {
     }
 
     fn record_body(&mut self, body: &Bytes, dialect: &Dialect) {
-        if let Some((_, messages, _)) = self.tapped.as_deref_mut() {
+        if let Some(Tapped { messages, .. }) = self.tapped.as_deref_mut() {
             messages.body = body.clone();
         }
         let body = &body[..];
@@ -396,8 +404,10 @@ impl Flight<'_> {
                 outcome.flags.push(Flag::UnknownMembers);
             }
         }
-        // An injected error comes before authentication.
-        if let (429 | 500.., true, Some(agent)) = (outcome.status, self.is_known, &self.agent)
+        // An injected error comes before authentication, so the claimed agent is used.
+        if matches!(outcome.status, 429 | 500..)
+            && self.is_known
+            && let Some(agent) = &self.agent
             && self
                 .journal
                 .detector()
@@ -411,13 +421,13 @@ impl Flight<'_> {
         let canonical = dialect.request_to_canonical(endpoint, body).ok();
         let canonical = canonical.as_deref().unwrap_or_default();
         let hash = report_hash(canonical).filter(|_| endpoint == Endpoint::Sync);
-        let is_known = hash.is_some()
+        let is_same_report = hash.is_some()
             && self
                 .journal
                 .detector()
                 .known_report(agent)
                 .is_some_and(|known| *known == hash);
-        let fields = if is_known {
+        let fields = if is_same_report {
             BodyFields::default()
         } else {
             BodyFields::inspect(endpoint, canonical)
@@ -431,7 +441,7 @@ impl Flight<'_> {
         outcome.flags.extend(self.journal.evaluate(agent, timing));
         if !fields.unknown.is_empty() {
             outcome.flags.push(Flag::UnknownMembers);
-        } else if !is_known && let Some(known) = self.journal.detector().known_report(agent) {
+        } else if !is_same_report && let Some(known) = self.journal.detector().known_report(agent) {
             *known = hash;
         }
         outcome.unknown_members = fields.unknown;
@@ -476,7 +486,10 @@ impl Drop for Flight<'_> {
             unknown_members: outcome.unknown_members,
             ..entry
         };
-        if let Some((_, messages, permit)) = self.tapped.take().map(|it| *it) {
+        if let Some(tapped) = self.tapped.take() {
+            let Tapped {
+                messages, permit, ..
+            } = *tapped;
             permit.send(Capture {
                 began: arrived,
                 ended: Instant::now(),

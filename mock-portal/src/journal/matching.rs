@@ -241,10 +241,14 @@ impl Match {
                     None => "none".into(),
                 }),
             ),
-            status.and_then(|status| match kind.in_flight {
-                true => mismatch("status", false, Some(NOT_YET_KNOWN.into())),
-                false if status == kind.status => None,
-                false => mismatch("status", false, Some(kind.status.to_string().into())),
+            status.and_then(|status| {
+                if kind.in_flight {
+                    mismatch("status", false, Some(NOT_YET_KNOWN.into()))
+                } else if status == kind.status {
+                    None
+                } else {
+                    mismatch("status", false, Some(kind.status.to_string().into()))
+                }
             }),
             mismatch(
                 "rule",

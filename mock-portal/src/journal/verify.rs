@@ -50,6 +50,13 @@ pub struct NearMiss {
     pub entry: Line,
 }
 
+/// The data of a [`NearMiss`], as copied while the journal is locked.
+struct UnredactedMiss {
+    mismatch: Mismatch<'static>,
+    number: u64,
+    entry: Entry,
+}
+
 /// Evicted entries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, JsonSchema)]
 #[schemars(rename = "Forgotten")]
@@ -243,7 +250,7 @@ impl Journal {
     ) -> MatchResult {
         let mut count = 0;
         let mut matches: Vec<(u64, Entry)> = Vec::new();
-        let mut nearest: Vec<(Mismatch<'static>, u64, Entry)> = Vec::new();
+        let mut nearest: Vec<UnredactedMiss> = Vec::new();
         let open = ring.open.iter().filter(|(id, open)| counts(**id, open));
         let open = open.map(|(_, open)| (IN_FLIGHT, &open.entry, Some(open)));
         let ended = ring
@@ -260,7 +267,11 @@ impl Journal {
                     }
                 }
                 (Some(only), None) if nearest.len() < SAMPLES_MAX => {
-                    nearest.push((only.into_owned(), number, copy()));
+                    nearest.push(UnredactedMiss {
+                        mismatch: only.into_owned(),
+                        number,
+                        entry: copy(),
+                    });
                 }
                 (Some(_), _) => {}
             }
@@ -273,10 +284,10 @@ impl Journal {
             matches: matches.into_iter().map(line).collect(),
             nearest: nearest
                 .into_iter()
-                .map(|(mismatch, number, entry)| NearMiss {
-                    condition: mismatch.condition,
-                    came: mismatch.actual.map(Into::into),
-                    entry: line((number, entry)),
+                .map(|miss| NearMiss {
+                    condition: miss.mismatch.condition,
+                    came: miss.mismatch.actual.map(Into::into),
+                    entry: line((miss.number, miss.entry)),
                 })
                 .collect(),
             forgotten: evicted,

@@ -6,6 +6,24 @@ use ring::{aead, digest, pbkdf2};
 
 pub const PAGE_BYTES: usize = 4096;
 
+// These values belong to the file format of bbolt, etcd's database.
+const MAGIC: u32 = 0xED0C_DAED;
+const FORMAT_VERSION: u32 = 2;
+const BRANCH_PAGE: u16 = 1;
+const LEAF_PAGE: u16 = 2;
+const META_PAGE: u16 = 4;
+const LEAF_ELEMENT_BYTES: usize = 16;
+const BUCKET_HEADER_BYTES: usize = 16;
+
+// The pages follow the two meta pages in this order.
+const ROOT_PAGE_ID: u32 = 2;
+const KEYS_PAGE_ID: u64 = 3;
+const FIRST_WRITE_PAGE_ID: u64 = 4;
+
+// These are field numbers in etcd's protobuf message `KeyValue`.
+const KEY_FIELD: u8 = 1;
+const VALUE_FIELD: u8 = 5;
+
 /// The key and the value under which k3s stores `files`.
 pub fn bootstrap(password: &str, files: &serde_json::Value) -> (String, Option<Vec<u8>>) {
     let mut key = [0; 32];
@@ -35,9 +53,9 @@ pub fn with_members(
     history: &[(String, Option<Vec<u8>>)],
     members: &[serde_json::Value],
 ) -> Vec<u8> {
-    let meta = [0xED0C_DAED, 2, PAGE_BYTES as u32, 0, 2, 0].map(u32::to_le_bytes);
-    let meta = page(4, 0, meta.as_flattened());
-    let children = (4..)
+    let meta = [MAGIC, FORMAT_VERSION, PAGE_BYTES as u32, 0, ROOT_PAGE_ID, 0].map(u32::to_le_bytes);
+    let meta = page(META_PAGE, 0, meta.as_flattened());
+    let children = (FIRST_WRITE_PAGE_ID..)
         .take(history.len())
         .map(|id| [0, id].map(u64::to_le_bytes));
     let children: Vec<u8> = children.flatten().flatten().collect();
@@ -47,23 +65,26 @@ pub fn with_members(
         .map(|it| (&b"id"[..], it.as_bytes()))
         .collect();
     // A small bucket's only page follows its header.
-    let members = [&[0; 16], &leaf(&members)[..PAGE_BYTES / 2]].concat();
+    let members = [&[0; BUCKET_HEADER_BYTES], &leaf(&members)[..PAGE_BYTES / 2]].concat();
     let bucket = leaf(&[
-        (b"key", [3, 0].map(u64::to_le_bytes).as_flattened()),
+        (
+            b"key",
+            [KEYS_PAGE_ID, 0].map(u64::to_le_bytes).as_flattened(),
+        ),
         (b"members", &members),
     ]);
     let mut file = [
         meta.clone(),
         meta,
         bucket,
-        page(1, history.len(), &children),
+        page(BRANCH_PAGE, history.len(), &children),
     ]
     .concat();
     for (number, (key, value)) in (1_u64..).zip(history) {
         let mut revision = [&number.to_be_bytes()[..], b"_", &[0; 8]].concat();
         revision.extend(value.is_none().then_some(b't'));
         let value = value.as_deref().unwrap_or_default();
-        let encoded = [field(1, key.as_bytes()), field(5, value)].concat();
+        let encoded = [field(KEY_FIELD, key.as_bytes()), field(VALUE_FIELD, value)].concat();
         file.extend(leaf(&[(&revision, &encoded)]));
     }
     let hash = digest::digest(&digest::SHA256, &file);
@@ -81,7 +102,7 @@ fn leaf(entries: &[(&[u8], &[u8])]) -> Vec<u8> {
     let mut elements = Vec::new();
     let mut data = Vec::new();
     for (key, value) in entries {
-        let offset = 16 * entries.len() - elements.len() + data.len();
+        let offset = LEAF_ELEMENT_BYTES * entries.len() - elements.len() + data.len();
         elements.extend(
             [0, offset, key.len(), value.len()]
                 .map(|it| (it as u32).to_le_bytes())
@@ -89,7 +110,7 @@ fn leaf(entries: &[(&[u8], &[u8])]) -> Vec<u8> {
         );
         data.extend([*key, value].concat());
     }
-    page(2, entries.len(), &[elements, data].concat())
+    page(LEAF_PAGE, entries.len(), &[elements, data].concat())
 }
 
 fn page(kind: u16, count: usize, body: &[u8]) -> Vec<u8> {

@@ -12,6 +12,9 @@ use percent_encoding::percent_decode_str;
 
 /// Where the k3s stand-in puts its uploads, below a node's root.
 const UPLOADS: &str = "bucket/f";
+/// How far the service's clock is ahead of the system's.
+const CLOCK_OFFSET: SignedDuration = SignedDuration::from_hours(1);
+const SIGNATURE_AGE_MAX: SignedDuration = SignedDuration::from_mins(15);
 
 /// A folder, and the ID of a key that may read it. The ID may continue after a dot, as those of a run's clusters do.
 #[derive(Clone)]
@@ -30,7 +33,8 @@ pub fn s3(folders: Vec<(Folder, Vec<PathBuf>)>) -> Router {
 fn respond(folders: &[(Folder, Vec<PathBuf>)], uri: &Uri) -> Response {
     let parameter = |name: &str| {
         let mut pairs = form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes());
-        pairs.find(|it| it.0 == name).unwrap_or_default().1
+        let (_, value) = pairs.find(|(key, _)| key == name).unwrap_or_default();
+        value
     };
     let path = percent_decode_str(uri.path().trim_matches('/')).decode_utf8_lossy();
     let (bucket, key) = path.split_once('/').unwrap_or((&path, ""));
@@ -47,8 +51,8 @@ fn respond(folders: &[(Folder, Vec<PathBuf>)], uri: &Uri) -> Response {
         return (StatusCode::FORBIDDEN, body).into_response();
     }
     #[expect(clippy::disallowed_methods, reason = "the service has its own clock")]
-    let now = Timestamp::now() + SignedDuration::from_hours(1);
-    let earliest = (now - SignedDuration::from_mins(15))
+    let now = Timestamp::now() + CLOCK_OFFSET;
+    let earliest = (now - SIGNATURE_AGE_MAX)
         .strftime("%Y%m%dT%H%M%SZ")
         .to_string();
     if *parameter("X-Amz-Date") < *earliest {

@@ -10,6 +10,15 @@ use crate::control_api::calls::{Body, CALLS};
 const DESCRIPTION: &str = "The calls that `loadgen --control` makes. Each is tagged with its capability. Any 2xx status is a success, and \
     the `detail` of an error is printed. Secrets are sent as plain text.";
 
+struct AdapterCall {
+    verb: &'static str,
+    path: &'static str,
+    /// The capability that an adapter with this call has.
+    capability: &'static str,
+    summary: &'static str,
+    response: Schema,
+}
+
 pub fn document() -> Map<String, Value> {
     let mut generator = generator();
     let text = json!({"type": "string"});
@@ -41,78 +50,93 @@ pub fn document() -> Map<String, Value> {
     ];
     let report = json!({"type": ["object", "null"], "description": "The stored fields of the last sync request."});
     let calls = [
-        (
-            "GET /capabilities",
-            "setup",
-            "lists the capabilities; optional",
-            field("capabilities", &list(json_schema!({"enum": names}))),
-        ),
-        (
-            "POST /tokens",
-            "setup",
-            "creates one token, and its cluster if necessary",
-            field("tokens", &list(token)),
-        ),
-        (
-            "PUT /clusters/{id}/desired",
-            "document",
-            "replaces the cluster's document",
-            field("generation", &json!({"type": "integer"})),
-        ),
-        (
-            "POST /clusters/{id}/operations",
-            "operation",
-            "queues an operation",
-            field("id", &text),
-        ),
-        (
-            "GET /operations/{id}",
-            "operation",
-            "shows a stored operation; 404 if it is unknown",
-            object(&operation, &["kind", "state"]),
-        ),
-        (
-            "POST /releases",
-            "release",
-            "signs and publishes a release; 409 keeps an existing one",
-            any(),
-        ),
-        (
-            "POST /agents/{id}/revoke",
-            "revoke",
-            "revokes an agent",
-            any(),
-        ),
-        (
-            "PUT /sites/{id}",
-            "site",
-            "describes a Manager's site, and returns its ETag",
-            field("tag", &text),
-        ),
-        (
-            "GET /agents/{id}",
-            "report",
-            "shows an agent's stored report",
-            field("last_report", &report),
-        ),
-        (
-            "POST /restart",
-            "restart",
-            "starts a restart or deploy that keeps the data",
-            any(),
-        ),
-        (
-            "DELETE /clusters/{id}",
-            "clean_up",
-            "deletes a cluster that POST /tokens returned",
-            any(),
-        ),
+        AdapterCall {
+            verb: "GET",
+            path: "/capabilities",
+            capability: "setup",
+            summary: "lists the capabilities; optional",
+            response: field("capabilities", &list(json_schema!({"enum": names}))),
+        },
+        AdapterCall {
+            verb: "POST",
+            path: "/tokens",
+            capability: "setup",
+            summary: "creates one token, and its cluster if necessary",
+            response: field("tokens", &list(token)),
+        },
+        AdapterCall {
+            verb: "PUT",
+            path: "/clusters/{id}/desired",
+            capability: "document",
+            summary: "replaces the cluster's document",
+            response: field("generation", &json!({"type": "integer"})),
+        },
+        AdapterCall {
+            verb: "POST",
+            path: "/clusters/{id}/operations",
+            capability: "operation",
+            summary: "queues an operation",
+            response: field("id", &text),
+        },
+        AdapterCall {
+            verb: "GET",
+            path: "/operations/{id}",
+            capability: "operation",
+            summary: "shows a stored operation; 404 if it is unknown",
+            response: object(&operation, &["kind", "state"]),
+        },
+        AdapterCall {
+            verb: "POST",
+            path: "/releases",
+            capability: "release",
+            summary: "signs and publishes a release; 409 keeps an existing one",
+            response: any(),
+        },
+        AdapterCall {
+            verb: "POST",
+            path: "/agents/{id}/revoke",
+            capability: "revoke",
+            summary: "revokes an agent",
+            response: any(),
+        },
+        AdapterCall {
+            verb: "PUT",
+            path: "/sites/{id}",
+            capability: "site",
+            summary: "describes a Manager's site, and returns its ETag",
+            response: field("tag", &text),
+        },
+        AdapterCall {
+            verb: "GET",
+            path: "/agents/{id}",
+            capability: "report",
+            summary: "shows an agent's stored report",
+            response: field("last_report", &report),
+        },
+        AdapterCall {
+            verb: "POST",
+            path: "/restart",
+            capability: "restart",
+            summary: "starts a restart or deploy that keeps the data",
+            response: any(),
+        },
+        AdapterCall {
+            verb: "DELETE",
+            path: "/clusters/{id}",
+            capability: "clean_up",
+            summary: "deletes a cluster that POST /tokens returned",
+            response: any(),
+        },
     ];
     let mut paths = json!({});
-    for (call, capability, summary, response) in calls {
-        let (verb, path) = call
-            .split_once(' ')
-            .expect("a call has a method and a path");
+    for call in calls {
+        let AdapterCall {
+            verb,
+            path,
+            capability,
+            summary,
+            response,
+        } = call;
         let operation = &mut paths[path][verb.to_ascii_lowercase()];
         *operation = json!({
             "summary": summary, "tags": [capability],
@@ -127,7 +151,7 @@ pub fn document() -> Map<String, Value> {
         }
         let of_mock = CALLS
             .iter()
-            .find(|it| (it.verb.as_str(), it.path) == (verb, path));
+            .find(|it| it.verb.as_str() == verb && it.path == path);
         let body = match (path, of_mock.map(|it| &it.body)) {
             ("/tokens", _) => object(&node, &["cluster_id", "node_name", "boot_image_sha256"]),
             ("/sites/{id}", _) => {

@@ -10,9 +10,9 @@ use protocol::pbx::enroll::{EnrollRequest, EnrollResponse};
 use protocol::pbx::operation::{
     AccessIssueParams, AccessIssueResult, AccessRevokeParams, AccessRevokeResult,
     AgentRotateKeyResult, ClusterRestoreParams, ClusterRestoreResult, ClusterUpgradeParams,
-    ClusterUpgradeResult, DiagCollectResult, EventsResponse, NoParams, NodeDrainResult,
-    NodeForgetResult, NodeParams, OperationEvents, S3VerifyResult, ServerRejoinParams,
-    ServerRejoinResult, SnapshotSaveParams, SnapshotSaveResult,
+    ClusterUpgradeResult, DiagCollectResult, DrainOptions, EventsResponse, EvictionOptions,
+    NoParams, NodeDrainResult, NodeForgetResult, NodeParams, OperationEvents, S3VerifyResult,
+    ServerRejoinParams, ServerRejoinResult, SnapshotSaveParams, SnapshotSaveResult,
 };
 use protocol::pbx::release::Manifest;
 use protocol::pbx::rotate::{RotateKeyRequest, RotateKeyResponse};
@@ -237,59 +237,69 @@ fn dialect_parameters(endpoint: Endpoint, dialect: &Dialect) -> Vec<Value> {
     in_path.chain(in_query).collect()
 }
 
+#[derive(Clone)]
+struct HeaderDescription<'a> {
+    name: &'a str,
+    description: String,
+    schema: Schema,
+}
+
 /// Describes the signature headers (SIGN-3).
 fn signature_headers(dialect: &Dialect, generator: &mut SchemaGenerator) -> Vec<Value> {
-    let timestamp_schema = json_schema!({"type": "string", "pattern": "^(0|[1-9][0-9]{0,9})$"});
-    let mut headers = [
-        (
-            dialect.header_agent_id(),
-            "The agent's ID.".to_owned(),
-            generator.subschema_for::<AgentId>(),
+    let agent_id = HeaderDescription {
+        name: dialect.header_agent_id(),
+        description: "The agent's ID.".to_owned(),
+        schema: generator.subschema_for::<AgentId>(),
+    };
+    let mut timestamp = HeaderDescription {
+        name: dialect.header_timestamp(),
+        description: format!(
+            "Unix seconds; at most {CLOCK_SKEW_SECONDS_MAX} off the portal's time (SIGN-4), \
+             never twice (SIGN-5)."
         ),
-        (
-            dialect.header_timestamp(),
-            format!(
-                "Unix seconds; at most {CLOCK_SKEW_SECONDS_MAX} off the portal's time (SIGN-4), never twice (SIGN-5)."
-            ),
-            timestamp_schema,
-        ),
-        (
-            dialect.header_signature(),
-            "The signature (SIGN-2).".to_owned(),
-            generator.subschema_for::<Signature>(),
-        ),
-    ];
+        schema: json_schema!({"type": "string", "pattern": "^(0|[1-9][0-9]{0,9})$"}),
+    };
     if let format @ ("rfc3339" | "unix_milliseconds") = dialect.header_time_format() {
-        headers[1].1 = headers[1].1.replace(
+        timestamp.description = timestamp.description.replace(
             "Unix seconds; at most 60",
             &format!("The time in {format}; at most 60 s"),
         );
-        headers[1].2 = json_schema!({"type": "string"});
+        timestamp.schema = json_schema!({"type": "string"});
     }
+    let mut signature = HeaderDescription {
+        name: dialect.header_signature(),
+        description: "The signature (SIGN-2).".to_owned(),
+        schema: generator.subschema_for::<Signature>(),
+    };
     if dialect.signature_encoding() != "base64"
         || dialect.signed_string() != Dialect::default().signed_string()
     {
-        headers[2].1 = format!(
+        signature.description = format!(
             "The signature over {:?}, in {}.",
             dialect.signed_string(),
             dialect.signature_encoding()
         );
-        headers[2].2 = json_schema!({"type": "string"});
+        signature.schema = json_schema!({"type": "string"});
     }
-    let header = |(name, description, schema): (&str, String, Schema)| json!({"name": name, "in": "header", "required": true, "description": description, "schema": schema});
-    let described = dialect.signature_headers().iter().map(|template| {
-        let plain = headers
+    let plain_headers = [agent_id, timestamp, signature];
+    let parameters = dialect.signature_headers().iter().map(|template| {
+        let plain = plain_headers
             .iter()
-            .find(|it| template.is_plain() && it.0 == template.name());
-        plain.cloned().unwrap_or_else(|| {
-            (
-                template.name(),
-                format!("`{}`", template.template()),
-                json_schema!({"type": "string"}),
-            )
+            .find(|header| template.is_plain() && header.name == template.name());
+        let header = plain.cloned().unwrap_or_else(|| HeaderDescription {
+            name: template.name(),
+            description: format!("`{}`", template.template()),
+            schema: json_schema!({"type": "string"}),
+        });
+        json!({
+            "name": header.name,
+            "in": "header",
+            "required": true,
+            "description": header.description,
+            "schema": header.schema,
         })
     });
-    described.map(header).collect()
+    parameters.collect()
 }
 
 /// Describes the error response for a status: its possible codes, and the fields and headers that
@@ -412,7 +422,11 @@ fn operation_kinds(generator: &mut SchemaGenerator) -> Value {
                 generator.subschema_for::<ServerRejoinResult>(),
             ),
             Kind::NodeDrain => (
-                schemars::json_schema!({"allOf": [generator.subschema_for::<NodeParams>(), generator.subschema_for::<protocol::pbx::operation::DrainOptions>(), generator.subschema_for::<protocol::pbx::operation::EvictionOptions>()]}),
+                json_schema!({"allOf": [
+                    generator.subschema_for::<NodeParams>(),
+                    generator.subschema_for::<DrainOptions>(),
+                    generator.subschema_for::<EvictionOptions>(),
+                ]}),
                 generator.subschema_for::<NodeDrainResult>(),
             ),
             Kind::NodeForget => (

@@ -282,31 +282,35 @@ pub(super) enum Tls {
     },
 }
 
-impl FromStr for Tls {
-    type Err = String;
+#[derive(Debug, thiserror::Error)]
+#[error("expected CERT,KEY (two PEM files, separated by a comma) or self-signed")]
+pub(super) struct InvalidTls;
 
-    fn from_str(text: &str) -> Result<Self, String> {
+impl FromStr for Tls {
+    type Err = InvalidTls;
+
+    fn from_str(text: &str) -> Result<Self, InvalidTls> {
         match text.split_once(',') {
             None if text == "self-signed" => Ok(Self::SelfSigned),
             Some((chain, key)) if !chain.is_empty() && !key.is_empty() => Ok(Self::Files {
                 chain: chain.into(),
                 key: key.into(),
             }),
-            _ => Err(
-                "expected CERT,KEY (two PEM files, separated by a comma) or self-signed".to_owned(),
-            ),
+            _ => Err(InvalidTls),
         }
     }
 }
 
-fn address(text: &str) -> Result<SocketAddr, String> {
+#[derive(Debug, thiserror::Error)]
+#[error("expected an IP address and a port, such as 127.0.0.1:8470 or [::1]:0")]
+struct InvalidAddress;
+
+fn address(text: &str) -> Result<SocketAddr, InvalidAddress> {
     let text = match text.strip_prefix("localhost:") {
         Some(port) => format!("127.0.0.1:{port}"),
         None => text.to_owned(),
     };
-    text.parse().map_err(|_| {
-        "expected an IP address and a port, such as 127.0.0.1:8470 or [::1]:0".to_owned()
-    })
+    text.parse().map_err(|_| InvalidAddress)
 }
 
 /// Commands of `keys`.

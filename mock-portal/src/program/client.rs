@@ -118,8 +118,12 @@ impl Client {
         }
         self.runtime.block_on(async {
             let url = protocol::text::mask_url(&url);
-            let response = request.send().await.map_err(reqwest::Error::without_url).with_context(|| {
-                format!("no response from {url}; is `mock-portal serve` running, and is --lab-url its lab_url?")
+            let sent = request.send().await.map_err(reqwest::Error::without_url);
+            let response = sent.with_context(|| {
+                format!(
+                    "no response from {url}; is `mock-portal serve` running, \
+                     and is --lab-url its lab_url?"
+                )
             })?;
             let status = response.status();
             let response_body: Value = response

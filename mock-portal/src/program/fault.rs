@@ -72,8 +72,14 @@ fn rule_json(options: &AddFault) -> anyhow::Result<Value> {
         .map(|injection| injection.written)
         .map_err(|errors| {
             // A syntax error describes the assembled text. The released error type marks it only by its message.
-            if errors.iter().any(|error| error.what.starts_with("not TOML")) {
-                return anyhow!("expected KEY=VALUE in the fault and in --when, with commas between several; {FORMS}");
+            if errors
+                .iter()
+                .any(|error| error.what.starts_with("not TOML"))
+            {
+                return anyhow!(
+                    "expected KEY=VALUE in the fault and in --when, \
+                     with commas between several; {FORMS}"
+                );
             }
             let messages: Vec<String> = errors.iter().map(ToString::to_string).collect();
             if errors.iter().all(|error| error.suggestion.is_some()) {

@@ -15,6 +15,15 @@ use serde_json::json;
 use super::cli::Keys;
 use super::{Failure, print_json, read_file};
 
+const SECRET_MODE: u32 = 0o600;
+const PUBLIC_MODE: u32 = 0o644;
+
+struct KeyFile<'a> {
+    name: &'static str,
+    content: &'a str,
+    mode: u32,
+}
+
 pub(super) fn run(command: Keys) -> Result<(), Failure> {
     match command {
         Keys::Make { folder: directory } => make(&directory),
@@ -47,12 +56,32 @@ fn make(directory: &Path) -> Result<(), Failure> {
     let public = public(&key);
     let release = format!("{}\n", json!({ "release_keys": [public] }));
     let secret = keys::write(&key);
-    let files: [(&str, &str, u32); 5] = [
-        ("release.key", &secret, 0o600),
-        ("release.json", &release, 0o644),
-        ("ca.pem", ca, 0o644),
-        ("tls-cert.pem", chain, 0o644),
-        ("tls-key.pem", tls_key, 0o600),
+    let files = [
+        KeyFile {
+            name: "release.key",
+            content: &secret,
+            mode: SECRET_MODE,
+        },
+        KeyFile {
+            name: "release.json",
+            content: &release,
+            mode: PUBLIC_MODE,
+        },
+        KeyFile {
+            name: "ca.pem",
+            content: ca,
+            mode: PUBLIC_MODE,
+        },
+        KeyFile {
+            name: "tls-cert.pem",
+            content: chain,
+            mode: PUBLIC_MODE,
+        },
+        KeyFile {
+            name: "tls-key.pem",
+            content: tls_key,
+            mode: SECRET_MODE,
+        },
     ];
 
     DirBuilder::new()
@@ -62,16 +91,21 @@ fn make(directory: &Path) -> Result<(), Failure> {
         .with_context(|| format!("cannot create the directory {}", directory.display()))?;
     let existing = files
         .iter()
-        .find(|(name, ..)| directory.join(name).symlink_metadata().is_ok());
-    if let Some((name, ..)) = existing {
-        let path = directory.join(name);
+        .find(|file| directory.join(file.name).symlink_metadata().is_ok());
+    if let Some(file) = existing {
+        let path = directory.join(file.name);
         return Err(anyhow!(
             "{} already exists; choose another directory",
             path.display()
         )
         .into());
     }
-    for (name, content, mode) in files {
+    for KeyFile {
+        name,
+        content,
+        mode,
+    } in files
+    {
         write(&directory.join(name), content.as_bytes(), mode)?;
     }
     let path = |name: &str| directory.join(name).display().to_string();

@@ -38,6 +38,8 @@ enum Failure {
 
 /// The exit code of [`Failure::Failed`].
 const EXIT_FAILED: u8 = 1;
+/// The exit code of [`Failure::Usage`].
+const EXIT_USAGE: u8 = 2;
 
 impl From<anyhow::Error> for Failure {
     fn from(error: anyhow::Error) -> Self {
@@ -52,7 +54,7 @@ pub(crate) fn main() -> ExitCode {
     };
     match run(cli) {
         Ok(()) => ExitCode::SUCCESS,
-        Err(Failure::Usage(error)) => report_error(&error, 2),
+        Err(Failure::Usage(error)) => report_error(&error, EXIT_USAGE),
         Err(Failure::Failed(error)) => report_error(&error, EXIT_FAILED),
     }
 }

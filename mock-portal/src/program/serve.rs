@@ -96,16 +96,7 @@ async fn serve(config: Config, upstream: Option<Transport>) -> Result<(), Failur
         None => Server::start(config).await,
         Some(upstream) => Server::start_proxy(config, upstream).await,
     };
-    let running = started.map_err(|error| match error {
-        StartError::Bind(error) => Failure::Failed(error.into()),
-        StartError::OpenLab(address) => Failure::Usage(anyhow!(
-            "--lab {address} would expose the control API without authentication; add --lab-token, or use a loopback address"
-        )),
-        StartError::Data(error @ (DataError::InUse { .. } | DataError::Write { .. } | DataError::Thread(_))) => {
-            Failure::Failed(error.into())
-        }
-        error @ (StartError::Tls(_) | StartError::Data(_)) => Failure::Usage(error.into()),
-    })?;
+    let running = started.map_err(start_failure)?;
     if let Some(address) = exposed_plain_http {
         tracing::warn!(%address, "pbx-agent accepts plain http on loopback only (WIRE-3); add --tls unless only check-in agents connect");
     }
@@ -122,6 +113,21 @@ async fn serve(config: Config, upstream: Option<Transport>) -> Result<(), Failur
     match store_failure {
         None => Ok(()),
         Some(reason) => Err(Failure::Failed(anyhow!("--data: {reason}"))),
+    }
+}
+
+/// Chooses the exit code for a server that did not start.
+fn start_failure(error: StartError) -> Failure {
+    match error {
+        StartError::Bind(error) => Failure::Failed(error.into()),
+        StartError::OpenLab(address) => Failure::Usage(anyhow!(
+            "--lab {address} would expose the control API without authentication; \
+             add --lab-token, or use a loopback address"
+        )),
+        StartError::Data(
+            error @ (DataError::InUse { .. } | DataError::Write { .. } | DataError::Thread(_)),
+        ) => Failure::Failed(error.into()),
+        error @ (StartError::Tls(_) | StartError::Data(_)) => Failure::Usage(error.into()),
     }
 }
 

@@ -31,9 +31,9 @@ pub struct BindError {
 impl BindError {
     fn new(address: SocketAddr, source: io::Error) -> Self {
         let reason = match source.kind() {
-            io::ErrorKind::AddrInUse => {
-                "the address is in use; stop the process that uses it, or choose another port (0 picks a free one)".to_owned()
-            }
+            io::ErrorKind::AddrInUse => "the address is in use; stop the process that uses it, \
+                 or choose another port (0 picks a free one)"
+                .to_owned(),
             io::ErrorKind::AddrNotAvailable => "this machine does not have that address".to_owned(),
             io::ErrorKind::PermissionDenied => {
                 "not allowed; ports below 1024 need privileges, choose a higher one".to_owned()

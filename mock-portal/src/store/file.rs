@@ -148,8 +148,10 @@ impl DataFile {
             error,
         };
         match fs::metadata(path) {
-            Ok(it) if !it.is_file() => return Err(foreign(path, "it is not a regular file")),
-            Ok(it) if it.len() == 0 => {}
+            Ok(metadata) if !metadata.is_file() => {
+                return Err(foreign(path, "it is not a regular file"));
+            }
+            Ok(metadata) if metadata.len() == 0 => {}
             Ok(_) => validate(path)?,
             Err(error) if error.kind() == io::ErrorKind::NotFound => create(path)?,
             Err(error) => return Err(io(error)),

@@ -33,6 +33,8 @@ use writer::{WriteCommand, Writer};
 
 pub use crate::deprecated::in_store::*;
 
+const DEFAULT_CHECKPOINT_BYTES: u64 = 32 * 1024 * 1024;
+
 /// The options of a data file.
 #[derive(Debug, Clone)]
 pub struct Data {
@@ -52,7 +54,7 @@ impl Data {
         Self {
             file: file.into(),
             release_key_named: false,
-            checkpoint_bytes: 32 << 20,
+            checkpoint_bytes: DEFAULT_CHECKPOINT_BYTES,
         }
     }
 }

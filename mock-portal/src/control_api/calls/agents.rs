@@ -53,7 +53,7 @@ pub(super) struct AgentView {
     detail: AgentDetail,
     /// Anomalies found in the journal.
     #[serde(flatten)]
-    oddities: AgentAnomalies,
+    anomalies: AgentAnomalies,
 }
 
 pub(super) fn agent(
@@ -63,7 +63,7 @@ pub(super) fn agent(
     let id = request.id()?;
     json_response(&AgentView {
         detail: api.control().agent(&id)?,
-        oddities: api.journal.anomalies(&id),
+        anomalies: api.journal.anomalies(&id),
     })
 }
 

@@ -39,10 +39,8 @@ pub(super) fn journal(
         limit,
         bodies: request.query.get("bodies")?.unwrap_or(false),
     };
-    let page = match (
-        request.query.get("in_flight")?.unwrap_or(false),
-        filter.since,
-    ) {
+    let only_in_flight = request.query.get("in_flight")?.unwrap_or(false);
+    let page = match (only_in_flight, filter.since) {
         (false, _) => api.journal.page(&filter),
         (true, None) => api
             .journal
