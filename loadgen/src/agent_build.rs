@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 use fleet::internal::BuildOptions;
-use protocol::id::AgentVersion;
+use protocol::id::{AgentVersion, InvalidId};
 
 pub(crate) const HEADING: &str = "Agent process";
 
@@ -52,12 +52,15 @@ impl From<BuildArgs> for BuildOptions {
     }
 }
 
-fn parse_update(text: &str) -> Result<(AgentVersion, PathBuf), String> {
-    let (version, path) = text
-        .split_once('=')
-        .ok_or("expected a version and a file, such as 1.5.0=dist/pbx-agent")?;
-    Ok((
-        AgentVersion::new(version).map_err(|it| it.to_string())?,
-        path.into(),
-    ))
+#[derive(Debug, thiserror::Error)]
+enum UpdateError {
+    #[error("expected a version and a file, such as 1.5.0=dist/pbx-agent")]
+    MissingFile,
+    #[error(transparent)]
+    Version(#[from] InvalidId),
+}
+
+fn parse_update(text: &str) -> Result<(AgentVersion, PathBuf), UpdateError> {
+    let (version, path) = text.split_once('=').ok_or(UpdateError::MissingFile)?;
+    Ok((AgentVersion::new(version)?, path.into()))
 }

@@ -82,7 +82,11 @@ pub(crate) struct SearchArgs {
 impl SearchArgs {
     pub(crate) fn settings(&self, run: &RunOptions) -> Result<Settings, Usage> {
         if run.scenario.duration.is_some() {
-            return Err(Usage("--duration: a search runs until it has a result; use --measure for the length of each step".to_owned()));
+            return Err(Usage(
+                "--duration: a search runs until it has a result; \
+                 use --measure for the length of each step"
+                    .to_owned(),
+            ));
         }
         Ok(Settings {
             start: self.start,

@@ -281,10 +281,10 @@ pub(crate) struct ViewOptions {
 /// Options of `loadgen run`.
 #[derive(Debug, Args)]
 #[command(
-mut_arg("command", |it| it.conflicts_with_all(["target", "shard", "shards"])),
-mut_arg("builds", |it| it.conflicts_with_all(["target", "shard", "shards"])),
-mut_group("BuildArgs", |it| it.requires("process")),
-confirm_observed_urls()
+    mut_arg("command", |it| it.conflicts_with_all(["target", "shard", "shards"])),
+    mut_arg("builds", |it| it.conflicts_with_all(["target", "shard", "shards"])),
+    mut_group("BuildArgs", |it| it.requires("process")),
+    confirm_observed_urls()
 )]
 pub(crate) struct LiveRunOptions {
     #[command(flatten)]
@@ -377,26 +377,33 @@ pub(crate) struct Seeds {
     pub last: u64,
 }
 
-impl FromStr for Seeds {
-    type Err = String;
+/// Each seed must be valid for `--seed`, which the command that repeats a failure uses.
+pub(crate) const SEED_MAX: u64 = i64::MAX as u64;
 
-    fn from_str(text: &str) -> Result<Self, String> {
-        let seeds = text.split_once("..").and_then(|(first, last)| {
-            let first = first.parse().ok()?;
-            let last = last.parse().ok()?;
-            Some(Self { first, last })
-        });
-        match seeds {
-            // Each seed must be valid for `--seed`, which the command that repeats a failure uses.
-            Some(Self { first, last }) if first.max(last) > i64::MAX as u64 => {
-                Err(format!("a seed is at most {}", i64::MAX))
-            }
-            Some(seeds) if seeds.first <= seeds.last => Ok(seeds),
-            Some(Self { first, last }) => {
-                Err(format!("the range is reversed; use {last}..{first}"))
-            }
-            None => Err("expected two integers, such as 1..1000".to_owned()),
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum SeedsError {
+    #[error("expected two integers, such as 1..1000")]
+    Syntax,
+    #[error("a seed is at most {SEED_MAX}")]
+    TooLarge,
+    #[error("the range is reversed; use {last}..{first}")]
+    Reversed { first: u64, last: u64 },
+}
+
+impl FromStr for Seeds {
+    type Err = SeedsError;
+
+    fn from_str(text: &str) -> Result<Self, SeedsError> {
+        let (first, last) = text.split_once("..").ok_or(SeedsError::Syntax)?;
+        let first: u64 = first.parse().map_err(|_| SeedsError::Syntax)?;
+        let last: u64 = last.parse().map_err(|_| SeedsError::Syntax)?;
+        if first.max(last) > SEED_MAX {
+            return Err(SeedsError::TooLarge);
         }
+        if first > last {
+            return Err(SeedsError::Reversed { first, last });
+        }
+        Ok(Self { first, last })
     }
 }
 

@@ -110,39 +110,59 @@ fn print(compared: &BaselineComparison) {
     for warning in &comparison.warnings {
         print_diagnostic(&one_line(&format!("warning: {warning}")));
     }
-    let row = |[endpoint, statistic, a, b, change, assessment, range]: [&str; 7]| {
-        let assessment = if compared.baselines > 1 {
-            format!("{assessment:<17}{range}")
+    let has_ranges = compared.baselines > 1;
+    HEADINGS.print(has_ranges);
+    for (row, [lowest, highest]) in comparison.rows.iter().zip(&compared.ranges) {
+        let change = if row.statistic == "errors" {
+            format!("{:+.1} pp", row.change)
+        } else if row.change.is_finite() {
+            format!("{:+.1} %", row.change)
         } else {
-            assessment.to_owned()
+            "from 0".to_owned()
+        };
+        let line = TableLine {
+            endpoint: row.endpoint.label(),
+            statistic: row.statistic,
+            baseline: &row.baseline.to_string(),
+            candidate: &row.candidate.to_string(),
+            change: &change,
+            assessment: row.assessment,
+            range: &format!("{lowest} to {highest}"),
+        };
+        line.print(has_ranges);
+    }
+}
+
+struct TableLine<'a> {
+    endpoint: &'a str,
+    statistic: &'a str,
+    baseline: &'a str,
+    candidate: &'a str,
+    change: &'a str,
+    assessment: &'a str,
+    range: &'a str,
+}
+
+const HEADINGS: TableLine<'static> = TableLine {
+    endpoint: "endpoint",
+    statistic: "statistic",
+    baseline: "baseline",
+    candidate: "candidate",
+    change: "change",
+    assessment: "assessment",
+    range: "range of baselines",
+};
+
+impl TableLine<'_> {
+    fn print(&self, has_range: bool) {
+        let assessment = if has_range {
+            format!("{:<17}{}", self.assessment, self.range)
+        } else {
+            self.assessment.to_owned()
         };
         print_line(&format!(
-            "{endpoint:<11}{statistic:<11}{a:>10}{b:>11}{change:>12}  {assessment}"
+            "{:<11}{:<11}{:>10}{:>11}{:>12}  {assessment}",
+            self.endpoint, self.statistic, self.baseline, self.candidate, self.change
         ));
-    };
-    row([
-        "endpoint",
-        "statistic",
-        "baseline",
-        "candidate",
-        "change",
-        "assessment",
-        "range of baselines",
-    ]);
-    for (it, [lowest, highest]) in comparison.rows.iter().zip(&compared.ranges) {
-        let change = match it.statistic {
-            "errors" => format!("{:+.1} pp", it.change),
-            _ if it.change.is_finite() => format!("{:+.1} %", it.change),
-            _ => "from 0".to_owned(),
-        };
-        row([
-            it.endpoint.label(),
-            it.statistic,
-            &it.baseline.to_string(),
-            &it.candidate.to_string(),
-            &change,
-            it.assessment,
-            &format!("{lowest} to {highest}"),
-        ]);
     }
 }

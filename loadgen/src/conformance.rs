@@ -114,7 +114,7 @@ fn read_max_lag(text: &str) -> Result<Duration, &'static str> {
 }
 
 fn read_time_limit(text: &str) -> Result<Duration, &'static str> {
-    let allowed = Duration::from_secs(1)..=Duration::from_secs(24 * 3_600);
+    let allowed = Duration::from_secs(1)..=Duration::from_hours(24);
     Some(scenario::read_duration(text)?)
         .filter(|it| allowed.contains(it))
         .ok_or("it must be between 1s and 24h")
@@ -167,11 +167,11 @@ fn check_portal(options: PortalOptions) -> Result<Exit, Usage> {
             unknown.name
         )));
     }
-    let Some(table) = Table::select(&mut cases, &ids, options.output, |it| Row {
-        id: it.id,
-        basis: it.basis,
-        rule: it.rule,
-        summary: it.summary,
+    let Some(table) = Table::select(&mut cases, &ids, options.output, |case| Row {
+        id: case.id,
+        basis: case.basis,
+        rule: case.rule,
+        summary: case.summary,
     }) else {
         return Ok(Exit::Held);
     };

@@ -34,7 +34,7 @@ pub(crate) fn explain(options: &CheckOptions) -> Result<Exit, Usage> {
         print_diagnostic(&format!("warning: {warning}"));
     }
     let forecast = Forecast::for_scenario(&scenario);
-    let need = Requirements {
+    let requirements = Requirements {
         agents: forecast.agents,
         clusters: forecast.clusters,
         syncs_a_second: forecast.syncs_per_second,
@@ -42,18 +42,18 @@ pub(crate) fn explain(options: &CheckOptions) -> Result<Exit, Usage> {
         loopback: true,
         split: Split::AsNeeded,
     };
-    let fit = measure_resources(&scenario, need);
+    let resources = measure_resources(&scenario, requirements);
     if options.json {
-        print_line(&to_json(&scenario, &forecast, &fit).to_string());
+        print_line(&to_json(&scenario, &forecast, &resources).to_string());
     } else {
-        to_lines(&scenario, &forecast, &fit)
+        to_lines(&scenario, &forecast, &resources)
             .iter()
             .for_each(|line| print_line(line));
     }
     Ok(Exit::Held)
 }
 
-fn to_json(scenario: &Scenario, forecast: &Forecast, fit: &ResourcePlan) -> Value {
+fn to_json(scenario: &Scenario, forecast: &Forecast, resources: &ResourcePlan) -> Value {
     let timeline = scenario.timeline.iter().zip(scenario.step_texts());
     let (required, optional) = invariants(scenario);
     json!({
@@ -63,7 +63,7 @@ fn to_json(scenario: &Scenario, forecast: &Forecast, fit: &ResourcePlan) -> Valu
         "duration_seconds": scenario.duration.as_secs_f64(),
         "window": scenario.window(),
         "forecast": forecast,
-        "preflight": { "told": fit.told, "missing": fit.missing, "processes": fit.parts() },
+        "preflight": { "told": resources.told, "missing": resources.missing, "processes": resources.parts() },
         "timeline": timeline
             .map(|(entry, text)| json!({ "at_seconds": entry.at.as_secs_f64(), "what": text }))
             .collect::<Vec<_>>(),
@@ -77,7 +77,7 @@ fn to_json(scenario: &Scenario, forecast: &Forecast, fit: &ResourcePlan) -> Valu
     })
 }
 
-fn to_lines(scenario: &Scenario, forecast: &Forecast, fit: &ResourcePlan) -> Vec<String> {
+fn to_lines(scenario: &Scenario, forecast: &Forecast, resources: &ResourcePlan) -> Vec<String> {
     let mut lines = vec![format!("{}: {}", scenario.name, scenario.about)];
     let mut add_section = |heading: &str, content: Vec<String>| {
         if !content.is_empty() {
@@ -88,11 +88,11 @@ fn to_lines(scenario: &Scenario, forecast: &Forecast, fit: &ResourcePlan) -> Vec
     };
     add_section("Agents", agents(scenario, forecast));
     add_section("Load", load(scenario, forecast));
-    let missing = fit
+    let missing = resources
         .missing
         .iter()
         .map(|resource| format!("missing: {resource}"));
-    let machine: Vec<String> = fit.told.iter().cloned().chain(missing).collect();
+    let machine: Vec<String> = resources.told.iter().cloned().chain(missing).collect();
     add_section("Resources, including the mock portal", machine);
     let timeline = scenario
         .timeline
@@ -111,10 +111,15 @@ fn to_lines(scenario: &Scenario, forecast: &Forecast, fit: &ResourcePlan) -> Vec
         required.into_iter().map(describe).collect(),
     );
     if scenario.referees == InvariantSet::Default {
-        let optional = optional.into_iter().map(|it| {
-            match scenario.exercises(it.into(), PortalKind::Embedded) {
-                Some(true) => describe(it),
-                _ => format!("{}: needs {}", describe(it), it.definition().needs.text()),
+        let optional = optional.into_iter().map(|invariant| {
+            if scenario.exercises(invariant.into(), PortalKind::Embedded) == Some(true) {
+                describe(invariant)
+            } else {
+                format!(
+                    "{}: needs {}",
+                    describe(invariant),
+                    invariant.definition().needs.text()
+                )
             }
         });
         add_section("Optional invariants", optional.collect());

@@ -27,6 +27,7 @@ use scenario::{Overrides, read_duration};
 use serde_json::{Value, json};
 use tokio::time::{Instant, interval_at, sleep_until};
 
+use crate::cli::SEED_MAX;
 use crate::text::{pluralize, quoted};
 
 pub(crate) const EXPLORE_EXAMPLES: &str = "\
@@ -115,8 +116,9 @@ struct CommonOptions {
 struct Found {
     /// Each failure with its seed.
     cases: Vec<(u64, Case)>,
-    /// The number of scenarios that ran, and the number that failed.
-    counts: (u64, u64),
+    /// The number of scenarios that ran.
+    runs: u64,
+    failed_runs: u64,
 }
 
 pub(crate) fn explore(options: ExploreOptions) -> Result<Exit, Usage> {
@@ -144,15 +146,16 @@ pub(crate) fn explore(options: ExploreOptions) -> Result<Exit, Usage> {
         .map_err(|errors| Usage(errors.to_string()))?;
     let fleet = Draft::from_source(&scenario, &source).map_err(|it| Usage(it.to_string()))?;
     let last = scenario.seed.saturating_add(options.runs - 1);
-    let seeds = scenario.seed..=last.min(i64::MAX as u64);
+    let seeds = scenario.seed..=last.min(SEED_MAX);
     let name = scenario.name.clone();
     let agents = pluralize(scenario.agents(), "agent");
     let search = move |explorer: &Explorer| {
         let search = explorer
             .search_schedules(&scenario, &fleet, seeds, options.keep_going)
-            .map_err(|it| it.to_string())?;
+            .map_err(|error| Usage(error.to_string()))?;
         Ok(Found {
-            counts: (search.schedules, search.failed),
+            runs: search.schedules,
+            failed_runs: search.failed,
             cases: search.findings,
         })
     };
@@ -177,15 +180,17 @@ pub(crate) fn shrink(options: &ShrinkOptions) -> Result<Exit, Usage> {
     let draft = Draft::from_source(&scenario, &source).map_err(|it| Usage(it.to_string()))?;
     let seed = scenario.seed;
     let run = move |explorer: &Explorer| {
-        let failures = explorer.failures(&draft)?;
-        let ran = u64::from(failures.is_some());
-        let failure = failures.into_iter().flatten().next();
-        let cases: Vec<_> = failure
-            .map(|failure| (seed, Case::new(draft, failure)))
-            .into_iter()
-            .collect();
-        let counts = (ran, cases.len() as u64);
-        Ok(Found { cases, counts })
+        let failures = explorer.failures(&draft).map_err(Usage)?;
+        let runs = u64::from(failures.is_some());
+        let cases = match failures.into_iter().flatten().next() {
+            Some(failure) => vec![(seed, Case::new(draft, failure))],
+            None => Vec::new(),
+        };
+        Ok(Found {
+            runs,
+            failed_runs: cases.len() as u64,
+            cases,
+        })
     };
     let without_failure = |_| {
         let reason = format!(
@@ -201,7 +206,7 @@ fn execute(
     options: &CommonOptions,
     name: &str,
     time: Option<Duration>,
-    find: impl FnOnce(&Explorer) -> Result<Found, String> + Send + 'static,
+    find: impl FnOnce(&Explorer) -> Result<Found, Usage> + Send + 'static,
     without_failure: impl FnOnce(u64) -> (Exit, String),
 ) -> Result<Exit, Usage> {
     #[cfg(any(debug_assertions, mutants))]
@@ -222,7 +227,7 @@ fn execute(
         let cases = found.cases.iter();
         let shrunk = cases.map(|(_, case)| scenario::shrink::shrink(case.clone(), &*worker));
         let shrunk: Vec<Case> = shrunk.collect();
-        Ok((found, shrunk))
+        Ok::<_, Usage>((found, shrunk))
     });
     let joined = runtime.block_on(async {
         let mut ticks = interval_at(Instant::now() + PROGRESS_INTERVAL, PROGRESS_INTERVAL);
@@ -241,7 +246,7 @@ fn execute(
         }
     });
     let joined = joined.unwrap_or_else(|error| resume_unwind(error.into_panic()));
-    let (found, shrunk) = joined.map_err(Usage)?;
+    let (found, shrunk) = joined?;
 
     let mut findings = Findings::default();
     let mut reports = Vec::new();
@@ -249,11 +254,16 @@ fn execute(
     for ((seed, original), case) in found.cases.iter().zip(&shrunk) {
         let out = out.get_or_insert_with(|| create_result_directory(options.out.clone(), name));
         let text = format!("# {}\n{}", one_line(&case.failure.message), case.draft);
-        let file = out
-            .clone()
-            .and_then(|out| write_new(&out, case.name(), &text));
-        let file = file.inspect_err(|reason| print_diagnostic(&one_line(reason)));
-        let report = report(*seed, original, case, file.ok().as_deref(), options);
+        let file = match out {
+            Ok(out) => write_new(out, case.name(), &text)
+                .inspect_err(|error| print_diagnostic(&one_line(&error.to_string())))
+                .ok(),
+            Err(reason) => {
+                print_diagnostic(&one_line(reason));
+                None
+            }
+        };
+        let report = report(*seed, original, case, file.as_deref(), options);
         if !options.json {
             print_finding(&report, original, case);
         }
@@ -263,7 +273,7 @@ fn execute(
             _ => findings.broken.push(case.failure.message.clone()),
         }
     }
-    let (runs, failed) = found.counts;
+    let runs = found.runs;
     if explorer.is_stopped() {
         findings.interrupted.push(match shrunk.len() {
             0 => format!("interrupted after {}", pluralize(runs, "run")),
@@ -277,7 +287,7 @@ fn execute(
     if options.json {
         let mut object = decision_json(&decision, None);
         object["runs"] = runs.into();
-        object["failed_runs"] = failed.into();
+        object["failed_runs"] = found.failed_runs.into();
         object["findings"] = reports.into();
         print_line(&object.to_string());
     } else {
@@ -293,15 +303,22 @@ fn print_first_panic_only() {
     std::panic::set_hook(Box::new(move |panic| once.call_once(|| print(panic))));
 }
 
+#[derive(Debug, thiserror::Error)]
+#[error("{}: cannot write: {error}", path.display())]
+struct WriteError {
+    path: PathBuf,
+    error: io::Error,
+}
+
 /// Writes a scenario to the first unused file with this stem.
-fn write_new(directory: &Path, stem: &str, text: &str) -> Result<PathBuf, String> {
+fn write_new(directory: &Path, stem: &str, text: &str) -> Result<PathBuf, WriteError> {
     let mut path = directory.join(format!("{stem}.toml"));
     let mut number = 1;
     loop {
         match File::create_new(&path).and_then(|mut file| file.write_all(text.as_bytes())) {
             Ok(()) => return Ok(path),
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => number += 1,
-            Err(error) => return Err(format!("{}: cannot write: {error}", path.display())),
+            Err(error) => return Err(WriteError { path, error }),
         }
         path = directory.join(format!("{stem}-{number}.toml"));
     }
@@ -318,7 +335,13 @@ fn report(
     file: Option<&Path>,
     options: &CommonOptions,
 ) -> Value {
-    let size = |draft: &Draft| json!({"agents": draft.agents(), "steps": draft.steps(), "seconds": draft.duration().as_secs()});
+    let size = |draft: &Draft| {
+        json!({
+            "agents": draft.agents(),
+            "steps": draft.steps(),
+            "seconds": draft.duration().as_secs(),
+        })
+    };
     let file = file.map(Path::to_string_lossy);
     let command = file
         .as_deref()

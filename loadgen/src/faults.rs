@@ -38,6 +38,12 @@ pub(crate) fn outline(scenario: &Scenario) -> top::Outline {
     }
 }
 
+/// A timeline step that may have started a fault period.
+struct FaultStep {
+    index: usize,
+    took_effect: bool,
+}
+
 /// Follows the faults of a run.
 pub(crate) struct FaultTracker {
     scenario: Arc<Scenario>,
@@ -81,7 +87,7 @@ impl FaultTracker {
                 Action::Inject(injection) => injection.rule.name.clone(),
                 action => action.text(),
             };
-            steps.insert((name, at), (index, took_effect));
+            steps.insert((name, at), FaultStep { index, took_effect });
         }
         let profile = scenario
             .portal
@@ -92,8 +98,8 @@ impl FaultTracker {
             let earlier = (name.clone(), Micros::ZERO)..=(name.clone(), period.window.from);
             let mut fault = top::Fault::new(name, period.window);
             let injection = match steps.range(earlier).next_back() {
-                Some((_, (_, false))) => return None,
-                Some((_, &(index, true))) => match &scenario.timeline[index].action {
+                Some((_, step)) if !step.took_effect => return None,
+                Some((_, &FaultStep { index, .. })) => match &scenario.timeline[index].action {
                     Action::Inject(injection) => {
                         fault.step = Some(index);
                         Some(&**injection)

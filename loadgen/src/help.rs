@@ -3,39 +3,73 @@
 use clap::builder::Resettable;
 use clap::{Arg, Command};
 
-/// The end of a heading that starts with "Commands", and its commands.
-const COMMAND_GROUPS: [(&str, &str); 6] = [
-    ("for live runs", "run capacity kubernetes merge"),
-    ("for virtual time", "sim explore shrink"),
-    ("for scenarios", "list show check explain reference"),
-    ("for results", "view report compare"),
-    ("for the protocol", "conformance probe"),
-    ("for other tools", "schema completions man"),
+struct CommandGroup {
+    /// The end of a heading that starts with "Commands".
+    purpose: &'static str,
+    /// The names, separated by spaces.
+    commands: &'static str,
+}
+
+const COMMAND_GROUPS: [CommandGroup; 6] = [
+    CommandGroup {
+        purpose: "for live runs",
+        commands: "run capacity kubernetes merge",
+    },
+    CommandGroup {
+        purpose: "for virtual time",
+        commands: "sim explore shrink",
+    },
+    CommandGroup {
+        purpose: "for scenarios",
+        commands: "list show check explain reference",
+    },
+    CommandGroup {
+        purpose: "for results",
+        commands: "view report compare",
+    },
+    CommandGroup {
+        purpose: "for the protocol",
+        commands: "conformance probe",
+    },
+    CommandGroup {
+        purpose: "for other tools",
+        commands: "schema completions man",
+    },
 ];
 
-/// Headings, and the IDs of their options. Other options keep the heading that they declare.
-const OPTION_GROUPS: [(&str, &str); 6] = [
-    (
-        "Scenario",
-        "agents duration seed tempo real_pace ramp abort_on_failure declarations",
-    ),
-    (
-        "Your portal or Manager",
-        "portal manager api_key_file tokens identities release_key i_own_this_target control control_header dialect",
-    ),
-    (
-        "Connection",
-        "client header user_agent ca_file client_cert client_key proxy source_address",
-    ),
-    (
-        "Several processes or machines",
-        "shards shard start_at skip_memory_check",
-    ),
-    (
-        "Output",
-        "out json metrics screen ascii junit evidence trace history",
-    ),
-    (GLOBAL, "log log_format no_color term summary"),
+struct OptionGroup {
+    heading: &'static str,
+    /// The IDs of the options, separated by spaces.
+    ids: &'static str,
+}
+
+/// Options that are in no group keep the heading that they declare.
+const OPTION_GROUPS: [OptionGroup; 6] = [
+    OptionGroup {
+        heading: "Scenario",
+        ids: "agents duration seed tempo real_pace ramp abort_on_failure declarations",
+    },
+    OptionGroup {
+        heading: "Your portal or Manager",
+        ids: "portal manager api_key_file tokens identities release_key \
+              i_own_this_target control control_header dialect",
+    },
+    OptionGroup {
+        heading: "Connection",
+        ids: "client header user_agent ca_file client_cert client_key proxy source_address",
+    },
+    OptionGroup {
+        heading: "Several processes or machines",
+        ids: "shards shard start_at skip_memory_check",
+    },
+    OptionGroup {
+        heading: "Output",
+        ids: "out json metrics screen ascii junit evidence trace history",
+    },
+    OptionGroup {
+        heading: GLOBAL,
+        ids: "log log_format no_color term summary",
+    },
 ];
 const GLOBAL: &str = "Log and terminal";
 
@@ -76,20 +110,20 @@ impl ArrangeHelp for Command {
 }
 
 fn command_names() -> String {
-    let lines = COMMAND_GROUPS.map(|(task, names)| {
-        let task = format!("{task}:");
-        format!("\n  {task:18} {}", names.replace(' ', ", "))
+    let lines = COMMAND_GROUPS.map(|CommandGroup { purpose, commands }| {
+        let purpose = format!("{purpose}:");
+        format!("\n  {purpose:18} {}", commands.replace(' ', ", "))
     });
     format!("Commands{}", lines.concat())
 }
 
 fn described_commands(program: &Command) -> String {
-    let groups = COMMAND_GROUPS.map(|(task, names)| {
-        let lines = names.split(' ').filter_map(|name| {
+    let groups = COMMAND_GROUPS.map(|CommandGroup { purpose, commands }| {
+        let lines = commands.split(' ').filter_map(|name| {
             let about = program.find_subcommand(name)?.get_about()?;
             Some(format!("\n  {name:12} {about}"))
         });
-        format!("Commands {task}:{}", lines.into_iter().collect::<String>())
+        format!("Commands {purpose}:{}", lines.collect::<String>())
     });
     groups.join("\n\n")
 }
@@ -108,9 +142,9 @@ fn arrange_command(command: Command) -> Command {
 fn group(option: Arg) -> Arg {
     match OPTION_GROUPS
         .iter()
-        .find(|(_, ids)| is_listed(&option, ids))
+        .find(|group| is_listed(&option, group.ids))
     {
-        Some((heading, _)) => option.help_heading(*heading),
+        Some(group) => option.help_heading(group.heading),
         None => option,
     }
 }
@@ -167,7 +201,7 @@ mod tests {
         let mut names: Vec<_> = program.get_subcommands().map(Command::get_name).collect();
         let mut grouped: Vec<_> = COMMAND_GROUPS
             .iter()
-            .flat_map(|it| it.1.split(' '))
+            .flat_map(|group| group.commands.split(' '))
             .collect();
         names.sort_unstable();
         grouped.sort_unstable();
@@ -183,7 +217,10 @@ mod tests {
             .filter(|it| !it.is_hide_set() && !it.is_positional());
         let ungrouped = visible.filter(|it| it.get_help_heading().is_none());
         assert_eq!(ungrouped.map(Arg::get_id).collect::<Vec<_>>(), ["help"]);
-        let lists = OPTION_GROUPS.iter().map(|it| it.1).chain([COMMON_OPTIONS]);
+        let lists = OPTION_GROUPS
+            .iter()
+            .map(|group| group.ids)
+            .chain([COMMON_OPTIONS]);
         for id in lists.flat_map(|ids| ids.split(' ')) {
             let mut options = commands.iter().flat_map(Command::get_arguments);
             assert!(options.any(|it| it.get_id() == id), "{id}");

@@ -26,7 +26,7 @@ use tokio::sync::watch;
 
 use self::launch::launch;
 use self::log::log;
-use self::options::{CollectOptions, Command, RunOptions};
+use self::options::{ClusterArgs, CollectOptions, Command, RunOptions};
 pub(crate) use self::options::{EXAMPLES, Options, PodOptions};
 use self::verdict::Verdict;
 use crate::version::{COMMIT, VERSION};
@@ -55,9 +55,9 @@ pub(crate) fn command(options: Options, program: Program) -> Result<Exit, Usage>
 fn run(mut options: RunOptions, goal: Goal, program: Program) -> Result<Exit, Usage> {
     let (mut scenario, source) = console::read::load_live_scenario(&options.run, options.pace)?;
     if let Goal::Capacity(settings) = goal {
-        let lines;
-        (_, scenario, lines) =
-            Plan::for_scenario(scenario, settings).map_err(|it| Usage(it.to_string()))?;
+        let (_, planned, lines) =
+            Plan::for_scenario(scenario, settings).map_err(|error| Usage(error.to_string()))?;
+        scenario = planned;
         lines.iter().for_each(|line| print_diagnostic(line));
     }
     let limits = options.job.limits();
@@ -72,12 +72,11 @@ fn run(mut options: RunOptions, goal: Goal, program: Program) -> Result<Exit, Us
         fleet_options(VERSION, COMMIT, program),
         token_command.clone(),
     );
-    if fleet
+    let stores_identities = fleet
         .portal
         .as_ref()
-        .is_some_and(|it| it.identities.is_some())
-        || !external.client.source_addresses.is_empty()
-    {
+        .is_some_and(|portal| portal.identities.is_some());
+    if stores_identities || !external.client.source_addresses.is_empty() {
         return Err(Usage(
             "--identities and --source-address refer to this machine, so pods cannot use them"
                 .to_owned(),
@@ -154,9 +153,11 @@ fn collect(options: CollectOptions) -> Exit {
     let outcome = prepare_output(options.out.as_deref()).and_then(|()| {
         let (mut signals, runtime) = create_listener()?;
         runtime.block_on(async {
-            let cluster = Cluster::connect(options.cluster.context, options.cluster.namespace).await?;
+            let ClusterArgs { context, namespace } = options.cluster;
+            let cluster = Cluster::connect(context, namespace).await?;
+            let (_, interrupt) = watch::channel(Interrupt::No);
             tokio::select! {
-                outcome = cluster.follow_run(&options.name, watch::channel(Interrupt::No).1, log) => outcome,
+                outcome = cluster.follow_run(&options.name, interrupt, log) => outcome,
                 _ = signals.next() => {
                     is_interrupted = true;
                     Ok(Outcome::default())

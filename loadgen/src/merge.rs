@@ -50,17 +50,12 @@ pub(crate) fn merge(options: Options) -> Result<Exit, Usage> {
     let shards = options.results.iter().map(read).collect::<Result<_, _>>()?;
     let (result, decision) =
         fleet::distributed::merge_shards(shards).map_err(|it| Usage(it.to_string()))?;
-    Ok(
-        match create_result_directory(options.out, &directory_name(&result.run.scenario)) {
-            Ok(out) => conclude_run(
-                &result,
-                Some(SavedResult::save(&result, &out)),
-                decision,
-                options.json,
-            ),
-            Err(error) => not_started(vec![error], options.json),
-        },
-    )
+    let out = match create_result_directory(options.out, &directory_name(&result.run.scenario)) {
+        Ok(out) => out,
+        Err(error) => return Ok(not_started(vec![error], options.json)),
+    };
+    let saved = SavedResult::save(&result, &out);
+    Ok(conclude_run(&result, Some(saved), decision, options.json))
 }
 
 /// A result can come from anywhere, so its name must not choose a path.

@@ -73,9 +73,8 @@ pub(crate) fn probe(options: Options) -> Result<Exit, Usage> {
         .into_options(*options.external, token_command.clone());
     let print = if json { print_diagnostic } else { print_line };
     let was_interrupted = || Ok(interrupted("interrupted before the probe ended", json));
-    let (probe, listener) = match prepare(listener, &token_command, move || {
-        Probe::open(&target, &external, print)
-    }) {
+    let open_probe = move || Probe::open(&target, &external, print);
+    let (probe, listener) = match prepare(listener, &token_command, open_probe) {
         None => return was_interrupted(),
         Some((Err(NotStarted::Usage(errors)), _)) => return Err(Usage(errors.join("\n"))),
         Some((Err(NotStarted::Preflight(errors)), _)) => return Ok(not_started(errors, json)),
@@ -128,15 +127,9 @@ pub(crate) fn probe(options: Options) -> Result<Exit, Usage> {
 
 fn print_findings(report: &Report) {
     print_line("");
-    for (label, lines) in [
-        ("differs", &report.differences),
-        ("unmapped", &report.unmapped),
-        ("note", &report.notes),
-    ] {
-        lines
-            .iter()
-            .for_each(|line| print_line(&format!("{label:<9}{line}")));
-    }
+    print_labelled("differs", &report.differences);
+    print_labelled("unmapped", &report.unmapped);
+    print_labelled("note", &report.notes);
     if !report.dialect_lines.is_empty() {
         print_line(
             "The portal's response names fields. Put these lines into a --dialect file, merged with any tables that it has:",
@@ -154,6 +147,12 @@ fn print_findings(report: &Report) {
         print_line(&format!("{:<9}{}{detail}", step.status.label(), step.name));
     }
     print_line(&format!("Not covered: {NOT_COVERED}."));
+}
+
+fn print_labelled(label: &str, lines: &[String]) {
+    for line in lines {
+        print_line(&format!("{label:<9}{line}"));
+    }
 }
 
 /// Creates the file, unless it already has this text.

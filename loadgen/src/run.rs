@@ -12,12 +12,12 @@ use record::Exit;
 
 use crate::cli::{LiveRunOptions, TerminalOptions};
 use crate::screen::{self, ScreenConfig};
-use crate::version::{COMMIT, VERSION};
+use crate::version::{COMMIT, NAME, VERSION};
 
 /// Returns the command that starts a worker process with the same log settings.
 pub(crate) fn worker_program(log: &str, format: LogFormat) -> Program {
     let arguments = ["--log", log, "--log-format", format.as_str(), "worker"];
-    console::worker::program(VERSION.0, &arguments)
+    console::worker::program(NAME, &arguments)
 }
 
 pub(crate) fn run(
@@ -73,7 +73,9 @@ pub(crate) fn run(
     let prepare = move |scenario, options, external: &fleet::run::ExternalOptions| {
         if external.client.dialect.is_some() {
             return Err(fleet::run::NotStarted::Usage(vec![
-                "--dialect: a run with --command uses the default dialect; check such an agent with `loadgen conformance agent --dialect`".to_owned(),
+                "--dialect: a run with --command uses the default dialect; \
+                 check such an agent with `loadgen conformance agent --dialect`"
+                    .to_owned(),
             ]));
         }
         prepare_processes(scenario, options, build, &populations)

@@ -3,7 +3,7 @@
 //! The result is displayed as stored and is not evaluated again. The exit code therefore says only
 //! whether the file could be read. The verdict is in the last line of the output.
 
-use std::io::{self};
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -21,6 +21,8 @@ use top::{Screen, Theme};
 use crate::cli::{TerminalOptions, ViewOptions};
 use crate::result_file::read;
 use crate::screen::{ScreenConfig, replay_result};
+
+const MIB: u64 = 1024 * 1024;
 
 pub(crate) fn view(options: ViewOptions, terminal: &TerminalOptions) -> Result<Exit, Usage> {
     let config = ScreenConfig::new(&options.screen, terminal);
@@ -114,11 +116,11 @@ fn latencies(result: &RunResult) -> Vec<String> {
     lines.extend(lateness.map(|times| distribution_row("lateness, window", times)));
     if record::requests::has_warm_up(result) {
         lines.push(row(["response, run", "ok", "p50", "p95", "p99", "max"]));
-        lines.extend(record::requests::whole_run(result).iter().map(|it| {
-            let [p50, p95, p99, max] = it.percentiles();
+        lines.extend(record::requests::whole_run(result).iter().map(|requests| {
+            let [p50, p95, p99, max] = requests.percentiles();
             row([
-                it.endpoint.label(),
-                &grouped(it.successes),
+                requests.endpoint.label(),
+                &grouped(requests.successes),
                 &p50,
                 &p95,
                 &p99,
@@ -148,7 +150,7 @@ fn overview(result: &RunResult) -> Vec<String> {
     lines.push(format!(
         "used    {:.1} s of CPU time, at most {} MiB and {} open files, in {}",
         usage.cpu_us as f64 / 1e6,
-        grouped(usage.rss_bytes_peak >> 20),
+        grouped(usage.rss_bytes_peak / MIB),
         grouped(usage.files_peak),
         match usage.processes {
             1 => "1 process".to_owned(),

@@ -176,7 +176,7 @@ impl Target {
         self.settings.is_owned
     }
 
-    /// The portal is `None` for the mock.
+    /// Converts the settings for the `fleet` crate. The portal is `None` for the mock.
     pub(crate) fn options(
         &self,
         user_agent: String,

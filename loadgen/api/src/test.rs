@@ -295,8 +295,8 @@ impl LoadTest {
         let mut scenario = parser(&self.source, &self.text, adjustments.clone())
             .map_err(|errors| Error::input(advice.add_to(errors)))?;
         if let Some(file) = &self.declarations {
-            scenario.declarations =
-                console::read::load_declarations(file).map_err(|usage| Error::input(usage.0))?;
+            scenario.declarations = console::read::load_declarations(file)
+                .map_err(|console::Usage(message)| Error::input(message))?;
         }
         Ok(scenario.with_tempo(tempo))
     }

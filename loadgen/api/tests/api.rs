@@ -228,7 +228,7 @@ expect = [
         .expectations()
         .map(|it| (it.verdict, it.value.unwrap().round(), it.limit));
     assert_eq!(
-        results.into_iter().collect::<Vec<_>>(),
+        results.collect::<Vec<_>>(),
         [(Verdict::Pass, 4.0, 4.0), (Verdict::Fail, 2.0, 0.5)]
     );
     assert_eq!(outcome.to_json().parse::<Value>().unwrap(), saved(&outcome));

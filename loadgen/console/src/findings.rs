@@ -36,7 +36,7 @@ pub fn with_incidents(details: &Details) -> Vec<String> {
 pub fn lines(findings: &[Finding]) -> Vec<String> {
     let mut lines = Vec::new();
     for finding in findings {
-        // A credential with a space could not be found after wrapping.
+        // Redact before wrapping, which could split a credential that contains a space.
         let text = one_line(&scrub(&finding.text));
         lines.push(String::new());
         lines.extend(wrap(

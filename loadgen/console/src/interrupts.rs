@@ -31,11 +31,10 @@ impl Interrupts {
     /// Installs the signal handlers.
     pub fn listen(runtime: &Runtime) -> io::Result<Self> {
         let _guard = runtime.enter();
-        let status = fs::read_to_string("/proc/self/status");
         Ok(Self {
             interrupt: signal(SignalKind::interrupt())?,
             terminate: signal(SignalKind::terminate())?,
-            hangup: if status.map_or_else(|_| child_survives_hangup(), |it| ignores_hangup(&it)) {
+            hangup: if is_hangup_ignored() {
                 None
             } else {
                 Some(signal(SignalKind::hangup())?)
@@ -72,6 +71,13 @@ impl Interrupts {
     }
 }
 
+fn is_hangup_ignored() -> bool {
+    match fs::read_to_string("/proc/self/status") {
+        Ok(status) => ignores_hangup(&status),
+        Err(_) => child_survives_hangup(),
+    }
+}
+
 /// Whether a process with this `/proc` status ignores SIGHUP, the lowest bit of its mask.
 fn ignores_hangup(status: &str) -> bool {
     let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
@@ -80,7 +86,7 @@ fn ignores_hangup(status: &str) -> bool {
         .is_some_and(|ignored| ignored & 1 == 1)
 }
 
-/// The same without procfs: a child inherits an ignored signal.
+/// Detects an ignored SIGHUP without procfs, using the fact that a child inherits ignored signals.
 fn child_survives_hangup() -> bool {
     std::process::Command::new("sh")
         .args(["-c", "kill -s HUP $$"])
@@ -101,7 +107,7 @@ pub fn raise_interrupt(interrupt: &watch::Sender<Interrupt>, level: Interrupt) {
     if level <= *interrupt.borrow() {
         return;
     }
-    // First, so that a blocked stderr cannot delay it.
+    // Send before printing, so that a blocked stderr cannot delay it.
     interrupt.send_replace(level);
     print_diagnostic(match level {
         Interrupt::AtOnce => "interrupted: reporting immediately",

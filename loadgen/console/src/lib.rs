@@ -10,6 +10,7 @@
 mod deprecated;
 #[doc(hidden)]
 pub mod findings;
+mod input_file;
 mod interrupts;
 pub mod mode;
 pub mod options;
@@ -17,6 +18,7 @@ pub mod output;
 mod preparation;
 pub mod read;
 pub mod reports;
+mod result_directory;
 pub mod run;
 #[doc(hidden)]
 pub mod summary;

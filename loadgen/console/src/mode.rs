@@ -13,6 +13,9 @@ use scenario::internal::Scenario;
 
 use crate::output::{one_line, print_diagnostic};
 
+const RUN_PROGRESS_SECONDS: u64 = 5;
+const SEARCH_PROGRESS_SECONDS: u64 = 30;
+
 /// The kind of a live run.
 #[derive(Debug, Clone, Copy)]
 pub enum Mode {
@@ -85,22 +88,19 @@ impl Mode {
 
     /// The time between two progress lines.
     pub(crate) fn line_interval(self) -> Micros {
-        Micros::from_seconds(if matches!(self, Self::Capacity(_)) {
-            30
-        } else {
-            5
-        })
+        match self {
+            Self::Whole { .. } | Self::Shard(..) => Micros::from_seconds(RUN_PROGRESS_SECONDS),
+            Self::Capacity(_) => Micros::from_seconds(SEARCH_PROGRESS_SECONDS),
+        }
     }
 
     /// Says that the run can only end as OVERLOADED, and how to end it now.
     pub(crate) fn overload_notice(self, reason: &str) -> String {
         let notice = format!("this run can only end as OVERLOADED, because {reason}");
-        if matches!(
-            self,
-            Self::Whole {
-                abort_on_failure: true
-            }
-        ) {
+        if let Self::Whole {
+            abort_on_failure: true,
+        } = self
+        {
             notice
         } else {
             format!(

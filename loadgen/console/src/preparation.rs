@@ -22,7 +22,8 @@ pub fn prepare<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Option<(T, Listener)> {
     let command = token_command.clone();
-    let announcement = listener.1.spawn(async move {
+    let (_, runtime) = &listener;
+    let announcement = runtime.spawn(async move {
         sleep_until(Instant::now() + ANNOUNCE_AFTER).await;
         print_diagnostic(if command.is_running() {
             "preparing: waiting for the --tokens command"

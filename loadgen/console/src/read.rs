@@ -1,8 +1,7 @@
 //! Loads the scenario that the command line names: a file or a shipped scenario.
 
-use std::fs::{self, File};
-use std::io::{self, Read as _};
-use std::os::unix::fs::FileTypeExt as _;
+use std::fs::File;
+use std::io;
 use std::path::Path;
 
 use record::internal::Declarations;
@@ -11,11 +10,11 @@ use record::result::Protocol;
 use record::timeline::{Capability, Unavailable};
 use scenario::internal::shipped;
 use scenario::internal::{Adjustments, DurationAdvice, Scenario, Tempo, parse_declarations};
-use scenario::scenario::BYTES_MAX;
 use scenario::{Overrides, ValidationErrors};
 use serde_json::{Value, json};
 
 use crate::Usage;
+use crate::input_file::{self, FileError};
 use crate::options::{PaceOptions, RunOptions, ScenarioOptions};
 use crate::output::print_diagnostic;
 
@@ -25,11 +24,15 @@ pub use crate::deprecated::results_and_scenarios::{scenario, scenario_with_sourc
 /// The names of the shipped scenarios whose agents all use the portal protocol, for a binary's help
 /// text.
 pub fn shipped_names() -> String {
-    let speaks_pbx = |shipped: &&shipped::Shipped| {
-        Scenario::parse(shipped.name, shipped.text)
-            .is_ok_and(|it| it.populations.iter().all(|it| it.protocol == Protocol::Pbx))
+    let uses_pbx = |shipped: &&shipped::Shipped| {
+        Scenario::parse(shipped.name, shipped.text).is_ok_and(|scenario| {
+            scenario
+                .populations
+                .iter()
+                .all(|population| population.protocol == Protocol::Pbx)
+        })
     };
-    let names = shipped::shipped().iter().filter(speaks_pbx);
+    let names = shipped::shipped().iter().filter(uses_pbx);
     names
         .map(|shipped| shipped.name)
         .collect::<Vec<_>>()
@@ -149,7 +152,7 @@ pub(crate) fn load_from(
         duration: options.duration.clone(),
         seed: options.seed,
     };
-    let text = read_source(&options.scenario, find).map_err(LoadError::Unreadable)?;
+    let text = read_source(&options.scenario, find)?;
     let adjustments = Adjustments::new(overrides, pace.ramp())
         .with_real_pace(pace.real_pace())
         .with_client(pace.client());
@@ -185,7 +188,7 @@ pub(crate) fn load_from(
     Ok((scenario.with_tempo(pace.get()), text))
 }
 
-/// The variable may have been exported for `conformance agent`, and forgotten.
+/// A note if `LOADGEN_TEMPO` changes the tempo. The user may have exported it for `conformance agent`, and forgotten it.
 fn tempo_note(scenario: &Scenario, tempo: Tempo) -> Option<String> {
     let mut replaced: Vec<_> = scenario.populations.iter().map(|it| it.tempo).collect();
     replaced.retain(|own| Tempo::try_from(*own) != Ok(tempo));
@@ -197,7 +200,10 @@ fn tempo_note(scenario: &Scenario, tempo: Tempo) -> Option<String> {
         .collect::<Vec<_>>()
         .join(" and ");
     (!replaced.is_empty()).then(|| {
-        format!("note: LOADGEN_TEMPO changes the scenario's tempo from {replaced} to {tempo}, and so its request rate")
+        format!(
+            "note: LOADGEN_TEMPO changes the scenario's tempo from {replaced} to {tempo}, \
+             and so its request rate"
+        )
     })
 }
 
@@ -205,7 +211,7 @@ fn tempo_note(scenario: &Scenario, tempo: Tempo) -> Option<String> {
 #[doc(hidden)]
 pub fn load_declarations(path: &Path) -> Result<Declarations, Usage> {
     let name = path.display().to_string();
-    let text = read_file(path, "a declarations file")
+    let text = input_file::read_text(path, "a declarations file")
         .map_err(|reason| Usage(format!("--declarations {name}: {reason}")))?;
     parse_declarations(&name, &text).map_err(|errors| Usage(errors.to_string()))
 }
@@ -213,69 +219,40 @@ pub fn load_declarations(path: &Path) -> Result<Declarations, Usage> {
 /// Reads `name` as a file if it looks like a path or is an existing file, and otherwise as a
 /// shipped scenario. A directory with that name is ignored, because it may hold the scenario's
 /// results.
-fn read_source(name: &str, find: Finder) -> Result<String, String> {
+fn read_source(name: &str, find: Finder) -> Result<String, LoadError> {
     let path = Path::new(name);
     let exists = path.exists() && !path.is_dir();
     if !exists && find(name).is_err() && command_line::follows_header_name(name) {
-        return Err(
-            "the word after the header's name is no scenario, and is not shown because it may be a secret; put quotes around the \
-             header, as in --header 'NAME: VALUE', and name a scenario"
+        return Err(LoadError::Unreadable(
+            "the word after the header's name is no scenario, and is not shown because it may be \
+             a secret; put quotes around the header, as in --header 'NAME: VALUE', \
+             and name a scenario"
                 .to_owned(),
-        );
+        ));
     }
     let is_path = name.contains(['/', '\\']) || name.ends_with(".toml") || exists;
     if is_path {
-        read_file(path, "a scenario file").map_err(|reason| format!("{name}: {reason}"))
+        input_file::read_text(path, "a scenario file")
+            .map_err(|error| LoadError::Unreadable(format!("{name}: {error}")))
     } else {
-        find(name).map(|shipped| shipped.text.to_owned())
+        let shipped = find(name).map_err(LoadError::Unreadable)?;
+        Ok(shipped.text.to_owned())
     }
 }
 
 /// The error message for a file that cannot be read.
 pub fn unreadable(error: io::Error) -> String {
-    format!("cannot read the file: {error}")
+    FileError::Io(error).to_string()
 }
 
 /// Opens a regular file or an inherited pipe. Rejects named pipes, which block until there is a
 /// writer, and devices, which may never end. `expected` describes the file in the error message.
 pub fn open(path: &Path, expected: &str) -> Result<File, String> {
-    let kind = fs::metadata(path).map_err(unreadable)?.file_type();
-    let is_inherited = INHERITED_PATHS.iter().any(|open| path.starts_with(open));
-    let other = match kind {
-        _ if kind.is_file() || kind.is_fifo() && is_inherited => {
-            return File::open(path).map_err(unreadable);
-        }
-        _ if kind.is_dir() => "a directory",
-        _ if kind.is_fifo() => "a named pipe",
-        _ if kind.is_socket() => "a socket",
-        _ => "a device",
-    };
-    Err(format!(
-        "it is {other}; expected {expected}, or a pipe such as /dev/stdin or <(…)"
-    ))
+    input_file::open(path, expected).map_err(|error| error.to_string())
 }
-
-/// The paths of inherited file descriptors.
-const INHERITED_PATHS: [&str; 3] = ["/dev/stdin", "/dev/fd", "/proc/self/fd"];
 
 /// Reads a text file within the size limit of a scenario. `expected` describes it in the error message.
 #[doc(hidden)]
 pub fn read_file(path: &Path, expected: &str) -> Result<String, String> {
-    // Limit the read itself, because the reported file size may be wrong.
-    let mut bytes = Vec::new();
-    let file = open(path, expected)?;
-    let limit = BYTES_MAX as u64 + 1;
-    file.take(limit)
-        .read_to_end(&mut bytes)
-        .map_err(unreadable)?;
-    if bytes.len() > BYTES_MAX {
-        return Err(format!(
-            "it is larger than {} KiB; expected {expected}",
-            BYTES_MAX / 1024
-        ));
-    }
-    String::from_utf8(bytes).map_err(|error| {
-        let offset = error.utf8_error().valid_up_to();
-        format!("invalid UTF-8 at byte {offset}; expected {expected}")
-    })
+    input_file::read_text(path, expected).map_err(|error| error.to_string())
 }

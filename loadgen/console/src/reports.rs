@@ -17,6 +17,9 @@ pub const HTML: &str = "report.html";
 /// The JUnit report's file name.
 pub const JUNIT: &str = "junit.xml";
 
+/// The permissions of results and reports, before the umask applies.
+pub(crate) const FILE_MODE: u32 = 0o666;
+
 /// A form in which a result can be shown.
 #[doc(hidden)]
 #[derive(Debug, Clone, Copy, ValueEnum)]
@@ -42,7 +45,7 @@ impl Format {
                 // A file keeps its last exchanges, and the first failure matters most.
                 let failures = details.failures.iter().rev();
                 let exchanges = failures.flat_map(|failure| failure.exchanges.iter().cloned());
-                har(&result.reason, &exchanges.into_iter().collect::<Vec<_>>())
+                har(&result.reason, &exchanges.collect::<Vec<_>>())
             }
         })
     }
@@ -70,7 +73,7 @@ pub(crate) fn write(
     let write = |name: &str, text: String| {
         let file = directory.join(name);
         add_own_path(&file);
-        match replace(&file, 0o666, text.as_bytes(), Durability::ProgramEnd) {
+        match replace(&file, FILE_MODE, text.as_bytes(), Durability::ProgramEnd) {
             Ok(()) => Ok(file),
             Err(error) => Err(io::Error::new(error.kind(), format!("{name}: {error}"))),
         }
@@ -96,9 +99,9 @@ fn fault_bands(scenario: &Scenario, result: &RunResult) -> Vec<FaultBand> {
     let bands = scenario
         .fault_periods(result)
         .into_iter()
-        .map(|it| FaultBand {
-            name: it.name,
-            window: it.window,
+        .map(|period| FaultBand {
+            name: period.name,
+            window: period.window,
         });
     bands.collect()
 }

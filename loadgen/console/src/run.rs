@@ -6,19 +6,17 @@
 //! has started there is nothing to report, so a signal ends the process at once.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::thread::JoinHandle;
 
-use agent_drive::files::{Durability, replace, set_aside};
+use agent_drive::files::{Durability, replace};
 use agent_drive::secrets::{add_own_path, scrub};
 use fleet::credentials::TokenCommand;
 use fleet::run::{ExternalOptions, NotStarted, Options, Run};
 use fleet::usage::check_thread_capacity;
 use fleet::worker::Program;
 use record::capacity::Capacity;
-use record::internal::FailedCheck;
 use record::timeline::{Step, StepStatus};
 use record::{Decision, Exit, Findings, Micros, RunResult, decide, summary};
 use scenario::internal::Scenario;
@@ -35,6 +33,8 @@ use crate::output::{self, one_line, print_diagnostic, print_line};
 pub use crate::preparation::{prepare, unless_interrupted};
 use crate::read::load_live_scenario;
 use crate::reports;
+pub use crate::result_directory::set_result_aside;
+use crate::result_directory::{self, DirectoryError};
 #[doc(hidden)]
 pub use crate::summary::print_summary;
 
@@ -44,8 +44,8 @@ pub use crate::deprecated::in_run::*;
 pub const RESULTS: &str = "loadgen-results";
 /// The result file, from which all reports are generated.
 pub const RESULT: &str = "result.json";
-/// The name to which a previous run's result file is moved.
-const PREVIOUS_RESULT: &str = "result-before.json";
+/// How many of the first executions of a repeated step are printed.
+const REPETITIONS_SHOWN: usize = 3;
 
 /// The settings that differ between the binaries that run scenarios.
 #[derive(Debug)]
@@ -239,124 +239,40 @@ fn start(
     external: &ExternalOptions,
     destination: Destination,
 ) -> Result<(Run, Option<PathBuf>), NotStarted> {
-    let preflight_error = |problem| NotStarted::Preflight(vec![problem]);
+    let preflight_error = |error: DirectoryError| NotStarted::Preflight(vec![error.to_string()]);
     let name = scenario.name.clone();
     match &destination {
         Destination::Explicit(out) => {
-            check_result_directory(out).map_err(preflight_error)?;
+            result_directory::check(out).map_err(preflight_error)?;
             set_result_aside(out);
         }
         Destination::Generated => {
-            check_result_directory(Path::new(RESULTS)).map_err(preflight_error)?;
+            result_directory::check(Path::new(RESULTS)).map_err(preflight_error)?;
         }
         Destination::Discard => {}
     }
     let prepared = mode.prepare(preparer, scenario, options, external)?;
     let out = match destination {
         Destination::Explicit(out) => {
-            Some(create_result_directory(Some(out), &name).map_err(preflight_error)?)
+            Some(result_directory::create(Some(out), &name).map_err(preflight_error)?)
         }
         Destination::Generated => {
-            Some(create_result_directory(None, &name).map_err(preflight_error)?)
+            Some(result_directory::create(None, &name).map_err(preflight_error)?)
         }
         Destination::Discard => None,
     };
     Ok((prepared.start()?, out))
 }
 
-/// Renames an earlier run's files, so that they cannot be mistaken for this run's.
-pub fn set_result_aside(out: &Path) {
-    // The JUnit file loses its extension, because CI systems collect `*.xml`.
-    let fixed = [
-        (RESULT, PREVIOUS_RESULT),
-        (reports::HTML, "report-before.html"),
-        (reports::JUNIT, "junit.xml.before"),
-    ];
-    let names = fs::read_dir(out).into_iter().flatten().flatten();
-    let har_files = names
-        .filter_map(|it| it.file_name().into_string().ok())
-        .filter(|it| FailedCheck::is_file_name(it));
-    let mut renames: Vec<_> = har_files
-        .map(|name| (name.clone(), name + ".before"))
-        .collect();
-    renames.extend(fixed.map(|(name, aside)| (name.to_owned(), aside.to_owned())));
-    for (name, aside) in renames {
-        let previous = out.join(name);
-        if let Err(error) = set_aside(&previous, &out.join(aside)) {
-            print_diagnostic(&format!(
-                "{}: cannot move the previous result aside; it will be overwritten: {error}",
-                previous.display()
-            ));
-        }
-    }
-}
-
 /// Creates a writable result directory: `out`, or by default one that no earlier run has used.
 pub fn create_result_directory(out: Option<PathBuf>, name: &str) -> Result<PathBuf, String> {
-    let directory = match out {
-        Some(out) => {
-            fs::create_dir_all(&out).map_err(|error| creation_error(&out, &error))?;
-            out
-        }
-        None => create_numbered_directory(name).map_err(|error| {
-            format!("{RESULTS}: cannot create the result directory: {error} (--out)")
-        })?,
-    };
-    add_own_path(&directory);
-    check_writable(&directory)?;
-    Ok(directory)
+    result_directory::create(out, name).map_err(|error| error.to_string())
 }
 
 /// Checks that the result directory can be used, before anything is started. It does not create and
 /// remove the directory, because a concurrent run may be about to use it.
 pub fn check_result_directory(directory: &Path) -> Result<(), String> {
-    if directory.is_dir() {
-        return check_writable(directory);
-    }
-    let ancestors = directory.ancestors().map(|ancestor| match ancestor {
-        empty if empty.as_os_str().is_empty() => Path::new("."),
-        ancestor => ancestor,
-    });
-    let nearest = ancestors
-        .into_iter()
-        .find(|it| it.symlink_metadata().is_ok());
-    let probe = tempfile::tempfile_in(nearest.unwrap_or(directory));
-    probe
-        .map(drop)
-        .map_err(|error| creation_error(directory, &error))
-}
-
-fn creation_error(directory: &Path, error: &io::Error) -> String {
-    format!(
-        "--out {}: cannot create the directory: {error}",
-        directory.display()
-    )
-}
-
-/// Checks that a result can be written to `directory`, replacing any existing one.
-fn check_writable(directory: &Path) -> Result<(), String> {
-    let file = directory.join(RESULT);
-    let writable = if file.is_dir() {
-        Err(io::ErrorKind::IsADirectory.into())
-    } else {
-        // An unnamed file cannot collide with another run's probe or result.
-        tempfile::tempfile_in(directory).map(drop)
-    };
-    writable.map_err(|error| format!("{}: cannot write: {error}", file.display()))
-}
-
-/// Creates the first unused numbered directory. Creation is atomic, so concurrent runs get
-/// different ones.
-fn create_numbered_directory(name: &str) -> io::Result<PathBuf> {
-    fs::create_dir_all(RESULTS)?;
-    let mut number = 1;
-    loop {
-        let directory = Path::new(RESULTS).join(format!("{name}-{number}"));
-        match fs::create_dir(&directory) {
-            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => number += 1,
-            created => return created.map(|()| directory),
-        }
-    }
+    result_directory::check(directory).map_err(|error| error.to_string())
 }
 
 /// Prints the failed preflight checks and the verdict.
@@ -469,16 +385,19 @@ pub fn print_steps(timeline: &[Step], printed: &mut BTreeSet<usize>) {
                 step.due
             };
             // "Done" would be wrong for a fault that has only begun.
-            let mut description = match (execution.meant, execution.refused, execution.struck) {
-                (1, 0, None) => step.what.clone(),
-                _ => format!("{}: {execution}", step.what),
+            let hit_only_target = execution.meant == 1 && execution.refused == 0;
+            let mut description = if hit_only_target && execution.struck.is_none() {
+                step.what.clone()
+            } else {
+                format!("{}: {execution}", step.what)
             };
             let equal = &repetitions[&step.what];
-            let earlier = equal.partition_point(|it| *it < number);
-            match (earlier, equal.len() - earlier - 1) {
-                (2, later @ 2..) => description.push_str(&format!(" (repeats {later} more times)")),
-                (3.., 1..) if execution.refused == 0 => continue,
-                _ => {}
+            let earlier = equal.partition_point(|other| *other < number);
+            let later = equal.len() - earlier - 1;
+            if earlier + 1 == REPETITIONS_SHOWN && later > 1 {
+                description.push_str(&format!(" (repeats {later} more times)"));
+            } else if earlier >= REPETITIONS_SHOWN && later > 0 && execution.refused == 0 {
+                continue;
             }
             new.push((at, description));
         }
@@ -489,7 +408,8 @@ pub fn print_steps(timeline: &[Step], printed: &mut BTreeSet<usize>) {
     }
 }
 
-/// Text from other programs is already redacted. A password that is also the name of a node must not make the file unreadable.
+/// Redacts credentials, unless that makes the result unreadable, as a password that is also the name of a node can. Text from other
+/// programs is already redacted.
 fn without_credentials(result: String) -> String {
     let scrubbed = scrub(&result);
     if scrubbed != result && record::internal::RunResult::read(scrubbed.as_bytes()).is_ok() {
@@ -523,7 +443,12 @@ impl SavedResult {
         // A result that appeared since this run started belongs to a concurrent run.
         set_result_aside(out);
         let text = result_json(result);
-        let written = replace(&file, 0o666, text.as_bytes(), Durability::PowerLoss);
+        let written = replace(
+            &file,
+            reports::FILE_MODE,
+            text.as_bytes(),
+            Durability::PowerLoss,
+        );
         let mut har_files = Vec::new();
         let mut has_reports = written.is_ok();
         if has_reports && let Err(error) = reports::write(result, out, &mut har_files) {

@@ -18,6 +18,27 @@ use self::adaptation::adapt;
 /// Keeps a scenario that was written for engines from starting thousands of processes.
 const PROCESSES_MAX: u64 = 100;
 
+/// Why the selected populations cannot run the user's command.
+#[derive(Debug, thiserror::Error)]
+enum SelectionError {
+    #[error("--population: the scenario has no population {name:?}; use {}", known.join(", "))]
+    UnknownPopulation { name: String, known: Vec<String> },
+    #[error(
+        "--command would start {count} processes, but at most {PROCESSES_MAX} are allowed; \
+         pass --agents, or select a small --population"
+    )]
+    TooManyProcesses { count: u64 },
+    #[error(
+        "--command: the populations use different protocols; select those of one with --population"
+    )]
+    MixedProtocols,
+    #[error(
+        "--command: `wrong_images` and `failure_share` need simulated nodes; \
+         remove them from population `{population}`, or select another with --population"
+    )]
+    NeedsSimulatedNodes { population: String },
+}
+
 /// Prepares a run in which the named populations, or else all, run the user's command.
 pub fn prepare_processes(
     mut scenario: Scenario,
@@ -25,7 +46,8 @@ pub fn prepare_processes(
     build: BuildOptions,
     names: &[String],
 ) -> Result<PreparedRun, NotStarted> {
-    let populations = select(&scenario, names).map_err(|error| NotStarted::Usage(vec![error]))?;
+    let populations =
+        select(&scenario, names).map_err(|error| NotStarted::Usage(vec![error.to_string()]))?;
     let protocol = populations[0].protocol;
     let build = Arc::new(build.load(protocol)?);
     let with_peers = populations.iter().filter(|it| it.servers_per_cluster > 1);
@@ -45,17 +67,20 @@ pub fn prepare_processes(
     prepare_with_build(scenario, options, build, messages)
 }
 
-fn select<'a>(scenario: &'a Scenario, names: &[String]) -> Result<Vec<&'a Population>, String> {
-    let known: Vec<_> = scenario
+fn select<'a>(
+    scenario: &'a Scenario,
+    names: &[String],
+) -> Result<Vec<&'a Population>, SelectionError> {
+    let known: Vec<String> = scenario
         .populations
         .iter()
-        .map(|it| it.name.as_str())
+        .map(|it| it.name.clone())
         .collect();
-    if let Some(name) = names.iter().find(|it| !known.contains(&it.as_str())) {
-        return Err(format!(
-            "--population: the scenario has no population {name:?}; use {}",
-            known.join(", ")
-        ));
+    if let Some(name) = names.iter().find(|name| !known.contains(name)) {
+        return Err(SelectionError::UnknownPopulation {
+            name: name.clone(),
+            known,
+        });
     }
     let selected: Vec<_> = scenario
         .populations
@@ -64,24 +89,20 @@ fn select<'a>(scenario: &'a Scenario, names: &[String]) -> Result<Vec<&'a Popula
         .collect();
     let count: u64 = selected.iter().map(|it| it.count).sum();
     if count > PROCESSES_MAX {
-        return Err(format!(
-            "--command would start {count} processes, but at most {PROCESSES_MAX} are allowed; pass --agents, or select a small --population"
-        ));
+        return Err(SelectionError::TooManyProcesses { count });
     }
-    if selected
+    let has_one_protocol = selected
         .iter()
-        .any(|it| it.protocol != selected[0].protocol)
-    {
-        return Err("--command: the populations use different protocols; select those of one with --population".to_owned());
+        .all(|it| it.protocol == selected[0].protocol);
+    if !has_one_protocol {
+        return Err(SelectionError::MixedProtocols);
     }
-    match selected
-        .iter()
-        .find(|it| it.wrong_images != Share::NONE || !it.node.failure_share.is_empty())
-    {
-        Some(it) => Err(format!(
-            "--command: `wrong_images` and `failure_share` need simulated nodes; remove them from population `{}`, or select another with --population",
-            it.name
-        )),
-        None => Ok(selected),
+    for population in &selected {
+        if population.wrong_images != Share::NONE || !population.node.failure_share.is_empty() {
+            return Err(SelectionError::NeedsSimulatedNodes {
+                population: population.name.clone(),
+            });
+        }
     }
+    Ok(selected)
 }

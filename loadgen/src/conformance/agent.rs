@@ -22,6 +22,8 @@ use crate::agent_build::BuildArgs;
 use crate::text::pluralize;
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(30);
+/// A progress line names the remaining cases once there are at most this many.
+const REMAINING_NAMED_MAX: usize = 3;
 
 pub(super) const EXAMPLES: &str = "\
 Examples:
@@ -110,11 +112,11 @@ pub(super) fn check(options: Options) -> Result<Exit, Usage> {
         cases.retain(|it| !it.is_generated);
         not_covered.push_str("; the generated cases, which need --command");
     }
-    let Some(table) = Table::select(&mut cases, &ids, options.output, |it| Row {
-        id: it.id,
-        basis: it.basis,
-        rule: it.rule,
-        summary: it.summary,
+    let Some(table) = Table::select(&mut cases, &ids, options.output, |case| Row {
+        id: case.id,
+        basis: case.basis,
+        rule: case.rule,
+        summary: case.summary,
     }) else {
         return Ok(Exit::Held);
     };
@@ -146,30 +148,26 @@ pub(super) fn check(options: Options) -> Result<Exit, Usage> {
         Err(NotStarted::Usage(errors)) => return Err(Usage(errors.join("\n"))),
         Err(NotStarted::Preflight(errors)) => return Ok(not_started(errors, json)),
     };
-    let (order, minutes) = match (has_command, protocol) {
-        (true, _) if settings.jobs < cases.len() => (format!("{} at a time", settings.jobs), None),
-        // Request timeouts, which a tempo need not shorten, take three minutes.
-        (true, Protocol::Pbx) => (
-            "side by side".to_owned(),
-            Some((110.0 * tempo).clamp(4.0, 30.0)),
-        ),
-        (true, Protocol::CheckIn) => (
-            "side by side".to_owned(),
-            Some((100.0 * tempo).clamp(2.0, 19.0)),
-        ),
-        (false, Protocol::Pbx) => ("in turn".to_owned(), Some(210.0 * tempo)),
-        (false, Protocol::CheckIn) => ("in turn".to_owned(), Some(15.0 * tempo)),
+    let is_limited = has_command && settings.jobs < cases.len();
+    let order = if is_limited {
+        format!("{} at a time", settings.jobs)
+    } else if has_command {
+        "side by side".to_owned()
+    } else {
+        "in turn".to_owned()
     };
-    let estimate = minutes.map(|it| {
+    let estimate = if is_limited {
+        String::new()
+    } else {
+        let minutes = estimated_minutes(protocol, tempo, has_command).ceil();
         format!(
             "; a whole check takes about {}",
-            pluralize(it.ceil() as u64, "minute")
+            pluralize(minutes as u64, "minute")
         )
-    });
+    };
     print_diagnostic(&format!(
-        "running {} {order}{}",
-        pluralize(cases.len() as u64, "case"),
-        estimate.unwrap_or_default()
+        "running {} {order}{estimate}",
+        pluralize(cases.len() as u64, "case")
     ));
     let is_complete = runtime.block_on(async {
         tokio::select! {
@@ -188,6 +186,17 @@ pub(super) fn check(options: Options) -> Result<Exit, Usage> {
     } else {
         interrupted("interrupted before the last case ended", json)
     })
+}
+
+/// The approximate duration of all cases of a protocol.
+fn estimated_minutes(protocol: Protocol, tempo: f64, is_parallel: bool) -> f64 {
+    match protocol {
+        // The lower bound covers request timeouts, which take three minutes and which a tempo need not shorten.
+        Protocol::Pbx if is_parallel => (110.0 * tempo).clamp(4.0, 30.0),
+        Protocol::CheckIn if is_parallel => (100.0 * tempo).clamp(2.0, 19.0),
+        Protocol::Pbx => 210.0 * tempo,
+        Protocol::CheckIn => 15.0 * tempo,
+    }
 }
 
 /// Records the outcomes until the last. The table prints them in order, so a slow case would hide all progress behind it.
@@ -216,7 +225,7 @@ async fn follow(suite: &mut AgentSuite, table: &mut Table, ids: Vec<&str>) {
 
 fn progress(total: usize, passed: usize, remaining: &[&str], elapsed: Duration) -> String {
     let last = match remaining.len() {
-        1..=3 => format!("; waiting for {}", remaining.join(", ")),
+        1..=REMAINING_NAMED_MAX => format!("; waiting for {}", remaining.join(", ")),
         _ => String::new(),
     };
     format!(

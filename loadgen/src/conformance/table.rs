@@ -92,24 +92,27 @@ impl Table {
                 && (!options.public_only || basis == Basis::Public)
         });
         let cases: Vec<_> = cases.iter().map(row).collect();
-        match (options.list, options.json) {
-            (true, true) => print_line(&json!(cases).to_string()),
-            (true, false) => (0..cases.len()).for_each(|index| print_case(&cases, index, "")),
-            (false, _) => {
-                return Some(Self {
-                    options,
-                    coverage: None,
-                    is_interrupted: false,
-                    cases,
-                    declarations: Declarations::default(),
-                    entries: Vec::new(),
-                    durations: Vec::new(),
-                    started: Instant::now(),
-                    waiting: BTreeMap::new(),
-                });
+        if options.list {
+            if options.json {
+                print_line(&json!(cases).to_string());
+            } else {
+                for index in 0..cases.len() {
+                    print_case(&cases, index, "");
+                }
             }
+            return None;
         }
-        None
+        Some(Self {
+            options,
+            coverage: None,
+            is_interrupted: false,
+            cases,
+            declarations: Declarations::default(),
+            entries: Vec::new(),
+            durations: Vec::new(),
+            started: Instant::now(),
+            waiting: BTreeMap::new(),
+        })
     }
 
     pub(super) fn with_declarations(self, declarations: Declarations) -> Self {
@@ -141,7 +144,7 @@ impl Table {
             };
             let was_cut_off = self.is_interrupted && entry.verdict() == Verdict::NoData;
             if !self.options.json && !was_cut_off {
-                print_case(&self.cases, index, &format!("{:<9}", entry.status().0));
+                print_case(&self.cases, index, &format!("{:<9}", entry.status()));
                 for line in entry.details(case) {
                     print_line(&format!("           {line}"));
                 }
@@ -218,18 +221,12 @@ impl Table {
             let tests = results().map(|(case, entry)| {
                 (
                     format!("{}: {}", case.id, case.summary),
-                    entry.status().1,
+                    entry.junit_verdict(),
                     entry.details(case).join("\n"),
                 )
             });
-            if let Err(error) = std::fs::write(
-                path,
-                scrub(&report::junit::timed_suite(
-                    "conformance",
-                    &self.durations,
-                    tests,
-                )),
-            ) {
+            let suite = report::junit::timed_suite("conformance", &self.durations, tests);
+            if let Err(error) = std::fs::write(path, scrub(&suite)) {
                 decision = report_write_failure("JUnit report", path, &error, decision);
             }
         }
@@ -242,7 +239,7 @@ impl Table {
             output["cases"] = results()
                 .map(|(case, entry)| {
                     let mut row = entry.with_finding(case, json!(case));
-                    row["status"] = json!(entry.status().0);
+                    row["status"] = json!(entry.status());
                     row["other_findings"] = entry
                         .others
                         .iter()
@@ -276,7 +273,7 @@ impl Table {
             .map(|(case, entry)| CaseReport {
                 id: case.id,
                 requirement: format!("{} ({})", case.summary, case.rule),
-                status: entry.status().0,
+                status: entry.status(),
                 details: entry.details(case),
                 evidence: entry
                     .har
@@ -293,7 +290,7 @@ impl Table {
             verdict,
             &decision.reason,
             &about,
-            &cases.into_iter().collect::<Vec<_>>(),
+            &cases.collect::<Vec<_>>(),
         );
         write_evidence(directory, REPORT_FILE, &page)
     }
@@ -370,13 +367,21 @@ impl Entry {
         }
     }
 
-    /// The status in text and JSON, and the one in JUnit XML.
-    fn status(&self) -> (&'static str, Verdict) {
+    /// The status in text, JSON and HTML.
+    fn status(&self) -> &'static str {
         match self.verdict() {
-            Verdict::Pass => ("pass", Verdict::Pass),
-            Verdict::Fail if self.declared.is_some() => ("xfail", Verdict::Skipped),
-            Verdict::Fail => ("fail", Verdict::Fail),
-            other => ("untested", other),
+            Verdict::Pass => "pass",
+            Verdict::Fail if self.declared.is_some() => "xfail",
+            Verdict::Fail => "fail",
+            _ => "untested",
+        }
+    }
+
+    /// JUnit XML has no expected failures, so they appear as skipped.
+    fn junit_verdict(&self) -> Verdict {
+        match self.verdict() {
+            Verdict::Fail if self.declared.is_some() => Verdict::Skipped,
+            verdict => verdict,
         }
     }
 
@@ -393,33 +398,23 @@ impl Entry {
     fn details(&self, case: &Row) -> Vec<String> {
         let (expected, received) = match &self.outcome.check {
             Ok(()) => {
-                let note = |reason| {
-                    format!(
-                        "passed, but is declared as an expected failure ({reason}); remove the declaration"
-                    )
+                let Some(reason) = &self.declared else {
+                    return Vec::new();
                 };
-                return self
-                    .declared
-                    .as_ref()
-                    .map(note)
-                    .into_iter()
-                    .collect::<Vec<_>>();
+                return vec![format!(
+                    "passed, but is declared as an expected failure ({reason}); \
+                     remove the declaration"
+                )];
             }
             Err(Finding::Untested { reason }) => return vec![reason.clone()],
             Err(Finding::Failed { expected, received }) => (expected, received),
         };
-        let mut lines: Vec<_> = self
-            .declared
-            .as_ref()
-            .map(|it| format!("declared: {it}"))
-            .into_iter()
-            .collect();
-        let steps = self
-            .outcome
-            .reproduction
-            .as_ref()
-            .map_or(&[][..], |it| &it.descriptions);
+        let mut lines = Vec::new();
+        if let Some(reason) = &self.declared {
+            lines.push(format!("declared: {reason}"));
+        }
         let reproduction = self.outcome.reproduction.as_ref();
+        let steps = reproduction.map_or(&[][..], |it| &it.descriptions);
         // Most steps of a sequence that was not shrunk are unrelated.
         let is_shrunk = reproduction.is_some_and(|it| it.steps.is_some());
         let first = steps
@@ -434,24 +429,22 @@ impl Entry {
             format!("received: {received}"),
         ]);
         if let (Some(path), Some(last)) = (&self.har, self.outcome.exchanges.last()) {
-            let ids: String = [
-                ("request", &last.request_id),
-                ("portal's", &last.portal_request_id),
-            ]
-            .into_iter()
-            .filter_map(|(owner, id)| Some(format!(", {owner} ID {}", id.as_ref()?)))
-            .collect();
+            let mut ids = String::new();
+            if let Some(id) = &last.request_id {
+                ids += &format!(", request ID {id}");
+            }
+            if let Some(id) = &last.portal_request_id {
+                ids += &format!(", portal's ID {id}");
+            }
             lines.push(format!(
                 "evidence: {} (last request by {}{ids})",
                 path.display(),
                 last.sender
             ));
         }
-        lines.extend(
-            reproduction
-                .and_then(|it| it.note)
-                .map(|it| format!("note:     {it}")),
-        );
+        if let Some(note) = reproduction.and_then(|it| it.note) {
+            lines.push(format!("note:     {note}"));
+        }
         lines.push(format!("repeat:   {}", self.repeat_command(case)));
         for (other, number) in self.others.iter().zip(2..) {
             lines.push(format!("difference {number} of {}:", self.others.len() + 1));
@@ -472,7 +465,7 @@ impl Entry {
 
 /// Whether the argument of `--header` is neither a file nor a bare placeholder.
 fn may_be_secret(header: &str) -> bool {
-    let value = header.split_once(':').map(|it| it.1.trim());
+    let value = header.split_once(':').map(|(_, value)| value.trim());
     !header.starts_with('@') && !matches!(value, Some("{request_id}" | "{traceparent}"))
 }
 

@@ -10,7 +10,7 @@ use record::shard::SHARDS_MAX;
 
 use crate::capacity::{self, SearchArgs};
 use crate::observe::ObserveCommand as _;
-use crate::version::VERSION;
+use crate::version::VERSION_WITH_BUILD;
 
 pub(crate) const EXAMPLES: &str = "\
 Examples:
@@ -120,14 +120,15 @@ pub(super) struct JobArgs {
 impl JobArgs {
     pub(super) fn limits(&self) -> Limits {
         let mut limits = Limits::default();
-        (limits.cpu, limits.memory) = (self.cpu_limit.clone(), self.memory_limit.clone());
+        limits.cpu.clone_from(&self.cpu_limit);
+        limits.memory.clone_from(&self.memory_limit);
         limits
     }
 
     pub(super) fn into_options(self, default_name: impl FnOnce() -> String) -> JobOptions {
         JobOptions {
             name: self.name.unwrap_or_else(default_name),
-            version: VERSION.1.to_owned(),
+            version: VERSION_WITH_BUILD.to_owned(),
             image: self.image,
             pull_secrets: self.image_pull_secret,
             cpu: self.cpu,
@@ -175,7 +176,17 @@ pub(crate) struct PodOptions {
     pub(super) pod: String,
 }
 
-fn dns_label(text: &str, length_max: usize) -> Result<String, String> {
+const DNS_LABEL_LENGTH_MAX: usize = 63;
+/// This leaves room for the index and the suffix in a pod's name.
+const JOB_NAME_LENGTH_MAX: usize = 52;
+
+#[derive(Debug, thiserror::Error)]
+#[error("expected at most {length_max} lowercase letters, digits and inner hyphens")]
+struct InvalidLabel {
+    length_max: usize,
+}
+
+fn dns_label(text: &str, length_max: usize) -> Result<String, InvalidLabel> {
     let has_valid_characters = text
         .bytes()
         .all(|it| it.is_ascii_lowercase() || it.is_ascii_digit() || it == b'-');
@@ -185,19 +196,16 @@ fn dns_label(text: &str, length_max: usize) -> Result<String, String> {
     {
         Ok(text.to_owned())
     } else {
-        Err(format!(
-            "expected at most {length_max} lowercase letters, digits and inner hyphens"
-        ))
+        Err(InvalidLabel { length_max })
     }
 }
 
-/// Leaves room for the index and the suffix in a pod's name.
-fn name(text: &str) -> Result<String, String> {
-    dns_label(text, 52)
+fn name(text: &str) -> Result<String, InvalidLabel> {
+    dns_label(text, JOB_NAME_LENGTH_MAX)
 }
 
-fn namespace(text: &str) -> Result<String, String> {
-    dns_label(text, 63)
+fn namespace(text: &str) -> Result<String, InvalidLabel> {
+    dns_label(text, DNS_LABEL_LENGTH_MAX)
 }
 
 fn quantity(text: &str) -> Result<String, &'static str> {

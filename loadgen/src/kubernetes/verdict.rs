@@ -14,7 +14,11 @@ use crate::merge::directory_name;
 
 /// How the command ends.
 pub(super) enum Verdict {
-    Evaluated(Box<RunResult>, SavedResult, Decision),
+    Evaluated {
+        result: Box<RunResult>,
+        saved: SavedResult,
+        decision: Decision,
+    },
     Aborted(Vec<String>),
     Interrupted(String),
 }
@@ -45,7 +49,8 @@ impl Verdict {
         };
         for result in &mut results {
             if is_interrupted {
-                (result.interrupted, result.stopped) = (true, None);
+                result.interrupted = true;
+                result.stopped = None;
             }
             if let Err(error) = store_shard(result, &out.join("shards")) {
                 print_diagnostic(&format!(
@@ -58,7 +63,11 @@ impl Verdict {
             Ok((mut result, decision)) => {
                 result.notes.extend(problems);
                 let saved = SavedResult::save(&result, &out);
-                Self::Evaluated(Box::new(result), saved, decision)
+                Self::Evaluated {
+                    result: Box::new(result),
+                    saved,
+                    decision,
+                }
             }
             Err(error) => Self::Aborted(vec![error.to_string()]),
         }
@@ -66,14 +75,16 @@ impl Verdict {
 
     /// Whether the merged result is on this machine.
     pub(super) fn is_stored(&self) -> bool {
-        matches!(self, Self::Evaluated(_, saved, _) if saved.path().is_some())
+        matches!(self, Self::Evaluated { saved, .. } if saved.path().is_some())
     }
 
     pub(super) fn print(self, json: bool) -> Exit {
         match self {
-            Self::Evaluated(result, saved, decision) => {
-                conclude_run(&result, Some(saved), decision, json)
-            }
+            Self::Evaluated {
+                result,
+                saved,
+                decision,
+            } => conclude_run(&result, Some(saved), decision, json),
             Self::Aborted(problems) => {
                 not_started(problems.iter().map(|it| one_line(it)).collect(), json)
             }

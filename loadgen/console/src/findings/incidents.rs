@@ -18,14 +18,14 @@ const TIMES_WIDTH_MAX: usize = 40;
 type Cells = [String; COLUMNS];
 
 pub(super) fn lines(details: &Details) -> Vec<String> {
-    // Those that explain a failed expectation come first.
+    // The incidents that explain a failed expectation come first, and all of them are shown.
     let all = &details.incidents;
     let explaining = all.iter().filter(|it| !it.explains.is_empty()).count();
     let shown = &all[..all.len().min(INCIDENTS_SHOWN.max(explaining))];
     let mut lines = table(shown).unwrap_or_else(|| paragraphs(shown));
-    let stored = (all.len() - shown.len()) as u64;
-    if stored > 0 {
-        let more = pluralize(stored, "more incident");
+    let not_shown = (all.len() - shown.len()) as u64;
+    if not_shown > 0 {
+        let more = pluralize(not_shown, "more incident");
         lines.push(format!("{INDENT}and {more} in the report"));
     }
     if details.omitted_incidents > 0 {
@@ -35,7 +35,7 @@ pub(super) fn lines(details: &Details) -> Vec<String> {
     lines
 }
 
-/// A credential with a space could not be found after wrapping.
+/// Redacts a text. This must precede wrapping, which could split a credential that contains a space.
 fn printable(text: &str) -> String {
     one_line(&scrub(text))
 }
@@ -63,12 +63,13 @@ fn widths(rows: &[&Cells]) -> [usize; COLUMNS] {
         let lines = rows.iter().flat_map(|it| wrap(&it[column], limit, ""));
         lines.map(|it| it.chars().count()).max().unwrap_or(0)
     };
-    let mut widths: [usize; COLUMNS] = std::array::from_fn(|it| width_within(it, WIDTH));
-    let narrowest: [usize; COLUMNS] = std::array::from_fn(|it| width_within(it, 0));
-    let room = WIDTH - INDENT.len() - (COLUMNS - 1) * GAP.len();
-    while widths.iter().sum::<usize>() > room {
-        let wrappable = (0..COLUMNS).filter(|it| widths[*it] > narrowest[*it]);
-        let Some(widest) = wrappable.max_by_key(|it| widths[*it] * WRAP_WEIGHTS[*it]) else {
+    let mut widths: [usize; COLUMNS] = std::array::from_fn(|column| width_within(column, WIDTH));
+    let narrowest: [usize; COLUMNS] = std::array::from_fn(|column| width_within(column, 0));
+    let available = WIDTH - INDENT.len() - (COLUMNS - 1) * GAP.len();
+    while widths.iter().sum::<usize>() > available {
+        let wrappable = (0..COLUMNS).filter(|&column| widths[column] > narrowest[column]);
+        let Some(widest) = wrappable.max_by_key(|&column| widths[column] * WRAP_WEIGHTS[column])
+        else {
             break;
         };
         widths[widest] = width_within(widest, widths[widest] - 1);
@@ -77,7 +78,8 @@ fn widths(rows: &[&Cells]) -> [usize; COLUMNS] {
 }
 
 fn row_lines(cells: &Cells, widths: [usize; COLUMNS]) -> Vec<String> {
-    let wrapped: [_; COLUMNS] = std::array::from_fn(|it| wrap(&cells[it], widths[it], ""));
+    let wrapped: [_; COLUMNS] =
+        std::array::from_fn(|column| wrap(&cells[column], widths[column], ""));
     let height = wrapped.iter().map(Vec::len).max().unwrap_or(0);
     let line = |number: usize| {
         let parts = wrapped

@@ -41,31 +41,29 @@ pub(super) fn adapt(
                 .to_owned(),
         ]);
     };
-    let (ignores_tempo, rejects_manifests, (node_use, fails_snapshots), has_own_clock) = runtime
-        .block_on(async {
-            tokio::join!(
-                async {
-                    if tempo < 1.0 {
-                        probe.ignores_tempo().await
-                    } else {
-                        Some(false)
-                    }
-                },
-                async {
-                    if scenario.needs_manifests() {
-                        probe.rejects_manifests(&version).await
-                    } else {
-                        None
-                    }
-                },
-                probe_node(scenario, &probe),
-                async { scenario.moves_clocks() && probe.follows_fake_clock().await == Some(true) },
-            )
-        });
-    scenario.processes.rejects_manifests = rejects_manifests == Some(true);
-
-    scenario.processes.node_use = node_use;
-    scenario.processes.fails_snapshots = fails_snapshots;
+    let probe_tempo = async {
+        if tempo < 1.0 {
+            probe.ignores_tempo().await
+        } else {
+            Some(false)
+        }
+    };
+    let probe_manifests = async {
+        scenario.needs_manifests() && probe.rejects_manifests(&version).await == Some(true)
+    };
+    let probe_clock =
+        async { scenario.moves_clocks() && probe.follows_fake_clock().await == Some(true) };
+    let (ignores_tempo, rejects_manifests, node, has_own_clock) = runtime.block_on(async {
+        tokio::join!(
+            probe_tempo,
+            probe_manifests,
+            probe_node(scenario, &probe),
+            probe_clock
+        )
+    });
+    scenario.processes.rejects_manifests = rejects_manifests;
+    scenario.processes.node_use = node.node_use;
+    scenario.processes.fails_snapshots = node.fails_snapshots;
     scenario.processes.has_own_clock = has_own_clock;
     check_updates(scenario, build)?;
 
@@ -73,7 +71,7 @@ pub(super) fn adapt(
     let first = scenario.first_agent_version();
     // With a binary of the first version, the scenario begins with an update.
     if version == first || !build.updates.contains_key(&first) {
-        scenario.use_agent_version(&version).map_err(refuse)?;
+        scenario.use_agent_version(&version).map_err(usage_error)?;
         if version != first {
             messages.push(format!(
                 "the agent has version {version}, which replaces {first} in the scenario"
@@ -82,60 +80,79 @@ pub(super) fn adapt(
     }
     for version in scenario.own_rollbacks() {
         if build.updates.contains_key(&version) {
-            scenario.cut_off(&version).map_err(refuse)?;
+            scenario.cut_off(&version).map_err(usage_error)?;
         }
     }
     messages.extend(scenario.widen_empty_operations());
     if scenario.moves_clocks() {
-        messages.push(match (has_own_clock, clock::library()) {
-            (true, _) => "libfaketime moves the agent's clock, as the timestamps of a trial start confirm",
-            (false, None) => "libfaketime is not installed, so the portal's clock is shifted instead of the agent's",
-            (false, Some(_)) => "a trial start under libfaketime showed no moved clock, so the portal's clock is shifted instead of the agent's",
-        }.to_owned());
+        messages.push(clock_message(has_own_clock).to_owned());
     }
     match ignores_tempo {
         Some(true) if scenario.populations.iter().any(|it| it.tempo > tempo) => {
-            return Err(refuse(format!(
-                "the agent ignores the tempo of {tempo}, and another population is slower; give all the same `tempo`, or use a build that obeys LAB_TEMPO"
+            return Err(usage_error(format!(
+                "the agent ignores the tempo of {tempo}, and another population is slower; \
+                 give all the same `tempo`, or use a build that obeys LAB_TEMPO"
             )));
         }
         Some(true) => {
             let written = Micros::from(scenario.duration);
-            scenario.use_real_time().map_err(refuse)?;
+            scenario.use_real_time().map_err(usage_error)?;
             messages.push(format!(
-                "the agent ignores the tempo of {tempo}, so the scenario runs in real time: {} instead of {written}",
+                "the agent ignores the tempo of {tempo}, \
+                 so the scenario runs in real time: {} instead of {written}",
                 Micros::from(scenario.duration)
             ));
         }
         Some(false) => {}
         None => messages.push(format!(
-            "a trial start of the agent did not keep syncing, so it is unknown whether it obeys the tempo of {tempo}"
+            "a trial start of the agent did not keep syncing, \
+             so it is unknown whether it obeys the tempo of {tempo}"
         )),
     }
     Ok(messages)
 }
 
-/// How much of the stand-in node the agent uses, and whether its snapshots fail without that node's k3s.
-async fn probe_node(scenario: &Scenario, probe: &Probe) -> (NodeUse, bool) {
+fn clock_message(has_own_clock: bool) -> &'static str {
+    if has_own_clock {
+        "libfaketime moves the agent's clock, as the timestamps of a trial start confirm"
+    } else if clock::library().is_none() {
+        "libfaketime is not installed, so the portal's clock is shifted instead of the agent's"
+    } else {
+        "a trial start under libfaketime showed no moved clock, \
+         so the portal's clock is shifted instead of the agent's"
+    }
+}
+
+struct NodeProbe {
+    /// How much of the stand-in node the agent uses.
+    node_use: NodeUse,
+    /// Whether the agent's snapshots fail without that node's k3s.
+    fails_snapshots: bool,
+}
+
+async fn probe_node(scenario: &Scenario, probe: &Probe) -> NodeProbe {
     if !scenario.needs_node() {
-        return (NodeUse::None, false);
+        return NodeProbe {
+            node_use: NodeUse::None,
+            fails_snapshots: false,
+        };
     }
     let node_use = probe
         .node_use(scenario.needs_api())
         .await
         .unwrap_or_default();
     let needs_trial = node_use != NodeUse::Whole && scenario.saves_snapshots();
-    (
+    NodeProbe {
         node_use,
-        needs_trial && probe.fails_snapshots().await == Some(true),
-    )
+        fails_snapshots: needs_trial && probe.fails_snapshots().await == Some(true),
+    }
 }
 
-fn refuse(error: impl std::fmt::Display) -> NotStarted {
+fn usage_error(error: impl std::fmt::Display) -> NotStarted {
     NotStarted::Usage(vec![format!("--command: {error}")])
 }
 
-/// Refuses a scenario about updates that the agent cannot make, as far as is known.
+/// Rejects a scenario about updates that the agent cannot make, as far as is known.
 fn check_updates(scenario: &Scenario, build: &Build) -> Result<(), NotStarted> {
     let versions = scenario.expected_updates();
     let processes = &scenario.processes;
@@ -164,7 +181,7 @@ fn check_updates(scenario: &Scenario, build: &Build) -> Result<(), NotStarted> {
     if versions.is_empty() || lacking.is_empty() {
         Ok(())
     } else {
-        Err(refuse(format!(
+        Err(usage_error(format!(
             "the scenario updates the agent, which needs {}; {TEST_BUILDS}",
             lacking.join(" and ")
         )))
