@@ -195,10 +195,11 @@ fn unwritable_directory_is_an_error() {
 fn runs_that_start_together_get_different_ids() {
     let threads =
         [(); 4].map(|()| std::thread::spawn(|| [(); 5].map(|()| fleet::distributed::run_id())));
-    let ids = threads
+    let ids: std::collections::BTreeSet<_> = threads
         .into_iter()
-        .flat_map(|thread| thread.join().unwrap());
-    assert_eq!(std::collections::BTreeSet::from_iter(ids).len(), 20);
+        .flat_map(|thread| thread.join().unwrap())
+        .collect();
+    assert_eq!(ids.len(), 20);
 }
 
 #[test]

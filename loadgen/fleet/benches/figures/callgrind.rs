@@ -67,7 +67,7 @@ pub(crate) fn by_stage(profile: &str) -> Result<Measurements> {
                 *stages.entry(stage.unwrap_or(OTHER).to_owned()).or_default() += count;
                 continue;
             }
-            let all: f64 = callers.iter().map(|it| it.1).sum();
+            let all: f64 = callers.iter().map(|(_, inclusive)| inclusive).sum();
             for (caller, inclusive) in callers {
                 *unassigned.entry(caller).or_default() += count * inclusive / all;
             }

@@ -84,6 +84,14 @@ population = [{ name = "nodes", count = 200000, arrival = { stages = [
 ] } }]
 "#;
 
+/// The CPU time that a run has used so far, and the memory of its portals.
+struct UsageSample {
+    at_seconds: f64,
+    generator_seconds: f64,
+    portal_seconds: f64,
+    portal_kib: f64,
+}
+
 /// A live run of a scenario whose last two minutes are measured.
 pub(crate) fn fleet(loadgen: &str, arguments: &[&str]) -> Result<Measurements> {
     fleet_with(loadgen, arguments, |_| {})
@@ -97,7 +105,6 @@ pub(crate) fn fleet_with(
 ) -> Result<Measurements> {
     let out = tempfile::tempdir()?;
     let mut process = start(loadgen, &[&["run"], arguments].concat(), out.path())?;
-    // The CPU seconds of the generator and of the portals, and the portals' memory, every second.
     let mut samples = Vec::new();
     while process.try_wait()?.is_none() {
         let all = ProcessTree::of(process.id())?;
@@ -110,16 +117,23 @@ pub(crate) fn fleet_with(
                 portal_kib += portal.resident_kib;
             }
         }
-        let cpu_seconds = [all.cpu_seconds - portal_seconds, portal_seconds];
-        samples.push((uptime_seconds(), cpu_seconds, portal_kib));
+        samples.push(UsageSample {
+            at_seconds: uptime_seconds(),
+            generator_seconds: all.cpu_seconds - portal_seconds,
+            portal_seconds,
+            portal_kib,
+        });
         each_second(samples.len());
         wait(Duration::from_secs(1));
     }
     // A FAIL or OVERLOADED run still yields measurements, which then miss their limits.
     let result = finish(process, out.path(), &[0, 1, 3])?;
     // The measurement window is the last two minutes, and the report takes less than half a minute.
-    let [first, last] = [100, 30].map(|ago| samples[samples.len().saturating_sub(ago)]);
-    let cores = |part: usize| (last.1[part] - first.1[part]) / (last.0 - first.0);
+    let first = &samples[samples.len().saturating_sub(100)];
+    let last = &samples[samples.len().saturating_sub(30)];
+    let elapsed = last.at_seconds - first.at_seconds;
+    let generator_cores = (last.generator_seconds - first.generator_seconds) / elapsed;
+    let portal_cores = (last.portal_seconds - first.portal_seconds) / elapsed;
     let agents = result.fleet.agents as f64;
     let sync = &result.figures.endpoints[Endpoint::Sync];
     let response = sync.response.context("no sync was measured")?;
@@ -145,11 +159,11 @@ pub(crate) fn fleet_with(
             "agent_kib",
             result.generator.rss_bytes_peak as f64 / 1024.0 / agents,
         ),
-        ("portal_kib", last.2 / agents),
-        ("generator_cores", cores(0)),
-        ("portal_cores", cores(1)),
-        ("sync_us", cores(0) * 1e6 / rate),
-        ("portal_us", cores(1) * 1e6 / rate),
+        ("portal_kib", last.portal_kib / agents),
+        ("generator_cores", generator_cores),
+        ("portal_cores", portal_cores),
+        ("sync_us", generator_cores * 1e6 / rate),
+        ("portal_us", portal_cores * 1e6 / rate),
         ("requests", total.started as f64),
         ("errors", failures.map(|(_, count)| *count as f64).sum()),
         ("account_errors", result.counter_errors().len() as f64),

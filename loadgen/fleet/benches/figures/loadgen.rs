@@ -51,17 +51,17 @@ pub(crate) fn syncs(result: &RunResult) -> f64 {
 
 /// A file with `steady` for this number of agents.
 pub(crate) fn steady(agents: i64) -> Result<NamedTempFile> {
-    modified("steady", "", |it| {
-        it["population"][0]["count"] = agents.into();
+    modified("steady", "", |scenario| {
+        scenario["population"][0]["count"] = agents.into();
     })
 }
 
 /// Like [`steady`], but the agents do nothing but sync, every 30 s times `tempo`.
 pub(crate) fn only_syncs(agents: i64, tempo: f64) -> Result<NamedTempFile> {
-    modified("steady", ONLY_SYNCS, |it| {
-        it.remove("timeline");
-        it["population"][0]["count"] = agents.into();
-        it["population"][0]["tempo"] = tempo.into();
+    modified("steady", ONLY_SYNCS, |scenario| {
+        scenario.remove("timeline");
+        scenario["population"][0]["count"] = agents.into();
+        scenario["population"][0]["tempo"] = tempo.into();
     })
 }
 

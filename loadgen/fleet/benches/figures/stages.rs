@@ -90,5 +90,6 @@ const STAGES: &[(&str, &[&str])] = &[
 
 pub(crate) fn stage_of(function: &str) -> Option<&'static str> {
     let matches = |parts: &[&str]| parts.iter().any(|part| function.contains(part));
-    STAGES.iter().find(|it| matches(it.1)).map(|it| it.0)
+    let (stage, _) = STAGES.iter().find(|(_, parts)| matches(parts))?;
+    Some(stage)
 }
