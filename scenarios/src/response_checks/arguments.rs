@@ -6,6 +6,37 @@ use self::Parameter::{Either, Named, Optional, Required, RequiredEither, Rest};
 use super::syntax::{Node, Operation};
 use crate::validation::sanitize;
 
+/// Why the arguments of a call are rejected. A message continues a sentence about the expression.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ArgumentError {
+    #[error("gives `map` too few arguments; write `map('FILTER')` or `map(attribute='NAME')`")]
+    IncompleteMap,
+    #[error("gives `{filter}` named arguments; list them by position")]
+    NamedInSelection { filter: String },
+    #[error("gives `{name}` {problem}; write `{usage}`")]
+    Mismatch {
+        /// The filter, test or function.
+        name: String,
+        problem: Mismatch,
+        usage: String,
+    },
+}
+
+/// How the arguments of a call differ from its parameters.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Mismatch {
+    #[error("too many arguments")]
+    TooMany,
+    #[error("too few arguments")]
+    TooFew,
+    #[error("the unknown named argument `{0}`")]
+    UnknownName(String),
+    #[error("the argument `{0}` twice")]
+    Repeated(&'static str),
+    #[error("text as `{0}`, which is a number")]
+    TextForNumber(&'static str),
+}
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Parameter {
     /// Required, and passed by position.
@@ -115,7 +146,7 @@ impl<'a> Arguments<'a> {
 }
 
 /// The names of filters and tests must have been checked.
-pub(super) fn validate(node: &Node) -> Result<(), String> {
+pub(super) fn validate(node: &Node) -> Result<(), ArgumentError> {
     match node {
         Node::Apply(Operation::Filter(name), operands) => {
             check_filter(name, Arguments::of(operands.get(1..).unwrap_or_default()))
@@ -130,7 +161,7 @@ pub(super) fn validate(node: &Node) -> Result<(), String> {
     }
 }
 
-fn check_function(name: &str, arguments: Arguments<'_>) -> Result<(), String> {
+fn check_function(name: &str, arguments: Arguments<'_>) -> Result<(), ArgumentError> {
     if name == "range" {
         let parameters = [
             Required("start_or_stop"),
@@ -147,15 +178,14 @@ fn check_function(name: &str, arguments: Arguments<'_>) -> Result<(), String> {
     check(name, &[Optional("object")], positional)
 }
 
-fn check_filter(name: &str, arguments: Arguments<'_>) -> Result<(), String> {
+fn check_filter(name: &str, arguments: Arguments<'_>) -> Result<(), ArgumentError> {
     match (name, arguments.split_first()) {
         ("map", Some((filter, rest))) => filter
             .text()
             .map_or(Ok(()), |filter| check_filter(filter, rest)),
-        ("map", None) if arguments.named().all(|(name, _)| name != "attribute") => Err(
-            "gives `map` too few arguments; write `map('FILTER')` or `map(attribute='NAME')`"
-                .to_owned(),
-        ),
+        ("map", None) if arguments.named().all(|(name, _)| name != "attribute") => {
+            Err(ArgumentError::IncompleteMap)
+        }
         ("map", None) => check(name, &[Named("attribute"), Named("default")], arguments),
         ("select" | "reject", _) => check_selection(name, arguments),
         ("selectattr" | "rejectattr", Some((_, rest))) => check_selection(name, rest),
@@ -168,33 +198,38 @@ fn check_filter(name: &str, arguments: Arguments<'_>) -> Result<(), String> {
 }
 
 /// `arguments` are the name of a test and its arguments, or empty.
-fn check_selection(filter: &str, arguments: Arguments<'_>) -> Result<(), String> {
+fn check_selection(filter: &str, arguments: Arguments<'_>) -> Result<(), ArgumentError> {
     match arguments.split_first() {
         Some((test, rest)) => test
             .text()
             .map_or(Ok(()), |test| check(test, test_parameters(test), rest)),
         None if arguments.named.is_empty() => Ok(()),
-        None => Err(format!(
-            "gives `{filter}` named arguments; list them by position"
-        )),
+        None => Err(ArgumentError::NamedInSelection {
+            filter: filter.to_owned(),
+        }),
     }
 }
 
-fn check(name: &str, parameters: &[Parameter], arguments: Arguments<'_>) -> Result<(), String> {
+fn check(
+    name: &str,
+    parameters: &[Parameter],
+    arguments: Arguments<'_>,
+) -> Result<(), ArgumentError> {
     match find_problem(parameters, arguments) {
-        Some(problem) => Err(format!(
-            "gives `{name}` {problem}; write `{}`",
-            usage(name, parameters)
-        )),
+        Some(problem) => Err(ArgumentError::Mismatch {
+            name: name.to_owned(),
+            problem,
+            usage: usage(name, parameters),
+        }),
         None => Ok(()),
     }
 }
 
-fn find_problem(parameters: &[Parameter], arguments: Arguments<'_>) -> Option<String> {
+fn find_problem(parameters: &[Parameter], arguments: Arguments<'_>) -> Option<Mismatch> {
     // Positional parameters come first in each table.
     let positions = parameters.iter().filter(|it| !matches!(it, Named(_)));
     if arguments.positional.len() > positions.count() && !parameters.contains(&Rest) {
-        return Some("too many arguments".to_owned());
+        return Some(Mismatch::TooMany);
     }
     let mut bound: Vec<(Parameter, &Node)> = parameters
         .iter()
@@ -203,10 +238,10 @@ fn find_problem(parameters: &[Parameter], arguments: Arguments<'_>) -> Option<St
         .collect();
     for (name, value) in arguments.named() {
         let Some(parameter) = parameters.iter().find(|it| it.accepts_name(name)) else {
-            return Some(format!("the unknown named argument `{}`", sanitize(name)));
+            return Some(Mismatch::UnknownName(sanitize(name)));
         };
         if bound.iter().any(|(other, _)| other == parameter) {
-            return Some(format!("the argument `{name}` twice"));
+            return Some(Mismatch::Repeated(parameter.name()));
         }
         bound.push((*parameter, value));
     }
@@ -215,12 +250,12 @@ fn find_problem(parameters: &[Parameter], arguments: Arguments<'_>) -> Option<St
             && bound.iter().all(|(other, _)| other != parameter)
     };
     if parameters.iter().any(is_missing) {
-        return Some("too few arguments".to_owned());
+        return Some(Mismatch::TooFew);
     }
     let (parameter, _) = bound
         .iter()
         .find(|(parameter, value)| NUMERIC.contains(&parameter.name()) && value.text().is_some())?;
-    Some(format!("text as `{}`, which is a number", parameter.name()))
+    Some(Mismatch::TextForNumber(parameter.name()))
 }
 
 /// Such as `replace(old, new, [count])`.

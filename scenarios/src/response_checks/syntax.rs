@@ -75,6 +75,12 @@ impl From<EvaluationError> for ExpressionError {
     }
 }
 
+impl From<arguments::ArgumentError> for ExpressionError {
+    fn from(error: arguments::ArgumentError) -> Self {
+        Self::Other(error.to_string())
+    }
+}
+
 /// Parses expressions, and collects the names that they use.
 #[derive(Debug, Default)]
 pub(super) struct Parser {
