@@ -123,7 +123,7 @@ pub struct RunResult {
 pub struct RunInfo {
     /// The scenario's name.
     pub scenario: String,
-    /// The scenario as it was written.
+    /// The scenario's TOML text, with the short forms of percentages, percentiles and faults expanded to their long forms.
     pub scenario_toml: String,
     /// SHA-256 of that text.
     #[schemars(with = "String")]
