@@ -321,7 +321,7 @@ impl<T: FromToml + Into<i64>> FromToml for WrittenSpread<T> {
         let bounds = (
             "uniform",
             Pair::<T>::schema(),
-            "The lowest and the highest.",
+            "The lowest and the highest value. Each node gets a random value between them.",
             true,
         );
         let uniform = table_schema("A uniformly distributed number.", vec![bounds]);

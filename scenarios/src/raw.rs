@@ -46,29 +46,30 @@ form! {
         seed: Number, optional;
         /// The duration of the run.
         duration: Positive, required;
-        /// The initial period excluded from evaluation, except for counts and fleet statistics. Default 0s.
+        /// The time at the start of the run that shares, rates and latencies leave out. Counts and fleet statistics include this time.
+        /// Default 0s.
         warm_up: StartTime, optional;
-        /// Required invariants, by name or number. One that is never checked makes the verdict NO_DATA. Default: those of
-        /// `pacing`, `no-secret-leak` and `unique-signatures` that apply (see `loadgen explain`).
+        /// The invariants that the run must check, by name or number. If the run never gets to check one of them, the verdict is NO_DATA.
+        /// Default: `pacing`, `no-secret-leak` and `unique-signatures`, where they apply to the scenario. `loadgen explain` lists them.
         invariants: Vec<Located<crate::invariants::InvariantId>>, optional;
         /// The earlier name of `invariants`.
         referees: Vec<Located<crate::invariants::InvariantId>>, optional;
-        /// Capabilities that an external target may lack. Steps and expectations that need them are skipped, and the run can
-        /// still pass. Default none: anything skipped makes the verdict NO_DATA.
+        /// The control calls that your own portal or its adapter may lack. The run skips the steps and expectations that need a missing
+        /// call, and can still pass. Default none: anything skipped makes the verdict NO_DATA.
         optional: Vec<Located<Capability>>, optional;
         /// The groups of agents.
         population: Vec<Located<Population>>, required;
-        /// Settings of the embedded portal.
+        /// The settings of the mock portal that `loadgen` starts for the run.
         portal: Portal, optional;
-        /// Actions during the run.
+        /// The steps that happen during the run, such as faults and new documents.
         timeline: Vec<Located<Entry>>, optional;
-        /// The expectations that decide the verdict. Each may have a `title`, such as "updates after a 426", which is
-        /// always shown, and a key `on_failure`, such as "did not update after a 426", with
-        /// which the message of its failure starts.
+        /// The expectations that decide the verdict. An expectation may have a `title`, such as "updates after a 426", which is always
+        /// shown. It may also have an `on_failure` text, such as "did not update after a 426", which starts the message if the
+        /// expectation fails.
         expect: Vec<Located<WrittenExpectation>>, required;
         /// Your own checks on the status, headers and body of responses. They count in the verdict too.
         check: Vec<Located<crate::response_checks::RawCheck>>, optional;
-        /// Limits on the generator's own performance. Exceeding one makes the verdict OVERLOADED.
+        /// Limits on how far `loadgen` itself may fall behind its schedule. Exceeding a limit makes the verdict OVERLOADED.
         generator: Generator, optional;
     }
 }
@@ -83,21 +84,22 @@ form! {
         protocol: Protocol, optional;
         /// The number of agents.
         count: Count<1, 1_000_000>, required;
-        /// Servers that share one cluster. Default 1.
+        /// The number of servers in each cluster. Default 1.
         servers_per_cluster: Count<1, 100>, optional;
         /// Labels that fault rules can select, such as {role = "edge"}.
         labels: ByName<String>, optional;
         /// When the agents start. Default: all at once.
         arrival: Arrival, optional;
-        /// The time scale of agent-side durations: 0.2 is five times real speed. Protocol limits do not scale. Default 1.
+        /// The factor on the agents' waits: with 0.2, agents act five times as often as real agents. The protocol's time limits stay the
+        /// same. Default 1.
         tempo: Ratio, optional;
-        /// The share of agents with an invalid API key. Check-in only. Default 0.
+        /// The share of agents that have an invalid API key. Only for the protocol `check-in`. Default 0.
         wrong_keys: Share, optional;
-        /// The share of nodes that booted an image other than their token's (ENR-8). `pbx` only. Default 0.
+        /// The share of nodes that run another image than their enrollment token names (ENR-8). Only for the protocol `pbx`. Default 0.
         wrong_images: Share, optional;
-        /// The model of the simulated nodes.
+        /// How fast and how reliable the simulated nodes are.
         node: NodeModel, optional;
-        /// How the agents use HTTP and TLS in a live run: `default`, or `go` to behave like Go's default client.
+        /// How the agents use HTTP and TLS in a live run. With `go`, they behave like Go's default HTTP client.
         client: HttpClient, optional;
     }
 }
@@ -106,22 +108,23 @@ choice! {
     /// When agents start.
     pub(crate) enum Arrival {
         words {
-            /// All at the start.
+            /// All agents start when the run starts.
             AllAtOnce = "all_at_once";
         }
         tables {
-            /// Start at a constant rate.
+            /// The agents start at a constant rate.
             Ramp(Ramp) = "ramp";
-            /// Consecutive stages. The counts add up to the population's, or the shares to 1.
+            /// The agents start in stages, one stage after another. The stages' counts must add up to the population's `count`, or their
+            /// shares to 100 %.
             Stages(Vec<Located<Stage>>) = "stages";
         }
     }
 }
 
 form! {
-    /// Start at a constant rate.
+    /// The agents start at a constant rate.
     pub(crate) struct Ramp {
-        /// The time until all have started.
+        /// The time from the start of the run until all agents have started.
         over: Positive, required;
     }
 }
@@ -133,7 +136,7 @@ form! {
         count: Count<1, 1_000_000>, optional;
         /// The share of the population's agents that start in this stage.
         share: Share, optional;
-        /// The stage's duration; 0s starts all at once.
+        /// The stage's duration. With 0s, the stage's agents all start at once.
         over: Span, required;
     }
 }
@@ -141,33 +144,34 @@ form! {
 form! {
     /// The simulated nodes of a population. A cost is a duration, or {uniform = ["1s", "3s"]}.
     pub(crate) struct NodeModel {
-        /// The time from power-on or a crash until the agent starts.
+        /// The time from power-on or a crash until the agent starts. Default: 10 to 30 s.
         boot_time: Cost, optional;
-        /// The duration of each host task outside operations. Default: typical for a small server.
+        /// The duration of each task on the node that is not part of an operation. Default: typical for a small server.
         task_cost: Cost, optional;
-        /// Durations of operation steps, by name. Default: typical for a small server.
+        /// The duration of each operation step, by the step's name, such as { save = "5s" }. Default: typical for a small server.
         step_cost: ByKeyword<Step, Cost>, optional;
-        /// The failure rate of operation steps, by name. `register` and `report` do no work on the node, and cannot have one.
+        /// The share of attempts in which an operation step fails, by the step's name, such as { save = "10%" }. The steps `register` and
+        /// `report` do no work on the node, so they cannot be listed.
         failure_share: ByKeyword<Step, Share>, optional;
-        /// The clock offset: milliseconds, a duration, or a range such as {uniform = ["-5m", "5m"]}.
+        /// How far each node's clock is ahead: milliseconds, a duration, or a range such as { uniform = ["-5m", "5m"] }.
         clock_offset_ms: OffsetSpread, optional;
-        /// The clock drift in parts per million.
+        /// How fast each node's clock gains time, in parts per million: a number or a range. A negative value loses time.
         clock_drift_ppm: DriftSpread, optional;
-        /// The share of agents that crash once during the run, rounded down.
+        /// The share of agents that crash once during the run. The number of agents is rounded down.
         crash_share: Share, optional;
     }
 }
 
 form! {
-    /// Settings of the embedded portal.
+    /// The settings of the mock portal that `loadgen` starts for the run.
     pub(crate) struct Portal {
-        /// The behaviour profile. Default strict.
+        /// How strict the portal is, and which fault rules it starts with. Default `strict`.
         profile: Profile, optional;
         /// Whether the profile's random faults are enabled. Default true.
         chance: bool, optional;
         /// The document that every cluster has from the start.
         document: Document, optional;
-        /// The site of each check-in agent. Default: three services.
+        /// The site configuration that each check-in agent gets. Default: three services.
         site: Site, optional;
         /// Whether check-in agents need an API key, as remote hosts do. Default false.
         check_in_keys: bool, optional;
@@ -190,13 +194,14 @@ form! {
     pub(crate) struct Document {
         /// The release that the nodes are to run.
         release: ReleaseVersion, required;
-        /// The agent's version in that release.
+        /// The version of the agent binary in that release.
         agent_version: AgentVersion, required;
-        /// Settings of the host. Default a snapshot every six hours, of which 14 are kept, and the bundled ingress.
+        /// The settings of k3s on each node. Default: a snapshot every six hours, 14 snapshots kept, and the bundled ingress.
         host: Host, optional;
-        /// When k3s may be restarted. Default two hours from 02:00 on Sundays in Berlin.
+        /// When the agent may restart k3s. Default: Sundays from 02:00 to 04:00, Berlin time.
         maintenance_window: MaintenanceWindow, optional;
-        /// The cluster's secrets. Default: canary values that differ for each cluster and document, and must appear in no output.
+        /// The cluster's secrets, as plain text. Default: generated values that differ for each cluster and document, so that a leak into
+        /// any output can be detected.
         secrets: Secrets, optional;
         /// Add-ons. Default none.
         addons: Vec<Located<Addon>>, optional;
@@ -218,13 +223,13 @@ form! {
 form! {
     /// When k3s may be restarted.
     pub(crate) struct MaintenanceWindow {
-        /// The days on which it begins.
+        /// The days on which the window begins.
         days: Vec<Located<Weekday>>, required;
-        /// When it begins, as HH:MM.
+        /// The time at which the window begins, as HH:MM.
         start: TimeOfDay, required;
-        /// How long it is, in minutes.
+        /// The length of the window, in minutes.
         duration_minutes: Count<1, 1_440>, required;
-        /// The IANA time zone of its start.
+        /// The IANA time zone of `start`, such as "Europe/Berlin".
         time_zone: String, required;
     }
 }
@@ -232,7 +237,7 @@ form! {
 form! {
     /// Secrets of the cluster.
     pub(crate) struct Secrets {
-        /// The Hetzner token.
+        /// The API token for Hetzner Cloud.
         hcloud_token: ClearText, required;
         /// The bucket for snapshots.
         s3: S3, required;
@@ -264,9 +269,9 @@ form! {
         name: AddonName, required;
         /// Whether the add-on is enabled. Default true.
         enabled: bool, optional;
-        /// Options for its template.
+        /// The options for the add-on's template.
         options: JsonTable, optional;
-        /// Options that its chart reads from a Secret.
+        /// The options that the add-on's Helm chart reads from a Kubernetes Secret.
         secret_options: ByName<ClearText>, optional;
     }
 }
@@ -289,9 +294,9 @@ form! {
     pub(crate) struct Repeat {
         /// The interval from one repetition's start to the next.
         every: Positive, required;
-        /// The number of steps that it expands to, including the first.
+        /// The number of times that the step runs, including the first time.
         times: Count<1, 10_000>, optional;
-        /// The time before which the last repetition starts. Default: the end of the run.
+        /// No repetition starts at or after this time. Default: the end of the run.
         until: EndTime, optional;
         /// Whether the repetitions of an `operation` divide its clusters among them, so that each cluster gets it once. Default false.
         split: bool, optional;
@@ -302,23 +307,23 @@ choice! {
     /// An action.
     pub(crate) enum Action {
         words {
-            /// Clears the portal's state, except its addresses and keys.
+            /// The portal forgets its state, including all enrolled agents. It keeps its addresses and keys.
             ResetPortal = "reset_portal";
             /// Removes all fault rules.
             ClearFaults = "clear_faults";
         }
         tables {
-            /// Every cluster, or those of one population, gets this document.
+            /// Sets the document of every cluster, or of the clusters of one population.
             SetDocument(Box<Scoped<Document>>) = "set_document";
-            /// Replaces the site of every check-in agent, or of those of one population.
+            /// Replaces the site of every check-in agent, or of the check-in agents of one population.
             SetSite(Scoped<Site>) = "set_site";
-            /// A share of the clusters gets an operation.
+            /// Queues an operation for a share of the clusters.
             Operation(Box<Operation>) = "operation";
-            /// A share of the agents is revoked.
+            /// Revokes a share of the agents.
             Revoke(Revoke) = "revoke";
             /// Restarts the portal.
             RestartPortal(Restart) = "restart_portal";
-            /// A release is published.
+            /// Publishes a release.
             Release(Release) = "release";
             /// Adds a fault rule.
             Inject(Box<Inject>) = "inject";
@@ -335,15 +340,15 @@ form! {
     pub(crate) struct Operation {
         /// The operation kind.
         kind: OperationKind, required;
-        /// Its parameters, with secrets as plain text. Default none.
+        /// The operation's parameters, with secrets as plain text. Default none.
         params: JsonTable, optional;
-        /// The share of eligible clusters; the same ones for each operation. Default 1.
+        /// The share of the eligible clusters that get the operation. Steps with the same share select the same clusters. Default 1.
         share: Share, optional;
-        /// The clusters of this population. Default all.
+        /// Selects only among the clusters of this population. Default: all clusters.
         population: Name, optional;
-        /// The server of each cluster that is to run it: first or last. Default the portal's choice.
+        /// The server of each cluster that runs the operation. Default: the portal chooses.
         target: ServerSelector, optional;
-        /// For kinds with a `node` parameter, that server: first or last.
+        /// The server of each cluster that the operation's `node` parameter names, as in `node.drain`.
         node: ServerSelector, optional;
         /// The user's consent, required for `diag.collect`.
         consent: Consent, optional;
@@ -361,9 +366,9 @@ form! {
 }
 
 form! {
-    /// A share of the agents is revoked.
+    /// Revokes a share of the agents.
     pub(crate) struct Revoke {
-        /// The share of the agents. Successive steps select different agents until all have had a turn.
+        /// The share of the agents. Each such step selects other agents than the earlier steps, until every agent has been selected once.
         share: Share, required;
         /// Selects only among the agents of this population. Default: the whole fleet.
         population: Name, optional;
@@ -373,11 +378,11 @@ form! {
 form! {
     /// A share of the nodes loses power and reboots.
     pub(crate) struct Crash {
-        /// The share of the agents. Successive steps select different agents until all have had a turn.
+        /// The share of the agents. Each such step selects other agents than the earlier steps, until every agent has been selected once.
         share: Share, required;
         /// Selects only among the agents of this population. Default: the whole fleet.
         population: Name, optional;
-        /// The duration of the outage. Default 0s.
+        /// How long the nodes stay without power. Default 0s.
         lasts: Span, optional;
     }
 }
@@ -397,21 +402,22 @@ form! {
         version: ReleaseVersion, required;
         /// The agent's version in the release.
         agent_version: AgentVersion, required;
-        /// Its rollback floor. Default: the highest so far.
+        /// The release's floor, a whole number. An agent that has accepted floor 2 rejects every release with floor 1. Default: the
+        /// highest floor so far.
         floor: Number, optional;
-        /// The add-ons that it has. Default none.
+        /// The names of the release's add-ons. Default none.
         addons: Vec<Located<AddonName>>, optional;
-        /// A defect of its agent binary. Default none.
+        /// A defect in the release's agent binary. Default none.
         defect: Defect, optional;
     }
 }
 
 form! {
-    /// Limits on the generator's own performance. Exceeding one makes the verdict OVERLOADED.
+    /// Limits on how far `loadgen` itself may fall behind its schedule. Exceeding a limit makes the verdict OVERLOADED.
     pub(crate) struct Generator {
-        /// The limit on the 99th percentile of request start delays. Default 100ms.
+        /// 99 % of the requests must start within this time of their scheduled start. Default 100ms.
         lateness_p99_at_most: Positive, optional;
-        /// The share of scheduled requests that may be dropped. Default 0.001.
+        /// The share of the scheduled requests that `loadgen` may leave unsent. Default 0.001.
         dropped_share_at_most: Share, optional;
     }
 }
@@ -423,7 +429,7 @@ choice! {
         tables {
             /// What each agent does, or does not do, after a trigger such as a 426.
             EachAgent(Box<EachAgentForm>) = "each_agent";
-            /// A percentile of a duration.
+            /// How long requests take, at a percentile.
             Latency(Box<Latency>) = "latency";
             /// The number of requests with an outcome.
             Count(CountOf) = "count";
@@ -433,55 +439,57 @@ choice! {
             Throughput(Throughput) = "throughput";
             /// The number of enrolled agents at the end. A revoked agent counts until it learns of the revocation.
             Enrolled(Enrolled) = "enrolled";
-            /// How fast documents reach the fleet.
+            /// How fast the agents apply a new document.
             Convergence(Convergence) = "convergence";
             /// How long agents are without a successful sync.
             Staleness(Staleness) = "staleness";
-            /// The share of expected syncs that is missing.
+            /// The share of the expected syncs that did not succeed.
             SyncDeficit(SyncDeficit) = "sync_deficit";
             /// The final states of operations of one kind.
             Operations(Box<Operations>) = "operations";
             /// The number of agents that updated to a version and stayed on it.
             Updated(Updated) = "updated";
-            /// How many results of operations the portal has exactly once.
+            /// How many operations have their result stored in the portal exactly once.
             Results(Results) = "results";
             /// How fast agents sync again after a point in time, such as the end of an outage.
             Recovery(Recovery) = "recovery";
-            /// How many agents are in a state, at any time.
+            /// The share of the agents that are in a state, throughout the evaluated window.
             Agents(Agents) = "agents";
-            /// Requests per success.
+            /// The number of requests that the agents send for each successful request.
             Retries(Retries) = "retries";
             /// The peak request rate, relative to the mean rate or the fleet size.
             Peak(Box<Peak>) = "peak";
-            /// The number of duplicate identities.
+            /// How often one agent has several agent IDs, or several agents share one agent ID.
             DuplicateIdentities(DuplicateIdentities) = "duplicate_identities";
         }
     }
 }
 
 form! {
-    /// A percentile of a duration.
+    /// How long requests take, at a percentile.
     pub(crate) struct Latency {
-        /// The measured time: lateness, connect, service or response. Default response.
+        /// The time to measure. `lateness` runs from a request's scheduled start to its actual start. `connect` covers DNS, TCP and TLS.
+        /// `service` runs from the first byte sent to the last byte received. `response` runs from the scheduled start to the last byte
+        /// received. Default `response`.
         of: Time, required;
-        /// For service and response, the endpoint. Default all.
+        /// Measures only the requests to this endpoint. Applies to `service` and `response`. Default: all endpoints.
         endpoint: Endpoint, optional;
-        /// For service and response, measures only requests with this outcome. Default: `ok`, and a request that
-        /// times out or fails after the limit has exceeded it too.
+        /// Measures only the requests with this outcome. Applies to `service` and `response`. Default: `ok`. With the default, a request
+        /// that times out or fails later than the limit also counts as too slow.
         outcome: Outcomes, optional;
         /// The percentile, such as 99 or 99.9. A key such as `p99 = "200ms"` replaces this key and `at_most`.
         percentile: Percentile, required;
-        /// The upper limit.
+        /// The longest time that is allowed at the percentile.
         at_most: Positive, required;
         /// The start of the evaluated window, in whole seconds. Default: the end of the warm-up.
         from: StartTime, optional;
-        /// The end of the window. Default: the end of the run.
+        /// The end of the evaluated window. Default: the end of the run.
         to: EndTime, optional;
-        /// Whether it passes without data. Default false.
+        /// Whether the expectation passes if there is nothing to measure. Default false: the verdict is then NO_DATA.
         allow_empty: bool, optional;
         /// Evaluates only the agents of this population. Default: the whole fleet.
         population: Name, optional;
-        /// Evaluates only the requests of agents that report this version, or one in a range such as { below = "1.5.0" }.
+        /// Evaluates only the requests of agents that report this version. It may also be a range, such as { below = "1.5.0" }.
         agent_version: VersionRange, optional;
     }
 }
@@ -489,7 +497,7 @@ form! {
 form! {
     /// The number of requests with an outcome.
     pub(crate) struct CountOf {
-        /// The endpoint. Default all.
+        /// Counts only the requests to this endpoint. Default: all endpoints.
         endpoint: Endpoint, optional;
         /// The request outcome, a class such as "success", "error" or "5xx", or an HTTP status such as 426.
         outcome: Outcomes, required;
@@ -503,13 +511,13 @@ form! {
         at_most_per_agent: Number, optional;
         /// The start of the evaluated window, in whole seconds. Default: the start of the run.
         from: StartTime, optional;
-        /// The end of the window. Default: the end of the run.
+        /// The end of the evaluated window. Default: the end of the run.
         to: EndTime, optional;
-        /// Whether it passes without data. Default false.
+        /// Whether the expectation passes if there is nothing to measure. Default false: the verdict is then NO_DATA.
         allow_empty: bool, optional;
         /// Evaluates only the agents of this population. Default: the whole fleet.
         population: Name, optional;
-        /// Evaluates only the requests of agents that report this version, or one in a range such as { below = "1.5.0" }.
+        /// Evaluates only the requests of agents that report this version. It may also be a range, such as { below = "1.5.0" }.
         agent_version: VersionRange, optional;
     }
 }
@@ -517,7 +525,7 @@ form! {
 form! {
     /// The share of an endpoint's requests with an outcome.
     pub(crate) struct ShareOf {
-        /// The endpoint.
+        /// Counts only the requests to this endpoint.
         endpoint: Endpoint, required;
         /// The request outcome, a class such as "success", "error" or "5xx", or an HTTP status such as 426.
         outcome: Outcomes, required;
@@ -527,13 +535,13 @@ form! {
         at_most: Share, optional;
         /// The start of the evaluated window, in whole seconds. Default: the end of the warm-up.
         from: StartTime, optional;
-        /// The end of the window. Default: the end of the run.
+        /// The end of the evaluated window. Default: the end of the run.
         to: EndTime, optional;
-        /// Whether it passes without data. Default false.
+        /// Whether the expectation passes if there is nothing to measure. Default false: the verdict is then NO_DATA.
         allow_empty: bool, optional;
         /// Evaluates only the agents of this population. Default: the whole fleet.
         population: Name, optional;
-        /// Evaluates only the requests of agents that report this version, or one in a range such as { below = "1.5.0" }.
+        /// Evaluates only the requests of agents that report this version. It may also be a range, such as { below = "1.5.0" }.
         agent_version: VersionRange, optional;
     }
 }
@@ -541,9 +549,10 @@ form! {
 form! {
     /// Requests per second.
     pub(crate) struct Throughput {
-        /// The endpoint.
+        /// Counts only the requests to this endpoint.
         endpoint: Endpoint, required;
-        /// An outcome as in `count`, or "all" to limit the load on the portal. Default: successes.
+        /// Counts only the requests with this outcome, as in `count`. "all" counts every request, which is the whole load on the portal.
+        /// Default: the successful requests.
         outcome: OutcomesOrAll, optional;
         /// The minimum requests per second, fleet-wide.
         at_least: Rate, optional;
@@ -551,13 +560,13 @@ form! {
         at_most: Rate, optional;
         /// The start of the evaluated window, in whole seconds. Default: the end of the warm-up.
         from: StartTime, optional;
-        /// The end of the window. Default: the end of the run.
+        /// The end of the evaluated window. Default: the end of the run.
         to: EndTime, optional;
-        /// Whether it passes without data. Default false.
+        /// Whether the expectation passes if there is nothing to measure. Default false: the verdict is then NO_DATA.
         allow_empty: bool, optional;
         /// Evaluates only the agents of this population. Default: the whole fleet.
         population: Name, optional;
-        /// Evaluates only the requests of agents that report this version, or one in a range such as { below = "1.5.0" }.
+        /// Evaluates only the requests of agents that report this version. It may also be a range, such as { below = "1.5.0" }.
         agent_version: VersionRange, optional;
     }
 }
@@ -569,7 +578,7 @@ form! {
         at_least: Headcount, optional;
         /// The exact number of agents, or "all".
         exactly: Headcount, optional;
-        /// Whether it passes without data. Default false.
+        /// Whether the expectation passes if there is nothing to measure. Default false: the verdict is then NO_DATA.
         allow_empty: bool, optional;
         /// Evaluates only the agents of this population. Default: the whole fleet.
         population: Name, optional;
@@ -577,14 +586,14 @@ form! {
 }
 
 form! {
-    /// How fast documents reach the fleet.
+    /// How fast the agents apply a new document.
     pub(crate) struct Convergence {
-        /// The share of agents that must apply each document. A document that an agent rejected does not count as applied, even after
-        /// a later one. Agents that the scenario revokes or has rejected are excluded; nodes without power are not.
+        /// The share of agents that must apply each document. If an agent rejected a document, applying a later document does not make up
+        /// for it. Agents that the scenario revokes, or makes the portal reject, are left out. Nodes without power are counted.
         share: Share, required;
         /// The time limit from setting the document until an agent reports it as applied.
         within: Positive, required;
-        /// Whether it passes without data. Default false.
+        /// Whether the expectation passes if there is nothing to measure. Default false: the verdict is then NO_DATA.
         allow_empty: bool, optional;
         /// Evaluates only the agents of this population. Default: the whole fleet.
         population: Name, optional;
@@ -594,16 +603,17 @@ form! {
 form! {
     /// How long agents are without a successful sync.
     pub(crate) struct Staleness {
-        /// The percentile of the gaps. Default 100: every one of them.
+        /// The percentile of the gaps that must be within `at_most`. Default 100: every gap.
         percentile: Percentile, optional;
-        /// The longest allowed gap. Agents that the scenario revokes or has rejected are excluded; nodes without power are not.
+        /// The longest allowed gap between an agent's successful syncs. Agents that the scenario revokes, or makes the portal reject, are
+        /// left out. Nodes without power are counted.
         at_most: Positive, required;
-        /// The start of the evaluated window, in whole seconds. A gap that overlaps it counts in full. Default: the start of
-        /// the run.
+        /// The start of the evaluated window, in whole seconds. A gap that is partly in the window counts with its whole length. Default:
+        /// the start of the run.
         from: StartTime, optional;
-        /// The end of the window. Default: the end of the run.
+        /// The end of the evaluated window. Default: the end of the run.
         to: EndTime, optional;
-        /// Whether it passes without data. Default false.
+        /// Whether the expectation passes if there is nothing to measure. Default false: the verdict is then NO_DATA.
         allow_empty: bool, optional;
         /// Evaluates only the agents of this population. Default: the whole fleet.
         population: Name, optional;
@@ -611,16 +621,17 @@ form! {
 }
 
 form! {
-    /// The share of expected syncs that is missing.
+    /// The share of the expected syncs that did not succeed.
     pub(crate) struct SyncDeficit {
-        /// The maximum missing share, fleet-wide. Syncs are expected from enrollment on, even while a node is down, except
-        /// after a revocation or rejection that the scenario intended, and during its `Retry-After` waits.
+        /// The maximum share of the expected syncs that may be missing, fleet-wide. Syncs are expected from each agent's enrollment on,
+        /// even while its node is down. No syncs are expected after a revocation or rejection that the scenario intended, or during a
+        /// `Retry-After` wait that the scenario caused.
         at_most: Share, required;
         /// The start of the evaluated window, in whole seconds. Default: the end of the warm-up.
         from: StartTime, optional;
-        /// The end of the window. Default: the end of the run.
+        /// The end of the evaluated window. Default: the end of the run.
         to: EndTime, optional;
-        /// Whether it passes without data. Default false.
+        /// Whether the expectation passes if there is nothing to measure. Default false: the verdict is then NO_DATA.
         allow_empty: bool, optional;
         /// Evaluates only the agents of this population. Default: the whole fleet.
         population: Name, optional;
@@ -632,7 +643,7 @@ form! {
     pub(crate) struct Operations {
         /// The operation kind.
         kind: OperationKind, required;
-        /// The operation state.
+        /// The state of the operations at the end of the run.
         state: OperationEnd, required;
         /// The minimum number of operations, fleet-wide, or "all" of that kind.
         at_least: Headcount, optional;
@@ -640,7 +651,7 @@ form! {
         at_most: Headcount, optional;
         /// The exact number of operations, fleet-wide, or "all" of that kind.
         exactly: Headcount, optional;
-        /// Whether it passes without data. Default false.
+        /// Whether the expectation passes if there is nothing to measure. Default false: the verdict is then NO_DATA.
         allow_empty: bool, optional;
         /// Evaluates only the agents of this population. Default: the whole fleet.
         population: Name, optional;
@@ -650,7 +661,7 @@ form! {
 form! {
     /// The number of agents that updated to a version and did not roll back.
     pub(crate) struct Updated {
-        /// The agent's version.
+        /// The version to which the agents must update.
         to: AgentVersion, required;
         /// The minimum number of agents, or "all".
         at_least: Headcount, optional;
@@ -658,7 +669,7 @@ form! {
         at_most: Headcount, optional;
         /// The exact number of agents, or "all".
         exactly: Headcount, optional;
-        /// Whether it passes without data. Default false.
+        /// Whether the expectation passes if there is nothing to measure. Default false: the verdict is then NO_DATA.
         allow_empty: bool, optional;
         /// Evaluates only the agents of this population. Default: the whole fleet.
         population: Name, optional;
@@ -668,9 +679,10 @@ form! {
 form! {
     /// The number of operation results that reach the portal exactly once.
     pub(crate) struct Results {
-        /// The number of operations, or "all" that were queued, including those that never ran.
+        /// The number of operations whose result the portal must have exactly once. "all" means every queued operation, even an operation
+        /// that never ran.
         once: Headcount, required;
-        /// Whether it passes without data. Default false.
+        /// Whether the expectation passes if there is nothing to measure. Default false: the verdict is then NO_DATA.
         allow_empty: bool, optional;
         /// Evaluates only the agents of this population. Default: the whole fleet.
         population: Name, optional;
@@ -680,16 +692,16 @@ form! {
 form! {
     /// How fast agents sync again after a point in time, such as the end of an outage.
     pub(crate) struct Recovery {
-        /// The point in time, such as "90s" or "outage.end". Agents that start later, or that the scenario revokes or has
-        /// rejected, are excluded; nodes without power are not.
+        /// The time from which recovery is measured, such as "90s" or "outage.end". Agents that start later are left out, and so are
+        /// agents that the scenario revokes or makes the portal reject. Nodes without power are counted.
         after: StartTime, required;
         /// Whether to evaluate after every repetition of the step that `after` names. Default false.
         each: bool, optional;
         /// The share of agents that must sync in time. Default 1.
         share: Share, optional;
-        /// The time limit after that point.
+        /// The time after `after` in which an agent must have a successful sync.
         within: Positive, required;
-        /// Whether it passes without data. Default false.
+        /// Whether the expectation passes if there is nothing to measure. Default false: the verdict is then NO_DATA.
         allow_empty: bool, optional;
         /// Evaluates only the agents of this population. Default: the whole fleet.
         population: Name, optional;
@@ -699,42 +711,42 @@ form! {
 form! {
     /// How many agents are in a state, in each second of a run of up to two hours.
     pub(crate) struct Agents {
-        /// The state, as in the timeline's `once.agents`.
+        /// The agents' state. `timeline.once.agents` explains the states.
         state: Gauge, required;
-        /// The minimum share of all agents at any time.
+        /// The minimum share of all agents that must be in the state, throughout the window.
         at_least: Share, optional;
-        /// The maximum share of all agents at any time.
+        /// The maximum share of all agents that may be in the state at the same time.
         at_most: Share, optional;
         /// The start of the evaluated window, in whole seconds. Default: the end of the warm-up.
         from: StartTime, optional;
-        /// The end of the window. Default: the end of the run.
+        /// The end of the evaluated window. Default: the end of the run.
         to: EndTime, optional;
-        /// Whether it passes without data. Default false.
+        /// Whether the expectation passes if there is nothing to measure. Default false: the verdict is then NO_DATA.
         allow_empty: bool, optional;
         /// Evaluates only the agents of this population. Default: the whole fleet.
         population: Name, optional;
-        /// Counts an agent only while it reports this version, or one in a range such as { below = "1.5.0" }.
-        /// Shares stay those of all agents.
+        /// Counts an agent only while it reports this version, or a version in a range such as { below = "1.5.0" }. `at_least` and
+        /// `at_most` are still shares of all agents, whatever their version.
         agent_version: VersionRange, optional;
     }
 }
 
 form! {
-    /// Requests per success.
+    /// The number of requests that the agents send for each successful request.
     pub(crate) struct Retries {
-        /// The endpoint. Default all.
+        /// Counts only the requests to this endpoint. Default: all endpoints.
         endpoint: Endpoint, optional;
-        /// The maximum ratio of requests to successes; 1 means no failures.
+        /// The maximum ratio of all requests to successful requests. 1 allows no failed request.
         at_most: Ratio, required;
         /// The start of the evaluated window, in whole seconds. Default: the end of the warm-up.
         from: StartTime, optional;
-        /// The end of the window. Default: the end of the run.
+        /// The end of the evaluated window. Default: the end of the run.
         to: EndTime, optional;
-        /// Whether it passes without data. Default false.
+        /// Whether the expectation passes if there is nothing to measure. Default false: the verdict is then NO_DATA.
         allow_empty: bool, optional;
         /// Evaluates only the agents of this population. Default: the whole fleet.
         population: Name, optional;
-        /// Evaluates only the requests of agents that report this version, or one in a range such as { below = "1.5.0" }.
+        /// Evaluates only the requests of agents that report this version. It may also be a range, such as { below = "1.5.0" }.
         agent_version: VersionRange, optional;
     }
 }
@@ -742,17 +754,19 @@ form! {
 form! {
     /// The peak request rate, relative to the mean rate or the fleet size.
     pub(crate) struct Peak {
-        /// The maximum ratio of peak to mean, with an allowance for randomness in small fleets.
+        /// The maximum ratio of the peak request rate to the mean rate. The limit is raised for small fleets, whose rate varies more by
+        /// chance.
         at_most: Ratio, optional;
-        /// The maximum requests in one second as a share of the fleet, with the same allowance.
+        /// The maximum number of requests in one second, as a share of the number of agents: "10%" allows about 100 requests from 1,000
+        /// agents. The limit is raised for small fleets.
         at_most_of_fleet: Share, optional;
-        /// The baseline period for the mean. Default: the evaluated window.
+        /// The period in which the mean rate is measured. Default: the evaluated window.
         steady: Steady, optional;
         /// The start of the evaluated window, in whole seconds. Default: the end of the warm-up.
         from: StartTime, optional;
-        /// The end of the window. Default: the end of the run.
+        /// The end of the evaluated window. Default: the end of the run.
         to: EndTime, optional;
-        /// Whether it passes without data. Default false.
+        /// Whether the expectation passes if there is nothing to measure. Default false: the verdict is then NO_DATA.
         allow_empty: bool, optional;
         /// Evaluates only the agents of this population. Default: the whole fleet.
         population: Name, optional;
@@ -764,17 +778,17 @@ form! {
     pub(crate) struct Steady {
         /// The start, in whole seconds. Default: the end of the warm-up.
         from: StartTime, optional;
-        /// The end of the window. Default: the end of the run.
+        /// The end of the evaluated window. Default: the end of the run.
         to: EndTime, optional;
     }
 }
 
 form! {
-    /// The number of duplicate identities.
+    /// How often one agent has several agent IDs, or several agents share one agent ID.
     pub(crate) struct DuplicateIdentities {
-        /// The maximum number of identities, fleet-wide.
+        /// The maximum number of duplicate identities, fleet-wide.
         at_most: Number, required;
-        /// Whether it passes without data. Default false.
+        /// Whether the expectation passes if there is nothing to measure. Default false: the verdict is then NO_DATA.
         allow_empty: bool, optional;
         /// Evaluates only the agents of this population. Default: the whole fleet.
         population: Name, optional;
@@ -806,14 +820,15 @@ impl crate::form::FromToml for Entry {
                 (
                     "at",
                     StartTime::schema(),
-                    "Time since the start of the run, or relative to a named step or fault, such as \"outage.end + 30s\". \
-                     With `once`, the earliest time; default 0s.",
+                    "When the step runs: a time since the start of the run, or a time relative to a named step or fault, such as \
+                     \"outage.end + 30s\". With `once`, this is the earliest time, and the default is 0s.",
                     false,
                 ),
                 (
                     "name",
                     Name::schema(),
-                    "A name for times such as \"NAME.start\". A fault's name works too.",
+                    "The step's name, by which other steps and expectations refer to its time, as in \"NAME.start\". A step that \
+                     injects a fault can also be referred to by the fault's name.",
                     false,
                 ),
                 (
@@ -825,7 +840,7 @@ impl crate::form::FromToml for Entry {
                 (
                     "once",
                     Condition::schema(),
-                    "A condition to wait for, checked every second.",
+                    "The step waits until this condition is true. The condition is checked every second.",
                     false,
                 ),
                 ("do", Action::schema(), "The action to perform.", true),

@@ -172,7 +172,27 @@ fn format_rules(response: &Value, cleared: bool) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::quote_values;
+    use clap::Parser as _;
+
+    use super::super::cli::{Cli, Command};
+    use super::{FaultCommand, quote_values, reference, rule_json};
+
+    #[test]
+    fn commands_in_the_fault_reference_are_valid() {
+        let page = reference::faults();
+        let commands: Vec<_> = page
+            .lines()
+            .filter(|line| line.starts_with("$ mock-portal fault add "))
+            .collect();
+        assert!(commands.len() > 1);
+        for command in commands {
+            let cli = Cli::try_parse_from(command.split(' ').skip(1)).expect(command);
+            let Command::Fault(FaultCommand::Add(options)) = cli.command else {
+                unreachable!("{command} adds a fault");
+            };
+            rule_json(&options).expect(command);
+        }
+    }
 
     #[test]
     fn quotes_only_bare_text_values() {

@@ -29,77 +29,83 @@ choice! {
     #[derive(PartialEq)]
     pub enum Fault {
         words {
-            /// The portal's port is closed while the rule is active. Of `when`, only `after` applies. Refused connections are
-            /// not counted.
+            /// The portal closes its port while the rule is active, so every new connection is refused. The only key of `when` that
+            /// applies is `after`. The portal cannot count the refused connections.
             Refuse = "refuse";
-            /// The agent is revoked before its request is processed.
+            /// The portal revokes the agent, and then processes the agent's request. Enrollments and check-ins are not affected.
             Revoke = "revoke";
-            /// The portal holds requests until the rule ends, and then processes them.
+            /// The portal leaves each request unanswered until the rule ends, and then processes the request.
             Pause = "pause";
-            /// The node cannot connect to the portal.
+            /// The node cannot connect to the portal. The portal keeps serving the other nodes.
             Partition = "partition";
             /// The cluster's Kubernetes API does not respond (FAIL-2).
             ApiDown = "api_down";
-            /// After booting a new image, the node's system Deployments never become available (OP-6).
+            /// After the node boots a new image, its system Deployments do not become available, so the upgrade fails its health check
+            /// (OP-6).
             Unhealthy = "unhealthy";
         }
         tables {
-            /// Delays the request before processing: by a fixed time, by {uniform = ["0s", "300ms"]}, or by median and p99 with
-            /// {normal = ["50ms", "300ms"]} or {log_normal = ["50ms", "300ms"]}. Delays of several rules add up.
+            /// The portal waits before it processes the request. The delay is a duration, or a random duration: `{ uniform = ["0s",
+            /// "300ms"] }` gives the shortest and the longest delay. `{ normal = ["50ms", "300ms"] }` and `{ log_normal = ["50ms",
+            /// "300ms"] }` give the median and the 99th percentile.
             Delay(Cost) = "delay";
-            /// The connection is reset (RST).
+            /// The portal resets the connection (TCP RST). The value says when.
             Reset(Cut) = "reset";
-            /// The connection is closed (FIN).
+            /// The portal closes the connection (TCP FIN). The value says when.
             Close(Cut) = "close";
-            /// The response stalls and the connection stays open.
+            /// The portal stops sending, and leaves the connection open. The value says when.
             Hang(Cut) = "hang";
-            /// The response is sent in small pieces.
+            /// The portal sends the response in small pieces, and waits between the pieces.
             Slow(Slow) = "slow";
-            /// Flips the lowest bit of this response byte. "anywhere" flips the highest bit of a random byte, which is always
-            /// detectable.
+            /// The portal flips one bit of the response. A number selects a byte, counted from 0 at the status line, and flips its lowest
+            /// bit. The agent may not notice that change.
             FlipBit(Bit) = "flip_bit";
-            /// The response is invalid HTTP.
+            /// The portal sends a response that is invalid HTTP, or too large for an agent.
             Framing(Framing) = "framing";
             /// The response is valid but unusual HTTP, which agents must accept.
             Http(Http) = "http";
-            /// New connections get a TLS error. Of `when`, only `after` and `probability` apply.
+            /// The TLS handshake of each new connection fails. The only keys of `when` that apply are `after` and `probability`. The mock
+            /// portal must have been started with `--tls`.
             Tls(Tls) = "tls";
-            /// Returns a protocol error with its usual fields, without processing the request.
+            /// The portal responds with one of the protocol's errors, and does not process the request.
             Problem(Problem) = "problem";
-            /// Returns a proxy's HTML page with this status (no body for 204 and 304), without processing the request.
+            /// The portal responds with this HTTP status and an HTML page, as a proxy would, and does not process the request. The
+            /// statuses 204 and 304 have no body.
             Page(u64 as Status) = "page";
-            /// Returns a redirect, which agents must not follow (WIRE-3), without processing the request.
+            /// The portal responds with a redirect, and does not process the request. Agents must not follow the redirect (WIRE-3).
             Redirect(Redirect) = "redirect";
-            /// Sets the response's `Content-Type`. An empty string removes it.
+            /// The portal sends this text as the `Content-Type` header. An empty text removes the header.
             ContentType(String as HeaderLine) = "content_type";
-            /// Alters the response's JSON.
+            /// The portal changes the JSON in the response's body.
             Json(Json) = "json";
-            /// Shifts the portal's clock for the affected requests. Shifts of several rules add up.
+            /// The portal's clock is wrong while the portal handles the affected requests.
             Clock(Clock) = "clock";
-            /// Shifts the `Date` header by this many milliseconds, or by a duration. Times in the body stay correct. Offsets add up.
+            /// The portal shifts the `Date` header by this many milliseconds, or by a duration. The times in the body stay correct.
             DateOffsetMs(i64 as Offset) = "date_offset_ms";
-            /// Alters the document in a sync response. Unless the fault changes the generation, an agent that already applied
-            /// it ignores the change.
+            /// The portal changes the document in a sync response. An agent that has already applied the document notices the change only
+            /// if the fault also changes the document's generation.
             Document(Document) = "document";
-            /// Alters the operation in a sync response.
+            /// The portal changes the operation in a sync response.
             Operation(Operation) = "operation";
-            /// Alters a release manifest.
+            /// The portal changes the release manifest that an agent downloads.
             Manifest(Manifest) = "manifest";
-            /// Alters the Manager's site snapshot.
+            /// The Manager changes the snapshot, which is the site's configuration in a check-in response.
             Snapshot(Snapshot) = "snapshot";
-            /// Disturbs a node task: a step of an operation, enrollment, configuration or update.
+            /// A task fails or runs twice. A task is one piece of work that the agent does on its node, for an operation, an enrollment,
+            /// a document or an update.
             Task(Task) = "task";
-            /// The node loses power at a task and reboots.
+            /// The node loses power around one of the agent's tasks, and reboots. The value says when.
             Crash(TaskPhase) = "crash";
-            /// Corrupts a download.
+            /// The node receives a corrupt file when it downloads an agent binary or an image.
             Fetch(Fetch) = "fetch";
-            /// A node cannot write its files.
+            /// The agent cannot write its files.
             Disk(Disk) = "disk";
-            /// Delays the node's boot; same forms as `delay`. Delays of several rules add up.
+            /// The node takes longer to boot. The value is a duration or a random duration, as for `delay`.
             BootDelay(Cost) = "boot_delay";
-            /// Shifts the node's clock while the rule is active. Shifts of several rules add up.
+            /// The node's clock is wrong while the rule is active.
             NodeClock(Clock) = "node_clock";
-            /// Breaks k3s before or after a restore or a rejoin (OP-13, OP-14). Counts those operations.
+            /// k3s fails before or after a `cluster.restore` or `server.rejoin` operation (OP-13, OP-14). The rule counts these
+            /// operations instead of requests.
             K3s(K3s) = "k3s";
         }
     }
@@ -110,9 +116,9 @@ choice! {
     #[derive(Copy, PartialEq)]
     pub enum Cut {
         words {
-            /// After reading the request, before processing it.
+            /// After the portal has read the request, but before it processes the request.
             Before = "before";
-            /// After processing, before the first response byte: a lost response.
+            /// After the portal has processed the request, but before it sends the first byte. The response is lost.
             After = "after";
             /// At a random point of the response.
             Anywhere = "anywhere";
@@ -184,7 +190,8 @@ impl FromToml for Bit {
     }
 
     fn schema() -> Value {
-        let anywhere = "Flip the highest bit of a random byte.";
+        let anywhere =
+            "The highest bit of a random byte is flipped, which an agent can always detect.";
         json!({ "oneOf": [Byte::schema(), { "const": ANYWHERE, "description": anywhere }] })
     }
 }
@@ -193,11 +200,11 @@ table! {
     /// A response that is sent in small pieces.
     #[derive(Debug, Clone, Copy, PartialEq)]
     pub struct Slow {
-        /// Bytes per piece. Default 1.
+        /// The number of bytes in each piece. Default 1.
         bytes: u64 as Count<1, 65_536>, or(1);
-        /// The interval between pieces.
+        /// The wait between two pieces.
         every: Duration as Positive, required;
-        /// The affected part of the response. Default all.
+        /// The part of the response that is sent slowly. Default `all`.
         part: ResponsePart as ResponsePart, or(ResponsePart::All);
     }
 }
@@ -207,7 +214,7 @@ string_enum! {
     pub enum ResponsePart ("response part") {
         /// The whole response, from the first byte of the status line.
         All = "all",
-        /// Status line and headers.
+        /// The status line and the headers.
         Head = "head",
         /// The body.
         Body = "body",
@@ -218,17 +225,17 @@ impl_keyword!(ResponsePart);
 string_enum! {
     /// A kind of invalid HTTP response.
     pub enum Framing ("framing") {
-        /// Chunked, with an invalid size for the second chunk.
+        /// The body is chunked, and the second chunk has an invalid size.
         MalformedChunk = "malformed_chunk",
-        /// Two `Content-Length` that differ.
+        /// The response has two `Content-Length` headers with different values.
         TwoLengths = "two_lengths",
-        /// 304 with a body.
+        /// The response has the status 304, which allows no body, but still has its body.
         NotModifiedWithBody = "not_modified_with_body",
-        /// A body of 300 KiB, which is more than an agent reads (WIRE-2).
+        /// The body has 300 KiB, which is more than an agent reads (WIRE-2).
         OversizedBody = "oversized_body",
-        /// A body that never ends.
+        /// The body never ends.
         EndlessBody = "endless_body",
-        /// A `Content-Encoding: gzip` of 200 KB that unpacks to 200 MB.
+        /// The body is 200 KB of gzip data that unpacks to 200 MB.
         GzipBomb = "gzip_bomb",
         /// The response is sent twice.
         Twice = "twice",
@@ -239,14 +246,13 @@ impl_keyword!(Framing);
 string_enum! {
     /// A valid but unusual form of HTTP response.
     pub enum Http ("HTTP variation") {
-        /// Upper-case header names in another order, with an unknown 4 KiB header.
+        /// The header names are in upper case and in another order, and there is an unknown header of 4 KiB.
         OtherHead = "other_head",
         /// The `Date` header is missing.
         NoDate = "no_date",
-        /// The body is sent in two to five chunks. If possible, one of them ends inside a
-        /// character.
+        /// The body is sent in two to five HTTP chunks. If the body has a multi-byte character, one chunk ends inside such a character.
         Chunked = "chunked",
-        /// The body is sent in two to five writes, split like `chunked`.
+        /// The body is split as for `chunked`, but is sent in separate writes to the socket instead of HTTP chunks.
         Writes = "writes",
     }
 }
@@ -258,7 +264,7 @@ table! {
     pub struct Redirect {
         /// The HTTP status.
         status: u64 as Count<300, 399>, required;
-        /// The `Location` header. Default: the requested URL.
+        /// The URL in the `Location` header. Default: the requested URL.
         to: Option<String> as HeaderLine, maybe;
     }
 }
@@ -270,13 +276,13 @@ string_enum! {
         Expired = "expired",
         /// The certificate is not valid yet.
         NotYetValid = "not_yet_valid",
-        /// The certificate is for another name.
+        /// The certificate is for another host name.
         OtherName = "other_name",
         /// The certificate is signed by an unknown CA.
         UnknownAuthority = "unknown_authority",
         /// The connection is closed in the middle of the handshake.
         Closed = "closed",
-        /// Plain HTTP on the TLS port.
+        /// The portal responds in plain HTTP on its TLS port.
         Plain = "plain",
     }
 }
@@ -286,17 +292,19 @@ table! {
     /// A protocol error response.
     #[derive(Debug, Clone, PartialEq)]
     pub struct Problem {
-        /// The error code.
+        /// The error code, or the HTTP status that stands for the code.
         code: ProblemCode as ProblemCode, required;
-        /// The `Retry-After` value: a duration such as "30s", which is rounded up to seconds, or the header's literal text. The
-        /// items of a list are always literal. Default: 30 s for codes that require one.
+        /// The `Retry-After` header. A duration such as "30s" is rounded up to whole seconds. Any other text is sent unchanged. A list
+        /// sends one header for each item, unchanged. `{ imf_date = "30s" }` sends a date: the next multiple of 30 s since the rule
+        /// became active. `rfc850_date` and `asctime_date` do the same in the older date formats. Default: 30 s for the codes that
+        /// require the header.
         retry_after: Option<RetryAfter> as RetryAfter, maybe;
-        /// For `protocol_too_old`, the release to update to. Default: the latest. Limit the rule to `enroll` or `sync`, or
-        /// agents cannot fetch that release either.
+        /// For `protocol_too_old`, the release to which the agent must update. Default: the latest release. Set `when.endpoint` to
+        /// `enroll` or `sync`, or the rule also rejects the agent's request for that release's manifest.
         release: Option<ReleaseVersion> as ReleaseVersion, maybe;
-        /// The offset of `portal_time`: milliseconds, or a duration such as "-5m". Default 0.
+        /// For `clock_skew`, how far the error's `portal_time` is ahead: milliseconds, or a duration such as "-5m". Default 0.
         portal_time_offset_ms: i64 as Offset, or(0);
-        /// Send the status and headers without a body. Default false.
+        /// Whether the portal sends only the status and the headers, without a body. Default false.
         empty: bool as bool, or(false);
     }
 }
@@ -386,25 +394,25 @@ string_enum! {
         DoubledMember = "doubled_member",
         /// The object is replaced by an array of its values.
         Array = "array",
-        /// Adds unknown fields, which agents must ignore (WIRE-5).
+        /// The object has unknown fields, which agents must ignore (WIRE-5).
         UnknownMembers = "unknown_members",
         /// An unknown field contains a 40-digit integer.
         LargeNumber = "large_number",
-        /// An unknown field contains a string with NUL.
+        /// An unknown field contains a string with a NUL character.
         Nul = "nul",
         /// An unknown field contains 200 nested arrays.
         Deep = "deep",
-        /// Reorders the fields and adds whitespace, which agents must accept.
+        /// The fields are in another order and have more whitespace, which agents must accept.
         Shuffled = "shuffled",
         /// Every string and field name starts with a `\u` escape, which agents must accept.
         Escaped = "escaped",
-        /// Rewords error messages. Agents must rely on the code (WIRE-4).
+        /// Error messages have another wording. Agents must rely on the error code (WIRE-4).
         OtherTexts = "other_texts",
-        /// Only the first half is sent, with a matching `Content-Length`.
+        /// Only the first half of the body is sent, with a `Content-Length` that matches that half.
         Half = "half",
         /// The body is empty.
         Empty = "empty",
-        /// The portal's time is a number of milliseconds.
+        /// `portal_time` is a number of milliseconds instead of a text. Only responses to enrollments and syncs are affected.
         Milliseconds = "milliseconds",
     }
 }
@@ -414,11 +422,12 @@ table! {
     /// A clock's offset and drift.
     #[derive(Debug, Clone, Copy, PartialEq)]
     pub struct Clock {
-        /// The offset: milliseconds, or a duration such as "-5m". Positive is ahead. Default 0.
+        /// How far the clock is ahead: milliseconds, or a duration. "-5m" is five minutes behind. Default 0.
         offset_ms: i64 as Offset, or(0);
-        /// The drift since the rule's start, in parts per million. Default 0.
+        /// How fast the clock gains time from the rule's start, in parts per million: 1000 gains 1 ms each second. A negative value loses
+        /// time. Default 0.
         drift_ppm: i64 as Count<-999_999, 1_000_000_000>, or(0);
-        /// The period after which the drift resets. Default: never.
+        /// The gained or lost time returns to zero each time this period has passed. Default: never.
         drifts_for: Option<Duration> as Positive, maybe;
     }
 }
@@ -441,15 +450,15 @@ impl Clock {
 string_enum! {
     /// An alteration of the document in a sync response.
     pub enum Document ("document fault") {
-        /// The generation is one too low (SYNC-7).
+        /// The document's generation is one too low (SYNC-7).
         Stale = "stale",
-        /// The generation is one too high; with `every = 2` it flaps.
+        /// The document's generation is one too high. With `when.every = 2`, the wrong and the correct generation alternate.
         Ahead = "ahead",
-        /// Another cluster's document, sealed for another agent.
+        /// The agent gets another cluster's document, whose secrets are sealed for another agent.
         Foreign = "foreign",
         /// A secret is sent as plain text (SEAL-2).
         ClearSecret = "clear_secret",
-        /// A secret is sealed to another key (SEAL-4).
+        /// A secret is sealed to a key that the agent does not have (SEAL-4).
         OtherKey = "other_key",
         /// The document lists an add-on that its release does not have.
         UnknownAddon = "unknown_addon",
@@ -460,15 +469,15 @@ impl_keyword!(Document);
 string_enum! {
     /// An alteration of the operation in a sync response.
     pub enum Operation ("operation fault") {
-        /// Repeats the agent's last finished operation (OPS-7).
+        /// The portal assigns the agent's last finished operation again (OPS-7).
         Again = "again",
-        /// Assigns the next operation while one is running (OPS-9).
+        /// The portal assigns the next queued operation while the agent still runs an operation (OPS-9).
         Second = "second",
-        /// Omits the running operation.
+        /// The response omits the operation that the agent is running.
         Withdrawn = "withdrawn",
-        /// Queues an operation of an unknown kind for this node (OPS-5).
+        /// The portal queues an operation of an unknown kind for the node (OPS-5).
         Unknown = "unknown",
-        /// Queues an access request with a weak recipient key (KEY-1).
+        /// The portal queues an `access.issue` operation whose recipient has a weak public key (KEY-1).
         WeakKey = "weak_key",
     }
 }
@@ -477,11 +486,11 @@ impl_keyword!(Operation);
 string_enum! {
     /// An alteration of a release manifest.
     pub enum Manifest ("manifest fault") {
-        /// Signed by a key that no agent knows.
+        /// The manifest is signed by a key that no agent trusts.
         OtherKey = "other_key",
-        /// Changed after it was signed.
+        /// The manifest was changed after it was signed.
         Tampered = "tampered",
-        /// Validly signed, but for another release (UPD-6).
+        /// The manifest has a valid signature, but belongs to another release (UPD-6).
         OtherVersion = "other_version",
     }
 }
@@ -492,11 +501,11 @@ string_enum! {
     pub enum Snapshot ("snapshot fault") {
         /// The ETag changes on every request although the content does not (CHK-5).
         FlappingTag = "flapping_tag",
-        /// The ETag contains `,` and `/`. Agents must return it unchanged.
+        /// The ETag contains `,` and `/`. Agents must send the ETag back unchanged.
         OddTag = "odd_tag",
-        /// The ETag is weak (`W/"…"`). Agents must return it unchanged.
+        /// The ETag is weak (`W/"…"`). Agents must send the ETag back unchanged.
         WeakTag = "weak_tag",
-        /// The nginx section is missing (CHK-8).
+        /// The snapshot has no nginx section (CHK-8).
         NoNginx = "no_nginx",
         /// The snapshot belongs to another site.
         OtherSite = "other_site",
@@ -518,17 +527,18 @@ impl_keyword!(Task);
 string_enum! {
     /// A fault of k3s around a restore or a rejoin.
     pub enum K3s ("k3s fault") {
-        /// At every start with the new datastore, k3s exits soon after its API is ready.
+        /// Each time k3s starts with the new datastore, k3s exits soon after its API is ready.
         ExitsAfterReady = "exits_after_ready",
-        /// The first start with the new datastore works, and all later ones fail.
+        /// The first start of k3s with the new datastore works, and all later starts fail.
         FailsAtNextStart = "fails_at_next_start",
         /// k3s works with the new datastore, but its Node and its workloads never become ready.
         WorkloadsNeverReady = "workloads_never_ready",
-        /// The operation finds the datastore corrupt, and k3s failing. The server is repaired when the rule ends.
+        /// The datastore is already corrupt, and k3s is failing, when the operation starts. The server is repaired when the rule ends.
         CorruptDatastore = "corrupt_datastore",
-        /// A rejoin finds the server with an etcd cluster of its own. The server is repaired when the rule ends.
+        /// The server has formed a separate etcd cluster before the rejoin starts. The server is repaired when the rule ends.
         SeparateCluster = "separate_cluster",
-        /// Before a restore, the operator stops k3s on the cluster's other servers. Those that have not rejoined are repaired when the rule ends.
+        /// Before a restore, the operator stops k3s on the cluster's other servers. The servers that have not rejoined are repaired when
+        /// the rule ends.
         OthersStopped = "others_stopped",
     }
 }
@@ -551,7 +561,7 @@ string_enum! {
         Before = "before",
         /// Partway through the task.
         Inside = "inside",
-        /// After the task, before the agent learns the result.
+        /// After the task has finished, but before the agent learns the result.
         After = "after",
     }
 }

@@ -8,7 +8,7 @@ use protocol::endpoint::Endpoint;
 use protocol::id::AgentId;
 use protocol::pbx::operation::Step;
 use record::result::Protocol;
-use serde_json::Value;
+use serde_json::{Value, json};
 use toml::de::DeValue;
 
 use super::catalog::Fault;
@@ -33,17 +33,17 @@ table! {
     /// A fault with its selection, frequency and duration.
     #[derive(Debug, Clone, PartialEq)]
     pub struct FaultRule {
-        /// The name used for counting and clearing. In a scenario's timeline it must be unique. It replaces a rule of that name from
-        /// the profile or the control API.
+        /// The rule's name, by which you clear the rule and find its count. Names must be unique within a scenario's timeline. The rule
+        /// replaces a rule of the same name that came from the profile or the control API.
         name: String as Name, required;
-        /// The affected requests or nodes. Default: all.
+        /// The requests or nodes that the rule affects. Default: all.
         when: When as When, or(When::default());
         /// The fault to inject.
         fault: Fault as Fault, required;
-        /// The maximum number of injections per agent. Default: unlimited.
+        /// The maximum number of times that the rule triggers for each agent. Default: unlimited.
         times: Option<u64> as Requests, maybe;
-        /// How long the rule is active, or "until_cleared". Default: until a later step of the scenario clears it, or 10m if
-        /// there is no such step.
+        /// How long the rule is active: a duration, or "until_cleared". Default: until a later step of the scenario clears the rule.
+        /// Without such a step, and in the control API, the default is 10m.
         lasts: RuleDuration as RuleDuration, or(RuleDuration::For(DEFAULT_DURATION));
     }
     checked by check
@@ -53,35 +53,35 @@ table! {
     /// The conditions under which a rule triggers. All that are set must match.
     #[derive(Debug, Clone, PartialEq, Default)]
     pub struct When {
-        /// Requests to this endpoint.
+        /// Selects the requests to this endpoint.
         endpoint: Option<Endpoint> as Endpoint, maybe;
-        /// Runs of this step, in any operation.
+        /// Selects the tasks of this operation step, such as `save`, in any kind of operation.
         step: Option<Step> as Step, maybe;
-        /// This agent.
+        /// Selects the agent with this agent ID.
         agent: Option<AgentId> as AgentId, maybe;
-        /// Requests of pbx agents that report this version, or one in a range such as { below = "1.5.0" }. A request without a
-        /// version has that of the agent's latest enrollment or sync since the rule was added.
+        /// Selects the requests of `pbx-agent` by its version: one version, or a range such as { below = "1.5.0" }. If a request carries
+        /// no version, the rule uses the version in the agent's latest enrollment or sync since the rule was added.
         agent_version: Option<VersionRange> as VersionRange, maybe;
-        /// One or more node names. A trailing * matches any suffix, and a trailing # a number.
+        /// Selects nodes by one name or a list of names. At the end of a name, `*` matches any text, and `#` matches a number.
         node: Option<NamePatterns> as NamePatterns, maybe;
-        /// Cluster IDs, with the same patterns as `node`.
+        /// Selects clusters by one ID or a list of IDs. `*` and `#` work as in `node`.
         cluster: Option<NamePatterns> as NamePatterns, maybe;
-        /// Nodes of this population. Scenarios only.
+        /// Selects the nodes of this population. Works only in a scenario.
         population: Option<String> as Name, maybe;
-        /// Nodes of populations with all of these labels. Scenarios only.
+        /// Selects the nodes of each population that has all of these labels. Works only in a scenario.
         label: Option<BTreeMap<String, String>> as ByName<String>, maybe;
-        /// A random but fixed share of the agents, approximately this large.
+        /// Selects about this share of the agents, at random. The same agents stay selected while the rule is active.
         share: Option<Share> as Share, maybe;
-        /// The first affected request of each agent, counted from the rule's start. Node faults count tasks, writes or starts.
-        /// Default 1.
+        /// The number of the first request that is affected. Each agent's requests are numbered from 1, from the rule's start. A fault on
+        /// a node numbers its tasks, downloads, writes or boots instead. Default 1.
         from: Option<u64> as Requests, maybe;
-        /// The last affected request. Default: unlimited.
+        /// The number of the last request that is affected. Default: unlimited.
         to: Option<u64> as Requests, maybe;
-        /// Affect every Nth request, starting with the first. Default 1.
+        /// Affects every Nth request: 3 affects the first, the fourth, the seventh and so on. Default 1.
         every: Option<u64> as Requests, maybe;
-        /// The probability of each injection. Default 1.
+        /// The probability that the rule triggers, drawn again for each selected request. Default 1.
         probability: Option<Share> as Share, maybe;
-        /// The delay between the rule's start and its first injection. Default 0s.
+        /// How long the rule waits after its start before it can trigger. Default 0s.
         after: Duration as Span, or(Duration::ZERO);
     }
 }
@@ -119,7 +119,7 @@ impl FromToml for RuleDuration {
     }
 
     fn schema() -> Value {
-        serde_json::json!({ "oneOf": [{ "const": UNTIL_CLEARED }, Positive::schema()] })
+        json!({ "oneOf": [{ "const": UNTIL_CLEARED }, Positive::schema()] })
     }
 }
 
@@ -204,9 +204,11 @@ impl FaultRule {
             || self.fault.with_random_position(0.0).is_some()
     }
 
-    /// The JSON Schema of a rule as users may write it, including the short forms.
+    /// The JSON Schema of a rule as [`Injection::from_json`] accepts it, with the short forms and null fields.
     pub fn input_schema() -> Value {
-        with_short_forms(Self::schema())
+        let mut schema = with_short_forms(Self::schema());
+        allow_null_fields(&mut schema);
+        schema
     }
 
     /// The JSON Schema of a rule in its long form.
@@ -352,6 +354,53 @@ fn without_nulls(json: &Value) -> Value {
     }
 }
 
+/// Makes a schema accept each value that it would accept after [`without_nulls`]: any field that is not required may be null,
+/// even an unknown one.
+fn allow_null_fields(schema: &mut Value) {
+    let Some(keywords) = schema.as_object_mut() else {
+        return;
+    };
+    let required = keywords
+        .get("required")
+        .and_then(Value::as_array)
+        .cloned()
+        .unwrap_or_default();
+    for (keyword, value) in keywords {
+        match (keyword.as_str(), value) {
+            ("properties" | "patternProperties", Value::Object(fields)) => {
+                for (key, field) in fields {
+                    allow_null_fields(field);
+                    if !required.iter().any(|name| name == key) {
+                        allow_null(field);
+                    }
+                }
+            }
+            ("additionalProperties", others @ Value::Bool(false)) => {
+                *others = json!({ "type": "null" })
+            }
+            ("additionalProperties", others @ Value::Object(_)) => {
+                allow_null_fields(others);
+                allow_null(others);
+            }
+            ("oneOf" | "anyOf", Value::Array(forms)) => {
+                forms.iter_mut().for_each(allow_null_fields)
+            }
+            ("items", item) => allow_null_fields(item),
+            _ => {}
+        }
+    }
+}
+
+fn allow_null(schema: &mut Value) {
+    let description = schema
+        .as_object_mut()
+        .and_then(|keywords| keywords.remove("description"));
+    *schema = json!({ "anyOf": [schema.take(), { "type": "null" }] });
+    if let Some(description) = description {
+        schema["description"] = description;
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -359,7 +408,7 @@ mod tests {
     #[test]
     fn rejects_rules_that_cannot_trigger() {
         let error_for = |overrides: Value| {
-            let mut rule = serde_json::json!({ "name": "x", "fault": { "reset": "before" } });
+            let mut rule = json!({ "name": "x", "fault": { "reset": "before" } });
             for (key, value) in overrides.as_object().unwrap() {
                 rule[key] = value.clone();
             }
@@ -368,23 +417,20 @@ mod tests {
         let agent = "agt_00000000000000000000";
         let rows = [
             (
-                serde_json::json!({ "lasts": "forever" }),
+                json!({ "lasts": "forever" }),
                 "`forever` is not a duration; write \"until_cleared\", or a duration such as \"10m\"",
             ),
+            (json!({ "lasts": 0 }), "lasts: must be longer than zero"),
             (
-                serde_json::json!({ "lasts": 0 }),
-                "lasts: must be longer than zero",
-            ),
-            (
-                serde_json::json!({ "when": { "endpoint": "enroll", "agent": agent } }),
+                json!({ "when": { "endpoint": "enroll", "agent": agent } }),
                 "cannot match enrollments or check-ins, which carry no agent ID; use `when.node`",
             ),
             (
-                serde_json::json!({ "fault": { "snapshot": "no_nginx" }, "when": { "agent": agent } }),
+                json!({ "fault": { "snapshot": "no_nginx" }, "when": { "agent": agent } }),
                 "cannot match enrollments or check-ins, which carry no agent ID; use `when.node`",
             ),
             (
-                serde_json::json!({ "fault": { "reset": "before", "refuse": true } }),
+                json!({ "fault": { "reset": "before", "refuse": true } }),
                 "refuse: takes no parameters; write \"fault\": \"refuse\"",
             ),
         ];
@@ -397,6 +443,40 @@ mod tests {
     fn fault(written: &str) -> Result<Fault, ValidationErrors> {
         let parsed = Injection::parse("rule", &format!("name = 'r'\nfault = {written}"));
         parsed.map(|injection| injection.rule.fault)
+    }
+
+    #[test]
+    fn schema_and_parser_agree_on_null_fields() {
+        let schema = jsonschema::validator_for(&FaultRule::input_schema()).unwrap();
+        for (key, value, is_valid) in [
+            ("times", json!(null), true),
+            ("lasts", json!(null), true),
+            ("when", json!(null), true),
+            ("unknown", json!(null), true),
+            ("when", json!({ "node": null, "unknown": null }), true),
+            ("fault", json!({ "reset": "before", "close": null }), true),
+            (
+                "fault",
+                json!({ "problem": { "code": 429, "retry_after": null } }),
+                true,
+            ),
+            (
+                "fault",
+                json!({ "clock": { "offset": null, "drift_ppm": 5 } }),
+                true,
+            ),
+            ("name", json!(null), false),
+            ("fault", json!(null), false),
+            ("unknown", json!(1), false),
+            ("when", json!({ "node": [null] }), false),
+            ("fault", json!({ "reset": null }), false),
+            ("fault", json!({ "problem": { "code": null } }), false),
+        ] {
+            let mut rule = json!({ "name": "x", "fault": 503 });
+            rule[key] = value;
+            assert_eq!(schema.is_valid(&rule), is_valid, "{rule}");
+            assert_eq!(Injection::from_json(&rule).is_ok(), is_valid, "{rule}");
+        }
     }
 
     #[test]
@@ -446,18 +526,17 @@ mod tests {
     #[test]
     fn only_narrow_random_rules_may_never_trigger() {
         let may_never_trigger = |when: Value| {
-            let rule =
-                serde_json::json!({ "name": "x", "fault": { "reset": "before" }, "when": when });
+            let rule = json!({ "name": "x", "fault": { "reset": "before" }, "when": when });
             Injection::from_json(&rule)
                 .unwrap()
                 .rule
                 .may_never_trigger(1000)
         };
-        let half_of = |node: Value| serde_json::json!({ "probability": 0.5, "node": node });
+        let half_of = |node: Value| json!({ "probability": 0.5, "node": node });
         assert!(!may_never_trigger(half_of(Value::Null)));
         assert!(!may_never_trigger(half_of("edge-*".into())));
         assert!(may_never_trigger(half_of("edge-1".into())));
         assert!(may_never_trigger(half_of(vec!["edge-1", "edge-2"].into())));
-        assert!(!may_never_trigger(serde_json::json!({ "node": "edge-1" })));
+        assert!(!may_never_trigger(json!({ "node": "edge-1" })));
     }
 }

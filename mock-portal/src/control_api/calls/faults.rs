@@ -54,7 +54,7 @@ pub(super) fn add_fault(
     request: &ControlRequest,
 ) -> Result<CallOutput, ControlApiError> {
     let rule_json = parse::any_object(&request.body)?;
-    if !api.doors.uses_tls() && rule_json["fault"].get("tls").is_some() {
+    if !api.doors.uses_tls() && !rule_json["fault"]["tls"].is_null() {
         return Err(ControlApiError::invalid(
             "fault: `tls` needs a portal that serves TLS",
             "start it with --tls",

@@ -132,14 +132,15 @@ impl FromToml for EachAgentForm {
     }
 
     fn schema() -> Value {
-        let after = "The trigger: a request, a step or a fault. It may also be an outcome or a status such as 426, a name, or a \
-                     time such as \"outage.end\".";
+        let after = "The trigger: a request, a step or a fault. In place of a table, you can write an outcome, a status such as \
+                     426, the name of a step or a fault, or a time such as \"outage.end\".";
         let mut fields = vec![("after", TriggerForm::schema(), after, true)];
         let optional = [
             (
                 "then",
                 ReactionForm::schema(),
-                "The request that must follow. It may also be an endpoint, an outcome, or \"request\" for any.",
+                "The request that must follow the trigger. In place of a table, you can write an endpoint, an outcome, or \
+                 \"request\" for any request.",
             ),
             (
                 "within",
@@ -149,12 +150,12 @@ impl FromToml for EachAgentForm {
             (
                 "never",
                 ReactionForm::schema(),
-                "In place of `then`, the request that must not follow.",
+                "The request that must not follow the trigger. Use either `then` or `never`.",
             ),
             (
                 "for",
                 Positive::schema(),
-                "With `never`, the time after the trigger. Default: the rest of the run.",
+                "With `never`, how long after the trigger the request is forbidden. Default: the rest of the run.",
             ),
             (
                 "share",
@@ -164,17 +165,17 @@ impl FromToml for EachAgentForm {
             (
                 "from",
                 StartTime::schema(),
-                "Earlier triggers do not count. Default: the start of the run.",
+                "Triggers before this time are ignored. Default: the start of the run.",
             ),
             (
                 "to",
                 EndTime::schema(),
-                "Later triggers do not count, but later reactions do. Default: the end of the run.",
+                "Triggers after this time are ignored. Reactions after this time still count. Default: the end of the run.",
             ),
             (
                 "allow_empty",
                 bool::schema(),
-                "Whether it passes if no agent meets the trigger. Default false.",
+                "Whether the expectation passes if no agent meets the trigger. Default false.",
             ),
             (
                 "population",
@@ -206,17 +207,17 @@ impl FromToml for TriggerForm {
             (
                 "step",
                 Name::schema(),
-                "In place of a request, the timeline step with this `name`, for the agents that it selects.",
+                "The trigger is the timeline step with this `name`, for each agent that the step selects.",
             ),
             (
                 "fault",
                 Name::schema(),
-                "In place of a request, the fault with this name, for the agents that it reaches.",
+                "The trigger is the fault rule with this name, for each agent that the rule affects.",
             ),
             (
                 "nth",
                 Ordinal::schema(),
-                "It counts only once, when an agent has met it this many times, such as 1 for the first. Default: every time.",
+                "The number of the one occurrence that is the trigger for each agent, such as 1 for the first. Default: every time.",
             ),
         ])
     }
@@ -310,7 +311,8 @@ fn pattern_schema<const N: usize>(more: [(&str, Value, &str); N]) -> Value {
         (
             "outcome",
             Outcomes::schema(),
-            "A request with this outcome, class or HTTP status. Its time is then its end instead of its start.",
+            "A request with this outcome, class or HTTP status. With this key, times are measured at the end of the request \
+             instead of its start.",
         ),
         (
             "agent_version",
