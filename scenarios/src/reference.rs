@@ -17,7 +17,7 @@ use crate::expect::outcomes::Outcomes;
 use crate::form::FromToml as _;
 use crate::raw;
 
-const SCENARIO_INTRODUCTION: &str = include_str!("reference/scenario_intro.md");
+const SCENARIO_INTRODUCTION: &str = include_str!("reference/scenario_intro.md.in");
 
 /// The reference of all scenario keys, in Markdown.
 pub fn scenario() -> String {

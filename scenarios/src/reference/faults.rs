@@ -12,7 +12,7 @@ use crate::fault::rule::{FaultRule, Injection, When};
 use crate::form::FromToml as _;
 use crate::short_forms::notation::Notation;
 
-const INTRODUCTION: &str = include_str!("faults_intro.md");
+const INTRODUCTION: &str = include_str!("faults_intro.md.in");
 
 const KINDS_INTRODUCTION: &str = "Each fault has an example for a scenario. If the mock portal can inject the fault, the same rule follows as a command. \
 A fault without a command\nhappens on a simulated node, so it works only in a scenario. IDs such as WIRE-2 refer to the [rules](rules.md).";
