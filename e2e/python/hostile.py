@@ -25,7 +25,6 @@ import traceback
 
 import hypothesis
 import hypothesis.strategies as st
-import jsonschema
 import openapi_spec_validator
 import requests
 import schemathesis
@@ -133,21 +132,6 @@ def mangle(body, chance):
     return bytes(body)
 
 
-def without_null_fields(value):
-    if isinstance(value, dict):
-        return {key: without_null_fields(item) for key, item in value.items() if item is not None}
-    return value
-
-
-def is_rule_with_null_fields(case):
-    """Whether the body is a fault rule that is valid apart from null fields, which the portal reads as absent."""
-    if not case.operation.path.endswith("/faults") or not isinstance(case.body, dict):
-        return False
-    schema = case.operation.definition.raw["requestBody"]["content"]["application/json"]["schema"]
-    rule = without_null_fields(case.body)
-    return rule != case.body and jsonschema.Draft202012Validator(schema).is_valid(rule)
-
-
 class Hunt:
     """One document's operations, hunted one after the other."""
 
@@ -170,7 +154,6 @@ class Hunt:
         self.sent += 1
         # Whether wrong data is refused can be asked only where nothing but the description's own data was sent.
         wrong = agent is None and not mangled and case.meta is not None and case.meta.generation.mode == GenerationMode.NEGATIVE
-        wrong = wrong and not is_rule_with_null_fields(case)
         case.validate_response(response, checks=[*DESCRIBED, negative_data_rejection] if wrong else DESCRIBED)
         return response
 
