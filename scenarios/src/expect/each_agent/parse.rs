@@ -217,7 +217,7 @@ impl FromToml for TriggerForm {
             (
                 "nth",
                 Ordinal::schema(),
-                "The number of the one occurrence that is the trigger for each agent, such as 1 for the first. Default: every time.",
+                "Each agent is triggered only once: when it has met the trigger this many times. Default: each time that it meets the trigger.",
             ),
         ])
     }
