@@ -105,7 +105,7 @@ form! {
     struct Bounds {
         /// The lowest version in the range.
         at_least: AgentVersion, optional;
-        /// The lowest version above the range.
+        /// The range contains only versions lower than this version.
         below: AgentVersion, optional;
     }
 }

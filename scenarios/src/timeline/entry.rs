@@ -59,9 +59,11 @@ table! {
     /// A share of the agents is in a state.
     #[derive(Debug, Clone, Copy, PartialEq)]
     pub struct AgentsCondition {
-        /// The state: `waiting` (not started), `enrolling`, `healthy` (enrolled, last request succeeded), `updating`,
-        /// `backing_off`, `told_to_wait` (obeying Retry-After), `idle` (revoked or given up), `down`; or `operating`,
-        /// `converged` (newest document applied), `enrolled`, `connected` (never in virtual time), `in_flight`.
+        /// The agents' state. Each agent is in one of these states: `waiting` (not started), `enrolling`, `healthy` (enrolled, and its
+        /// last request succeeded), `updating`, `backing_off` (waiting after a failure), `told_to_wait` (obeying `Retry-After`), `idle`
+        /// (revoked, or has given up) or `down`. An agent can also be `enrolled`, `operating` (running an operation), `converged` (has
+        /// applied the newest document), `connected` (has an open connection, which never happens in virtual time) or `in_flight`
+        /// (waiting for a response).
         state: Gauge as Gauge, required;
         /// The minimum share of all agents.
         share: Share as Share, required;
