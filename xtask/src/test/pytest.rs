@@ -84,7 +84,7 @@ pub(super) fn tutorials(project: &Project) -> Result<Outcome> {
     with_loadgen(
         project,
         "tutorials",
-        &["bash"],
+        &["bash", "curl", "jq"],
         &tools::REFERENCE_PORTAL,
         &arguments,
     )
