@@ -376,14 +376,14 @@ fn allow_null_fields(schema: &mut Value) {
                 }
             }
             ("additionalProperties", others @ Value::Bool(false)) => {
-                *others = json!({ "type": "null" })
+                *others = json!({ "type": "null" });
             }
             ("additionalProperties", others @ Value::Object(_)) => {
                 allow_null_fields(others);
                 allow_null(others);
             }
             ("oneOf" | "anyOf", Value::Array(forms)) => {
-                forms.iter_mut().for_each(allow_null_fields)
+                forms.iter_mut().for_each(allow_null_fields);
             }
             ("items", item) => allow_null_fields(item),
             _ => {}
