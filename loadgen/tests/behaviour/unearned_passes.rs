@@ -230,8 +230,8 @@ fn a_limit_for_each_agent_names_the_one_that_exceeds_it_after_the_title() {
 }
 
 #[test]
-fn a_version_selector_adds_little_to_many_expectations() {
-    let size = |selector: &str| {
+fn a_version_selector_adds_only_one_cohort_for_each_expectation() {
+    let result_with = |selector: &str| {
         let limits: Vec<_> = (1..=40)
             .map(|from| {
                 format!("count = {{ outcome = 'ok', at_least = 1, from = '{from}s'{selector} }}")
@@ -239,7 +239,16 @@ fn a_version_selector_adds_little_to_many_expectations() {
             .collect();
         let dir = scenario("", &limits.iter().map(String::as_str).collect::<Vec<_>>());
         dir.call(SIM).assert_verdict(0, "PASS");
-        fs::metadata(dir.path("out/result.json")).unwrap().len()
+        let stored = fs::read(dir.path("out/result.json")).unwrap();
+        serde_json::from_slice::<serde_json::Value>(&stored).unwrap()
     };
-    assert!(size(", agent_version.below = '1.5.0'") < 2 * size(""));
+    let mut selected = result_with(", agent_version.below = '1.5.0'");
+
+    // Readers of 0.4.0's results select a cohort by its position, so the shared cohort is repeated.
+    let cohorts = selected["details"]["cohorts"].as_array_mut().unwrap();
+    assert_eq!(cohorts.len(), 40);
+    assert!(cohorts.iter().all(|entry| entry[1] == cohorts[0][1]));
+
+    cohorts.truncate(1);
+    assert!(selected.to_string().len() < 2 * result_with("").to_string().len());
 }

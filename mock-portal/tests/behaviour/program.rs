@@ -557,7 +557,7 @@ fn errors_are_one_line_with_matching_exit_code() {
                 "n",
             ],
             1,
-            vec!["rejected"],
+            vec![agents, "status 404", "lab_url"],
         ),
     ];
     for (arguments, code, expected) in rows {
