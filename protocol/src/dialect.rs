@@ -13,6 +13,9 @@
 //! let canonical = dialect.to_canonical(Message::EventsResponse, &wire).unwrap();
 //! assert_eq!(*canonical, *br#"{"accepted_sequence":3}"#);
 //! ```
+//!
+//! With a bare `"{box}"` as the sealed form, an unencrypted secret that decodes to 48 bytes or more is taken for a box, and is rejected
+//! because it does not open. A manifest's signature is verified over the portal's bytes, and the payload is translated afterwards.
 
 mod additions;
 mod endpoints;

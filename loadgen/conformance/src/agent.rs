@@ -3,6 +3,9 @@
 //! A case provokes a rule and waits for the reaction. Meanwhile the monitor checks every request, and any violation fails the case.
 //! Afterwards, the agent has to return to its routine.
 //! With a command, each case has a portal and a process of its own. An agent that the user starts goes through them in turn.
+//!
+//! Each fault's parameters are also tried at their edges, such as the first and last byte of a response and the first and last status
+//! of each class. No operation that works without a node has ten events, so no case takes an event number across a digit boundary.
 
 mod bench;
 mod catalog;

@@ -3,6 +3,9 @@
 //! One search decides all `model-…` cases: each difference has a [`Topic`]. The model
 //! decides every status, offer and content. Where the protocol leaves the outcome open, the steps avoid the situation or
 //! [`compare`] allows the alternatives.
+//!
+//! Sequences run side by side, with up to 8 requests in flight. Each has its own clusters and node names, and goes on in new ones after
+//! a difference. A restart waits for all of them. A case with fewer than 10 comparisons is `untested`.
 
 mod alteration;
 mod compare;

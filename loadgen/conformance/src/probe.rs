@@ -3,6 +3,9 @@
 //! This module sends the requests. `variants` lists the request formats to try, `responses` parses
 //! the responses, `complaints` and `advice` interpret rejected fields, and `mask` redacts the output. Only the enrollment changes settings that all
 //! messages share, so a later step cannot invalidate an earlier one.
+//!
+//! The probe suggests dialect lines only if the response names a field. A field that the response calls unknown must have been sent,
+//! and a field that it calls missing must not have been sent.
 
 mod advice;
 mod complaints;

@@ -1,5 +1,12 @@
 //! Decides from an agent's waits, in its own seconds. Each test is sequential: it gets all waits so far, and returns `None` while it
 //! needs more. A busy machine can delay a decision, but a pass must hold whatever the machine has added to each wait.
+//!
+//! An outage fails if the sum of all waits, or of the last five, is below the lower quantile of both full and decorrelated jitter.
+//! First waits fail if 18 of them are shorter than with full jitter. `backoff` fails if a straight line passes within a quarter of 14
+//! waits, or if no wait exceeds 150 s within 45 min. `backoff` and `backoff-network` fail if no wait exceeds 45 s within 700 s.
+//! `backoff-closed-port` fails if the agent is back within 10 s after each of seven outages. The range of `sync-interval` fails if
+//! Wald's test decides for 35 % of intervals out of range, against 10 %. A jitter check fails if two thirds of 18 to 54 waits lie
+//! closer together than a correct agent's would.
 
 #[cfg(test)]
 mod error_rates;

@@ -1,4 +1,16 @@
 //! Measures intervals, backoff and jitter for the tests in `statistics`. `docs/agent-checks.md` has their error rates.
+//!
+//! A busy machine lengthens waits, which would look like backoff or jitter. From each wait, a check therefore first subtracts twice the
+//! lateness of its own timers, and the time that the agent ran or waited for a processor. Only Linux shows that time, and only for the
+//! command's own processes, so not through `docker run` or `ssh`. Running counts for at most 3 s of a wait, since an agent may always
+//! have a busy thread. `start-jitter` subtracts the whole running time instead. It also starts the agent 18 times before its
+//! enrollment, to learn how much a start varies without jitter, and subtracts 1.5 times the range of those times, up to 3 s. A start
+//! whose waits for a disk or a server vary by more than that looks like jitter.
+//!
+//! A busy machine can also make a correct agent fail, because a tempo shortens the agent's timeouts but not its work. `loadgen`
+//! therefore measures the lateness of its own timers, the agent's wait for a processor between two requests, and ten durable writes in
+//! the agents' directory. If one of these reached ten of the agent's seconds, a failed case is repeated once, and a line says so. The
+//! case is `untested` if a timer was 3 s late, or if another delay exceeded both 3 s and a minute of the agent's time.
 
 use std::time::Duration;
 

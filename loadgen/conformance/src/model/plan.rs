@@ -1,6 +1,11 @@
 //! Defines what a search must cover, as goals, and divides them among sequences.
 //!
 //! The plan depends only on the seed and on the actions that the adapter supports.
+//!
+//! Each action is tried in each state that allows it. The states combine a pending rotation or none with seven states of the queue.
+//! Further states are a revoked, replaced, rotated or outdated node, a leader with an operation, and four stages of a new cluster. Each
+//! ordered pair of actions has only the steps between them that the second action needs. After a restart, all operations and reports
+//! are read before any agent syncs or sends events, and an earlier request is replayed.
 
 use std::collections::BTreeSet;
 

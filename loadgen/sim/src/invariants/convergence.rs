@@ -4,6 +4,9 @@
 //! Only the driver knows the time of the last fault and the desired generation, and supplies them
 //! at the end of the run ([`ConvergenceTarget`]). The checker tracks when the agent applied its
 //! generation, until when it was excused from applying it, and whether it is idle.
+//!
+//! The deadline does not apply to a cluster whose API is down and whose agent has stopped, because nothing in the simulation would
+//! repair it.
 
 use std::sync::Arc;
 
