@@ -172,8 +172,8 @@ pub(super) const FRONT_ENDS: Subject = Paths(&[
     "loadgen/base/src/metrics/collector/clients",
     "record/src/clients",
     "scenarios/src/scenario/client",
-    "e2e/reference_portal/tests/front_ends",
-    "e2e/reference_portal/tests/front_end_servers",
+    "e2e/reference_portal/tests/front_ends.py",
+    "e2e/reference_portal/tests/front_end_servers.py",
     "e2e/reference_portal/tests/go_client",
 ]);
 pub(super) const FINDINGS: Subject = Paths(&[
