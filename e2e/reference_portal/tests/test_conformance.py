@@ -152,7 +152,8 @@ def selection(case):
 
 def edited_portal(lab, old, new, more=()):
     paths = Path(__file__).parent.parent.glob("*.py")
-    sources = {path.name: path.read_text() for path in paths if not path.stem.endswith(("_defects", "slow_portal"))}
+    other_portals = ("_defects", "slow_portal", "fastapi_portal")
+    sources = {path.name: path.read_text() for path in paths if not path.stem.endswith(other_portals)}
     for before, after in {old: new, **dict(more)}.items():
         assert sum(text.count(before) for text in sources.values()) == 1
         sources = {name: text.replace(before, after) for name, text in sources.items()}
