@@ -111,7 +111,9 @@ fn only_own_settings_cause_a_restart(host: &Host) {
         "0"
     );
     let [postfix, dovecot] = invocations();
-    assert!(postfix != before.0[0] && dovecot == before.0[1]);
+    let [postfix_before, dovecot_before] = invocations_before;
+    assert_ne!(postfix, postfix_before);
+    assert_eq!(dovecot, dovecot_before);
 
     host.sh(
         "systemctl stop dovecot; echo 'mail_max_userip_connections = 9' >> \
