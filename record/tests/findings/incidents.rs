@@ -9,7 +9,7 @@ use record::internal::{
 use record::micros::Window;
 use record::{Endpoint, Micros, Outcome, Series};
 
-use self::Reply::{Hang, Ms, Reconnect, Status, WrongDocument};
+use self::Reply::{AbortedAfterMs, Hang, Ms, Reconnect, Status, WrongDocument};
 use crate::model::population;
 
 #[derive(Clone, Copy)]
@@ -17,6 +17,7 @@ enum Reply {
     Ms(u64),
     Status(u16),
     Hang,
+    AbortedAfterMs(u64),
     Reconnect,
     WrongDocument,
 }
@@ -48,6 +49,7 @@ fn diagnosis(reply: fn(u64) -> Reply, failed: &[Measure], started_at: Option<&st
                 Reconnect | WrongDocument => (Outcome::Ok, None, 25),
                 Status(status) => (Outcome::of_status(status), Some(status), 2),
                 Hang => (Outcome::TimedOutAnswer, None, 30_000),
+                AbortedAfterMs(ms) => (Outcome::Aborted, None, ms),
             };
             let ending = Ending {
                 endpoint: Endpoint::Sync,
@@ -271,6 +273,50 @@ fn recovery_is_not_claimed_or_denied_without_enough_requests() {
     ];
     for portal in undecided {
         assert_eq!(afterwards(portal).as_deref(), Some("the run cannot tell"));
+    }
+}
+
+#[test]
+fn requests_that_overtake_the_final_queue_do_not_end_a_slow_period() {
+    let found = rows(|at| match at {
+        1_190 => Ms(600),
+        1_195 => NORMAL,
+        1_160.. => AbortedAfterMs(100 * (1_200 - at)),
+        240.. => Ms(4_000),
+        _ => NORMAL,
+    });
+    assert_eq!(found.len(), 1, "{found:#?}");
+    assert!(found[0].starts_with("24 s to the end | slow"), "{found:#?}");
+    assert!(found[0].ends_with("did not recover"), "{found:#?}");
+}
+
+#[test]
+fn aborted_requests_do_not_prolong_a_slow_period_unless_they_are_the_final_queue() {
+    let portals: [fn(u64) -> Reply; 3] = [
+        // They had not waited long.
+        |at| match at {
+            1_170..1_173 => NORMAL,
+            1_173.. => AbortedAfterMs(100),
+            240.. => Ms(1_000),
+            _ => NORMAL,
+        },
+        // Most requests beside them were normal.
+        |at| match at {
+            1_170..1_176 => AbortedAfterMs(100 * (1_200 - at)),
+            240..1_170 => Ms(1_000),
+            _ => NORMAL,
+        },
+        // A crash aborted them, long before the end.
+        |at| match at {
+            600..630 => AbortedAfterMs(1_000),
+            240..1_197 => Ms(200),
+            _ => NORMAL,
+        },
+    ];
+    for portal in portals {
+        let found = rows(portal);
+        assert_eq!(found.len(), 1, "{found:#?}");
+        assert!(!found[0].contains("to the end"), "{found:#?}");
     }
 }
 

@@ -7,10 +7,13 @@
 
 use super::Recovery;
 use super::agents::AffectedAgents;
+use super::course::Course;
 use super::episodes::Episode;
 use super::periods::{Counts, SIGNIFICANCE_LEVEL};
 use super::requests::{Buckets, sum};
-use crate::micros::Micros;
+use crate::micros::{Micros, Window};
+use crate::outcome::Outcome;
+use crate::sent::{ABORTED_WAIT_MIN, Ending, Symptom};
 
 /// The fewest requests that show a recovery, or its absence.
 const REQUESTS_MIN: u64 = 5;
@@ -20,6 +23,8 @@ const AGENTS_MIN: u64 = 3;
 const DISTANCES_MAX: u64 = 4;
 /// From this share of affected requests on, a single normal one may be the end of an incident.
 const TOTAL_SHARE: f64 = 0.9;
+/// The run ended in a queue if this many requests were still waiting for each normal one that was sent at the same time.
+const WAITING_PER_NORMAL_MIN: u64 = 3;
 
 pub(super) struct Aftermath {
     pub(super) recovery: Recovery,
@@ -112,6 +117,9 @@ fn reaches_end(episode: &Episode<'_>, agents: &AffectedAgents, during: Counts, l
     if agents.unrecovered >= agents.count && (agents.are_same || later == 0) {
         return true;
     }
+    if ends_in_queue(course) {
+        return true;
+    }
     if during.share() >= TOTAL_SHARE && agents.recovered_by_us > last {
         return false;
     }
@@ -119,4 +127,26 @@ fn reaches_end(episode: &Episode<'_>, agents: &AffectedAgents, during: Counts, l
     let last_sent = requests.observed.sent.last_sent(course.track.endpoint);
     last_sent.since(last).0 / DISTANCES_MAX <= distance
         && during.gap_probability(later) >= 10.0 * SIGNIFICANCE_LEVEL
+}
+
+/// Whether most of the last requests were already slow when the end of the run aborted them.
+///
+/// They have no response, so they do not count as affected. But they outweigh the few requests that an unfair lock lets overtake its queue.
+fn ends_in_queue(course: &Course<'_>) -> bool {
+    let Symptom::Slow { at_least } = course.track.symptom else {
+        return false;
+    };
+    let requests = course.requests;
+    let until = requests.observed.window.until;
+    let last_seconds = requests.buckets(Window {
+        from: until.since(ABORTED_WAIT_MIN),
+        until,
+    });
+    let is_aborted = |ending: Ending| {
+        ending.endpoint == course.track.endpoint && ending.outcome == Outcome::Aborted
+    };
+    let aborted = requests.durations(&last_seconds, &is_aborted);
+    let waiting = aborted.count_from(at_least);
+    let normal = sum(&course.normal, &last_seconds);
+    waiting >= REQUESTS_MIN && waiting / WAITING_PER_NORMAL_MIN >= normal
 }
