@@ -224,8 +224,10 @@ fn execute(
     let worker = Arc::clone(&explorer);
     let mut work = runtime.spawn_blocking(move || {
         let found = find(&worker)?;
-        let cases = found.cases.iter();
-        let shrunk = cases.map(|(_, case)| scenario::shrink::shrink(case.clone(), &*worker));
+        let shrunk = found
+            .cases
+            .iter()
+            .map(|(_, case)| scenario::shrink::shrink(case.clone(), &*worker));
         let shrunk: Vec<Case> = shrunk.collect();
         Ok::<_, Usage>((found, shrunk))
     });

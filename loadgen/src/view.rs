@@ -103,13 +103,15 @@ fn latencies(result: &RunResult) -> Vec<String> {
         row([name, &count, &p50, &p95, &p99, &max])
     };
     let statistics = &result.figures;
-    let endpoints = statistics.endpoints.iter();
-    let responses = endpoints.filter_map(|(endpoint, endpoint_statistics)| {
-        Some(distribution_row(
-            endpoint.label(),
-            endpoint_statistics.response.as_ref()?,
-        ))
-    });
+    let responses = statistics
+        .endpoints
+        .iter()
+        .filter_map(|(endpoint, endpoint_statistics)| {
+            Some(distribution_row(
+                endpoint.label(),
+                endpoint_statistics.response.as_ref()?,
+            ))
+        });
     let mut lines = vec![row(["response, window", "ok", "p50", "p95", "p99", "max"])];
     lines.extend(responses);
     let lateness = statistics.lateness.as_ref();

@@ -48,8 +48,10 @@ impl ConnectionGate {
                 .checked_sub(Duration::from_millis(now_ms - ms))
                 .unwrap_or(now),
         };
-        let intervals = self.portal.closed_times().into_iter();
-        let intervals: Vec<ClosedInterval> = intervals
+        let intervals: Vec<ClosedInterval> = self
+            .portal
+            .closed_times()
+            .into_iter()
             .map(|(from_ms, until_ms)| ClosedInterval {
                 from: instant(from_ms),
                 until: until_ms.map(instant),

@@ -487,8 +487,9 @@ impl Journal {
         let selected: Vec<(u64, Entry)> = match filter.since {
             Some(_) => matches.take(filter.limit).map(numbered).collect(),
             None => {
-                let open = ring.open_matches(&filter.matching).rev();
-                let newest = open
+                let newest = ring
+                    .open_matches(&filter.matching)
+                    .rev()
                     .map(OpenEntry::snapshot)
                     .chain(matches.rev().map(numbered));
                 let mut newest: Vec<_> = newest.take(filter.limit).collect();
@@ -605,8 +606,10 @@ const TOKEN_PREFIX: &str = "pbxe_";
 /// The byte ranges of enrollment tokens, including those issued by another portal.
 fn find_tokens(text: &[u8]) -> Vec<Range<usize>> {
     let token = |start: usize| {
-        let rest = text[start + TOKEN_PREFIX.len()..].iter();
-        let length = rest.take_while(|byte| byte.is_ascii_alphanumeric()).count();
+        let length = text[start + TOKEN_PREFIX.len()..]
+            .iter()
+            .take_while(|byte| byte.is_ascii_alphanumeric())
+            .count();
         start..start + TOKEN_PREFIX.len() + length
     };
     memchr::memmem::find_iter(text, TOKEN_PREFIX)

@@ -261,8 +261,10 @@ async fn handle(State(kubernetes): State<Kubernetes>, request: Request) -> Respo
             }
         }
         (Method::PATCH, _, Some(mut existing)) if is_merge => {
-            let fields = body["spec"].as_object().into_iter().flatten();
-            let fields: Value = fields
+            let fields: Value = body["spec"]
+                .as_object()
+                .into_iter()
+                .flatten()
                 .map(|(key, _)| (format!("f:{key}"), json!({})))
                 .collect();
             existing["metadata"]["managedFields"] =

@@ -152,8 +152,8 @@ pub fn route(dialect: &Dialect, method: &str, path: &str) -> Result<Route, Route
         None => (path, false),
     };
     let find = |has_sender: bool| {
-        let endpoints = Endpoint::ALL.iter();
-        endpoints
+        Endpoint::ALL
+            .iter()
             .filter(|endpoint| dialect.has_sender_in_path(**endpoint) == has_sender)
             .find_map(|endpoint| {
                 endpoint.matches(dialect, path.strip_prefix(endpoint.base(dialect))?)

@@ -164,8 +164,9 @@ impl Composition {
 
     /// The agents by version, in the order of first appearance. Empty unless the version varies.
     pub fn versions(&self) -> Vec<(&str, &GroupSizes)> {
-        let versions = self.versions.iter();
-        let mut versions: Vec<_> = versions
+        let mut versions: Vec<_> = self
+            .versions
+            .iter()
             .filter(|_| self.versions.len() > 1)
             .map(|(name, sizes)| (name.as_str(), sizes))
             .collect();
@@ -176,8 +177,8 @@ impl Composition {
 
     /// The agents by clock offset, from behind to ahead. Empty unless the offset varies.
     pub fn clock_offsets(&self) -> Vec<(&str, &GroupSizes)> {
-        let offsets = self.clock_offsets.iter();
-        offsets
+        self.clock_offsets
+            .iter()
             .filter(|_| self.clock_offsets.len() > 1)
             .map(|(offset, sizes)| (offset.label(), sizes))
             .collect()

@@ -368,8 +368,10 @@ fn missing_cause(exit: Exit, result: &RunResult) -> Option<&'static str> {
 }
 
 fn has_verdict(result: &RunResult, verdict: Verdict) -> bool {
-    let mut evaluations = result.expectations.iter();
-    evaluations.any(|evaluation| evaluation.verdict == verdict)
+    result
+        .expectations
+        .iter()
+        .any(|evaluation| evaluation.verdict == verdict)
 }
 
 fn has_no_responses(total: &EndpointCounters) -> bool {

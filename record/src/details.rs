@@ -283,8 +283,10 @@ impl Dashboard {
 
     /// The responses with wrong content from the start of the run up to the displayed time.
     pub fn wrong_responses_at(&self, at: Micros) -> WrongResponses {
-        let mut totals = self.wrong_responses_over_time.iter();
-        let latest = totals.rfind(|(time, _)| *time <= at);
+        let latest = self
+            .wrong_responses_over_time
+            .iter()
+            .rfind(|(time, _)| *time <= at);
         latest.map_or(self.wrong_responses, |(_, total)| *total)
     }
 }

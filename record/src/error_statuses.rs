@@ -155,8 +155,11 @@ mod tests {
 
     fn divide(statuses: &ErrorStatuses, outcome: Outcome, count: u64) -> Vec<(Option<u16>, u64)> {
         let ended = [(Outcome::Ok, 9), (outcome, count)].into_iter().collect();
-        let counts = statuses.divide(&ended).into_iter();
-        counts.map(|(error, count)| (error.status, count)).collect()
+        statuses
+            .divide(&ended)
+            .into_iter()
+            .map(|(error, count)| (error.status, count))
+            .collect()
     }
 
     #[test]

@@ -120,8 +120,9 @@ pub struct HarMessage<'a> {
 impl HarMessage<'_> {
     /// The fields that a request and a response have in common. An unknown size is -1.
     fn to_json(&self) -> Value {
-        let headers = self.headers.iter();
-        let headers: Value = headers
+        let headers: Value = self
+            .headers
+            .iter()
             .map(|(name, value)| json!({"name": name, "value": value}))
             .collect();
         let size = self.bytes.map_or(json!(-1), Value::from);

@@ -99,16 +99,20 @@ pub(crate) fn nonzero_entries<T: Copy + Default + PartialEq>(
 ) -> impl DoubleEndedIterator<Item = (usize, T)> {
     const CHUNK_SIZE: usize = 16;
     let is_nonzero = |count: &T| *count != T::default();
-    let chunks = table.chunks(CHUNK_SIZE).enumerate();
-    chunks
+    table
+        .chunks(CHUNK_SIZE)
+        .enumerate()
         .filter(move |(_, chunk)| {
             chunk
                 .iter()
                 .fold(false, |any, count| any | is_nonzero(count))
         })
         .flat_map(move |(chunk_index, chunk)| {
-            let entries = chunk.iter().copied().enumerate();
-            let nonzero = entries.filter(move |(_, count)| is_nonzero(count));
+            let nonzero = chunk
+                .iter()
+                .copied()
+                .enumerate()
+                .filter(move |(_, count)| is_nonzero(count));
             nonzero.map(move |(offset, count)| (chunk_index * CHUNK_SIZE + offset, count))
         })
 }

@@ -280,8 +280,9 @@ impl CompactBins {
 
     /// The midpoint and the count of each non-empty bin, in ascending order.
     pub(crate) fn bins(&self) -> impl DoubleEndedIterator<Item = (Micros, u64)> {
-        let counts = self.counts.iter().enumerate();
-        counts
+        self.counts
+            .iter()
+            .enumerate()
             .filter(|(_, count)| **count > 0)
             .map(|(offset, count)| (midpoint(self.first + offset), u64::from(*count)))
     }

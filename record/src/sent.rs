@@ -259,8 +259,9 @@ impl SentRequests {
 
     /// The responses with wrong content up to the end of each bucket that has any, in a run that ended at `end`.
     pub(crate) fn wrong_responses_over_time(&self, end: Micros) -> Vec<(Micros, WrongResponses)> {
-        let by_track = self.symptoms.iter();
-        let by_track: Vec<_> = by_track
+        let by_track: Vec<_> = self
+            .symptoms
+            .iter()
             .map(|track| (&track.symptom, track.by_bucket(BUCKETS_MAX)))
             .collect();
         let mut total = WrongResponses::default();

@@ -274,8 +274,10 @@ impl Series {
         buckets.filter_map(move |bucket| {
             // Each agent is in exactly one state, so this sum is the fleet size times the number of
             // readings.
-            let states = Gauge::STATES.iter();
-            let all: u64 = states.map(|state| self.gauges[*state].get(bucket)).sum();
+            let all: u64 = Gauge::STATES
+                .iter()
+                .map(|state| self.gauges[*state].get(bucket))
+                .sum();
             (all > 0).then(|| self.gauges[gauge].get(bucket) as f64 / all as f64)
         })
     }

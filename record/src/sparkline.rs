@@ -53,8 +53,10 @@ fn latency(series: &Series) -> Option<String> {
         let successes = outcomes.counted().filter(|(it, _)| it.is_success());
         successes.map(|(_, count)| count).sum()
     };
-    let endpoints = Endpoint::ALL.iter().copied();
-    let endpoint = endpoints.min_by_key(|it| Reverse(successes(*it)))?;
+    let endpoint = Endpoint::ALL
+        .iter()
+        .copied()
+        .min_by_key(|it| Reverse(successes(*it)))?;
 
     let latencies = series.latencies();
     let buckets_per_column = series.len().div_ceil(COLUMNS_MAX).max(1);

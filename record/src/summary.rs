@@ -45,8 +45,9 @@ pub fn brief_histories(result: &RunResult) -> Vec<String> {
 
 /// All stored histories, by failed expectation.
 pub fn histories(result: &RunResult) -> Vec<String> {
-    let expectations = result.expectations.iter();
-    expectations
+    result
+        .expectations
+        .iter()
         .flat_map(|evaluation| {
             evaluation
                 .histories()
@@ -174,8 +175,11 @@ pub fn finding_title(finding: &Finding) -> String {
 
 /// One line for each protocol violation.
 pub fn violations(result: &RunResult) -> Vec<String> {
-    let violations = result.fleet.responses.violations.iter();
-    violations
+    result
+        .fleet
+        .responses
+        .violations
+        .iter()
         .map(|(violation, occurrences)| {
             format!(
                 "{}: {} (count: {})",

@@ -225,8 +225,9 @@ fn escape(text: &[u8]) -> Option<(Vec<u8>, usize)> {
         [b'\\', b'x', ..] => return byte(2),
         [b'\\', b'u', b'{', ..] => delimited(3, 16, b'}')?,
         [b'\\', b'u', ..] => {
-            let units = [2..6, 8..12].into_iter();
-            let units = units.map_while(|it| u16::try_from(number(it, 16)?).ok());
+            let units = [2..6, 8..12]
+                .into_iter()
+                .map_while(|it| u16::try_from(number(it, 16)?).ok());
             let char = char::decode_utf16(units).next()?.ok()?;
             (char, 6 * char.len_utf16())
         }

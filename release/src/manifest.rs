@@ -261,8 +261,10 @@ fn warn_of_ignored_files(directory: &Path) {
         .iter()
         .filter_map(|name| identity(&directory.join(name)))
         .collect();
-    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
-    let ignored: BTreeSet<_> = entries
+    let ignored: BTreeSet<_> = fs::read_dir(directory)
+        .into_iter()
+        .flatten()
+        .flatten()
         .filter(|entry| !is_documentation_or_hidden(&entry.file_name().to_string_lossy()))
         .map(|entry| entry.path())
         .filter(|path| identity(path).is_none_or(|it| !used.contains(&it)))

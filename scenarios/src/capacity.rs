@@ -292,8 +292,9 @@ impl Scenario {
             summary.push_str(&format!("; stopped early: {reason}"));
         }
         // Their invariants are unchecked.
-        let populations = result.populations.iter();
-        let missing: u64 = populations
+        let missing: u64 = result
+            .populations
+            .iter()
             .map(|it| it.count.saturating_sub(it.agent_count()))
             .sum();
         if missing > 0 && capacity.limited_by.is_some() {
@@ -348,12 +349,14 @@ impl Scenario {
 #[doc(hidden)]
 pub fn deciding_step(capacity: &Capacity) -> Option<usize> {
     let failure = History::new(&capacity.steps).failure();
-    let mut steps = capacity.steps.iter();
-    steps.rposition(|step| match (capacity.agents, failure) {
-        (Some(agents), _) => step.agents == agents && step.passed(),
-        (None, Some(failure)) => std::ptr::eq(step, failure.measurement),
-        (None, None) => !step.passed(),
-    })
+    capacity
+        .steps
+        .iter()
+        .rposition(|step| match (capacity.agents, failure) {
+            (Some(agents), _) => step.agents == agents && step.passed(),
+            (None, Some(failure)) => std::ptr::eq(step, failure.measurement),
+            (None, None) => !step.passed(),
+        })
 }
 
 /// Whether any agent spent part of the window in a backoff, or in a delay that the portal requested.

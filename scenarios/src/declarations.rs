@@ -77,8 +77,12 @@ fn validate(file: File, reader: &mut Reader) -> Declarations {
             _ => reader.report_at(&location, "has case and check; only one is allowed", None),
         }
     }
-    let secrets = file.shared_secret.value().unwrap_or_default().into_iter();
-    let secrets = secrets.map(|it| (it.value.field, it.value.reason));
+    let secrets = file
+        .shared_secret
+        .value()
+        .unwrap_or_default()
+        .into_iter()
+        .map(|it| (it.value.field, it.value.reason));
     Declarations {
         cases: declarations(cases, reader),
         checks: declarations(checks, reader),

@@ -71,8 +71,10 @@ impl Draft {
 
     /// The total number of agents.
     pub fn agents(&self) -> u64 {
-        let populations = self.list("population").iter();
-        populations.filter_map(|it| it["count"].as_u64()).sum()
+        self.list("population")
+            .iter()
+            .filter_map(|it| it["count"].as_u64())
+            .sum()
     }
 
     /// The number of timeline entries.
@@ -92,8 +94,11 @@ impl Draft {
 
     /// Keeps the entries of a top-level array for whose index and value `keep` is true.
     pub(crate) fn retain(&mut self, key: &str, keep: impl Fn(usize, &Value) -> bool) {
-        let entries = self.list(key).iter().enumerate();
-        let kept = entries.filter(|(index, entry)| keep(*index, entry));
+        let kept = self
+            .list(key)
+            .iter()
+            .enumerate()
+            .filter(|(index, entry)| keep(*index, entry));
         let kept = kept.map(|(_, entry)| entry.clone()).collect();
         self.set(key, Value::Array(kept));
     }
@@ -171,8 +176,10 @@ fn entries(table: &Value) -> Vec<(String, &Value)> {
             quoted(key)
         }
     };
-    let entries = entries.into_iter();
-    entries.map(|(key, value)| (render(key), value)).collect()
+    entries
+        .into_iter()
+        .map(|(key, value)| (render(key), value))
+        .collect()
 }
 
 /// A TOML basic string. It has the escapes of JSON, and must also escape DEL.
@@ -188,8 +195,9 @@ fn inline(value: &Value) -> String {
             format!("[{}]", items.join(", "))
         }
         Value::Object(table) if !table.is_empty() => {
-            let entries = entries(value).into_iter();
-            let entries = entries.map(|(key, value)| format!("{key} = {}", inline(value)));
+            let entries = entries(value)
+                .into_iter()
+                .map(|(key, value)| format!("{key} = {}", inline(value)));
             format!("{{ {} }}", entries.collect::<Vec<_>>().join(", "))
         }
         other => other.to_string(),

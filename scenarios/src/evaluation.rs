@@ -458,8 +458,10 @@ impl Scenario {
     /// The only endpoint that the rule affects, if no request went there while it was active.
     fn unused_endpoint(&self, rule: &FaultRule, result: &RunResult) -> Option<Endpoint> {
         let endpoint = rule.only_endpoint()?;
-        let periods = self.fault_periods(result).into_iter();
-        let mut periods = periods.filter(|period| period.name == rule.name);
+        let mut periods = self
+            .fault_periods(result)
+            .into_iter()
+            .filter(|period| period.name == rule.name);
         let width = Micros::from_seconds(result.series.width_seconds());
         let is_unused = periods.all(|period| {
             let buckets = Window {
@@ -479,10 +481,9 @@ impl Scenario {
         details: &Details,
         audit: &Audit,
     ) -> Vec<String> {
-        let steps = self.timeline.iter().zip(&result.timeline).enumerate();
-        let steps = steps.map(|(number, (entry, step))| {
-            (entry, step, details.cancelled_steps.contains(&number))
-        });
+        let steps = self.timeline.iter().zip(&result.timeline).enumerate().map(
+            |(number, (entry, step))| (entry, step, details.cancelled_steps.contains(&number)),
+        );
         let ineffective = steps.filter(|(entry, step, is_cancelled)| {
             // Rejected control calls and agents that are not there yet leave part of the fleet untested.
             let is_partial = (result.run.portal.is_some()

@@ -241,8 +241,10 @@ impl Scenario {
             }
             steps.push((outcome.at, step.what.clone()));
         }
-        let periods = self.fault_periods(result).into_iter();
-        let ended = periods.filter(|it| it.window.until < end && faults.contains(&it.name));
+        let ended = self
+            .fault_periods(result)
+            .into_iter()
+            .filter(|it| it.window.until < end && faults.contains(&it.name));
         steps.splice(
             ..0,
             ended.map(|it| (it.window.until, format!("fault `{}` ends", it.name))),
@@ -256,8 +258,10 @@ impl Scenario {
     /// Whether the rule's names and labels include the agent. Its `share` and `probability` may still spare it.
     pub(crate) fn may_select(&self, rule: &FaultRule, agent: &AgentName) -> bool {
         let prefix = agent.node.rsplit_once('-').map(|(prefix, _)| prefix);
-        let mut populations = self.populations.iter();
-        let population = populations.find(|it| Some(it.name.as_str()) == prefix);
+        let population = self
+            .populations
+            .iter()
+            .find(|it| Some(it.name.as_str()) == prefix);
         let when = rule.when_by_names();
         when.node
             .as_ref()

@@ -59,8 +59,9 @@ pub(crate) fn describe(result: &RunResult) -> Vec<String> {
 
 /// Returns one clause for each part of a document or site that agents could not apply. `convergence` does not cover those.
 pub(crate) fn describe_failed_parts(effects: &NodeEffects) -> Vec<String> {
-    let addons = effects.failed_addons.iter();
-    let mut clauses: Vec<String> = addons
+    let mut clauses: Vec<String> = effects
+        .failed_addons
+        .iter()
         .map(|(name, agents)| {
             format!(
                 "{} reported add-on `{name}` as failed",

@@ -118,11 +118,10 @@ impl Scenario {
     pub fn required_invariants(&self, portal: PortalKind) -> BTreeSet<InvariantId> {
         match &self.referees {
             InvariantSet::Named(named) => named.clone(),
-            InvariantSet::Default => {
-                let all = InvariantId::BY_DEFAULT.into_iter();
-                all.filter(|invariant| self.exercises(*invariant, portal) == Some(true))
-                    .collect()
-            }
+            InvariantSet::Default => InvariantId::BY_DEFAULT
+                .into_iter()
+                .filter(|invariant| self.exercises(*invariant, portal) == Some(true))
+                .collect(),
         }
     }
 
@@ -295,8 +294,9 @@ impl Scenario {
         if self.referees != InvariantSet::Default {
             return format!("{cause}; otherwise remove it from `invariants`");
         }
-        let others = self.required_invariants(PortalKind::Embedded).into_iter();
-        let others: Vec<_> = others
+        let others: Vec<_> = self
+            .required_invariants(PortalKind::Embedded)
+            .into_iter()
             .filter(|it| *it != invariant)
             .map(|it| it.0.name())
             .collect();

@@ -91,8 +91,9 @@ impl Population {
 
     /// Whether the population has all of these labels.
     pub fn has_labels(&self, labels: &BTreeMap<String, String>) -> bool {
-        let mut labels = labels.iter();
-        labels.all(|(label, value)| self.labels.get(label) == Some(value))
+        labels
+            .iter()
+            .all(|(label, value)| self.labels.get(label) == Some(value))
     }
 
     /// An agent's start time, relative to the start of the run.

@@ -140,12 +140,12 @@ fn describe_nested(page: &mut String, shared: &mut SharedSections, path: &str, s
         .push((path.to_owned(), schema["oneOf"].clone()));
     let rows = forms.iter().flat_map(|form| match form["const"].as_str() {
         Some(keyword) => vec![(format!("`\"{keyword}\"`"), help(form))],
-        None => {
-            let fields = form["properties"].as_object().into_iter().flatten();
-            fields
-                .map(|(key, value)| (format!("`{key} = {}`", example(value)), help(value)))
-                .collect()
-        }
+        None => form["properties"]
+            .as_object()
+            .into_iter()
+            .flatten()
+            .map(|(key, value)| (format!("`{key} = {}`", example(value)), help(value)))
+            .collect(),
     });
     // The keys of a single table, such as a version range, can be combined.
     let is_choice = forms.iter().filter(|form| is_table(form)).count() > 1;
@@ -210,8 +210,9 @@ fn keywords(schema: &Value) -> Vec<String> {
 
 /// Lists the values of an enum whose variants have their own help text.
 fn documented_values(schema: &Value) -> Option<String> {
-    let keywords = schema["oneOf"].as_array()?.iter();
-    let keywords: Option<Vec<String>> = keywords
+    let keywords: Option<Vec<String>> = schema["oneOf"]
+        .as_array()?
+        .iter()
         .map(|keyword| {
             Some(format!(
                 "`{}`: {}",

@@ -212,8 +212,8 @@ mod tests {
     fn ranges_select_versions() {
         let selected = |written: &str| {
             let range = range(written).unwrap();
-            let versions = ["1.4.0", "1.5.0-rc.1", "1.5.0", "1.10.0", "dev"].into_iter();
-            versions
+            ["1.4.0", "1.5.0-rc.1", "1.5.0", "1.10.0", "dev"]
+                .into_iter()
                 .filter(|version| range.contains(&version.parse().unwrap()))
                 .collect::<Vec<_>>()
         };

@@ -20,8 +20,11 @@ impl Scenario {
         details: &Details,
         explanations: &BTreeMap<usize, String>,
     ) -> Vec<Vec<String>> {
-        let all = evaluations.iter().enumerate();
-        let mut failed: Vec<_> = all.filter(|(_, it)| it.verdict == Verdict::Fail).collect();
+        let mut failed: Vec<_> = evaluations
+            .iter()
+            .enumerate()
+            .filter(|(_, it)| it.verdict == Verdict::Fail)
+            .collect();
         failed.sort_by_key(|(index, _)| self.rank(*index, details));
         let word = |(index, evaluation): (usize, &Evaluation)| {
             let explanation = explanations.get(&index).map(String::as_str);
@@ -29,8 +32,9 @@ impl Scenario {
             let reasons = reasons(evaluation, explanation, index >= self.expect.len());
             // A reason is worth more than a longer subject.
             let wordings = reasons.iter().flat_map(|reason| {
-                let subjects = subjects.iter();
-                subjects.map(move |subject| format!("{subject}{reason}"))
+                subjects
+                    .iter()
+                    .map(move |subject| format!("{subject}{reason}"))
             });
             let duty = evaluation.violated_duty().map(str::to_owned);
             wordings.chain(duty).collect()
@@ -99,8 +103,11 @@ fn reasons(evaluation: &Evaluation, incident: Option<&str>, is_check: bool) -> V
     } else {
         [both, cause, context]
     };
-    let reasons = ordered.into_iter().flatten();
-    reasons.chain([String::new()]).collect()
+    ordered
+        .into_iter()
+        .flatten()
+        .chain([String::new()])
+        .collect()
 }
 
 /// A shorter wording for an undecided expectation. Cutting its message would lose the reason or the remedy.

@@ -76,8 +76,9 @@ impl Build {
 /// Finds an executable's path in cargo's JSON output. Fails if the build failed.
 pub(crate) fn executable_path(output: CommandOutput, name: &str) -> Result<PathBuf> {
     let output = ensure_compiled(output, &format!("cannot build {name}"))?;
-    let mut executables = count::executables(&output.text).into_iter();
-    let executable = executables.find(|(target, _)| target == name);
+    let executable = count::executables(&output.text)
+        .into_iter()
+        .find(|(target, _)| target == name);
     let (_, path) =
         executable.with_context(|| format!("cargo produced no executable named {name}"))?;
     Ok(path.into())

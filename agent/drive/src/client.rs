@@ -203,8 +203,12 @@ impl Client {
             answer_bytes_max: response_bytes_max,
             ..Settings::default()
         };
-        let signed = self.dialect.signature_headers().iter();
-        let reserved: Vec<_> = signed.filter_map(|it| it.name().parse().ok()).collect();
+        let reserved: Vec<_> = self
+            .dialect
+            .signature_headers()
+            .iter()
+            .filter_map(|it| it.name().parse().ok())
+            .collect();
         let id_names: Vec<_> = self
             .id_headers()?
             .into_iter()

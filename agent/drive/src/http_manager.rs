@@ -156,8 +156,9 @@ where
         in_flight.used_connection(self.connection.usage());
         match response {
             Ok(raw) => {
-                let headers = raw.headers.iter();
-                let headers: Vec<(&str, &[u8])> = headers
+                let headers: Vec<(&str, &[u8])> = raw
+                    .headers
+                    .iter()
                     .map(|(name, value)| (name.as_str(), value.as_bytes()))
                     .collect();
                 let reply = read_reply(raw.status, &headers, &raw.body);

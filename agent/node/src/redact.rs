@@ -57,8 +57,8 @@ impl Redactor {
 
 /// The value's single lines, and the value folded into one line, as an excerpt and as a number.
 fn yaml_forms(value: &str) -> Vec<String> {
-    let lines = value.lines();
-    let mut forms: Vec<String> = lines
+    let mut forms: Vec<String> = value
+        .lines()
         .filter(|line| line.contains(char::is_alphanumeric))
         .map(str::to_owned)
         .collect();

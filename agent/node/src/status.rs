@@ -301,8 +301,10 @@ fn is_rollback_current(
     version: &AgentVersion,
     missing: Option<&AgentVersion>,
 ) -> bool {
-    let mut bans = durable.bans.iter();
-    let is_banned = bans.any(|ban| ban.version == *version && ban.reason == BanReason::RolledBack);
+    let is_banned = durable
+        .bans
+        .iter()
+        .any(|ban| ban.version == *version && ban.reason == BanReason::RolledBack);
     // The restored agent has yet to start and to store the ban.
     let is_unnoticed = durable.update.as_deref().is_some_and(|update| {
         update.program.version == *version && update.step >= UpdateStep::Swap

@@ -199,8 +199,8 @@ impl<'a> TimeCharts<'a> {
         outcomes.sort_by_key(|it| Reverse(total.ended[*it]));
         let (frequent, rare) = outcomes.split_at(outcomes.len().min(COLORS.len() - 1));
         let ended = |bucket, outcome: Outcome| -> u64 {
-            let endpoints = Endpoint::ALL.iter();
-            endpoints
+            Endpoint::ALL
+                .iter()
                 .map(|it| self.result.series.ended_in(bucket, *it, outcome))
                 .sum()
         };

@@ -83,8 +83,9 @@ mod tests {
         samples_us
             .iter()
             .for_each(|it| histogram.record(Micros(*it)));
-        let rows = bins(&histogram).into_iter();
-        let rows = rows.map(|it| format!("{}: {}", it["bound"], it["count"]).replace('"', ""));
+        let rows = bins(&histogram)
+            .into_iter()
+            .map(|it| format!("{}: {}", it["bound"], it["count"]).replace('"', ""));
         rows.collect::<Vec<_>>().join(", ")
     }
 

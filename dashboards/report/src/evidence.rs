@@ -51,8 +51,9 @@ fn path(url: &str) -> &str {
 }
 
 fn message(first_line: &str, message: &RecordedMessage) -> String {
-    let headers = message.headers.iter();
-    let headers: String = headers
+    let headers: String = message
+        .headers
+        .iter()
         .map(|(name, value)| format!("{name}: {value}\n"))
         .collect();
     format!("{first_line}\n{headers}\n{}", indented(&message.body))

@@ -108,8 +108,8 @@ impl Plot<'_> {
             json!({"name": line.name, "stroke": stroke, "path": path, "dots": dots})
         });
         let values = lines.iter().map(|(line, _)| {
-            let values = line.values.iter();
-            values
+            line.values
+                .iter()
                 .map(|it| it.map_or(Value::Null, compact))
                 .collect::<Value>()
         });
@@ -274,8 +274,12 @@ mod tests {
     }
 
     fn labels(ticks: &Value) -> Vec<&str> {
-        let ticks = ticks.as_array().unwrap().iter();
-        ticks.map(|it| it["text"].as_str().unwrap()).collect()
+        ticks
+            .as_array()
+            .unwrap()
+            .iter()
+            .map(|it| it["text"].as_str().unwrap())
+            .collect()
     }
 
     #[test]

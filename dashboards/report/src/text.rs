@@ -39,8 +39,9 @@ pub(crate) fn markup(template: &str, values: &serde_json::Value) -> String {
 pub(crate) fn markdown(text: &str) -> String {
     let text = printable(text).replace(['\n', '\t'], " ");
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "_-.*".contains(c);
-    let parts = spans(&text).into_iter().enumerate();
-    parts
+    spans(&text)
+        .into_iter()
+        .enumerate()
         .map(|(index, part)| match index % 2 {
             0 => escape_markdown(part),
             _ if !part.is_empty() && part.chars().all(is_plain) => format!("`{part}`"),

@@ -43,8 +43,10 @@ impl Fault {
 
     /// The shortest text that says what the fault does.
     pub(crate) fn label(&self) -> &str {
-        let mut texts = [&self.summary, &self.effect].into_iter();
-        texts.find(|it| !it.is_empty()).unwrap_or(&self.name)
+        [&self.summary, &self.effect]
+            .into_iter()
+            .find(|it| !it.is_empty())
+            .unwrap_or(&self.name)
     }
 
     pub(crate) fn is_active(&self, at: Micros) -> bool {

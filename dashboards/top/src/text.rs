@@ -361,8 +361,12 @@ fn downsample(values: &[Option<f64>], aggregation: Aggregation, width: usize) ->
 
 /// The maximum value in all `series`.
 pub(crate) fn max_value<'a>(series: impl IntoIterator<Item = &'a Vec<Option<f64>>>) -> f64 {
-    let values = series.into_iter().flatten().flatten();
-    values.copied().fold(0.0, f64::max)
+    series
+        .into_iter()
+        .flatten()
+        .flatten()
+        .copied()
+        .fold(0.0, f64::max)
 }
 
 #[cfg(test)]

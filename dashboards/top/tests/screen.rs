@@ -1057,8 +1057,7 @@ fn timeline_shows_completed_and_pending_steps() {
         "{before}"
     );
     let skipped = render_with(&|next| {
-        let steps = timeline().into_iter();
-        let skipped_steps = steps.map(|step| Step {
+        let skipped_steps = timeline().into_iter().map(|step| Step {
             became: StepStatus::LeftOut,
             ..step
         });

@@ -279,11 +279,12 @@ impl Session {
     #[doc(hidden)]
     pub fn run_with_evidence(&mut self, case: &Case) -> CaseOutcome {
         let check = self.check(case);
-        let differences = std::mem::take(&mut self.differences).into_iter();
-        let mut outcomes = differences.map(|failure| CaseOutcome {
-            reproduction: Some(failure.reproduction),
-            ..self.outcome(Err(failure.finding), &failure.log)
-        });
+        let mut outcomes = std::mem::take(&mut self.differences)
+            .into_iter()
+            .map(|failure| CaseOutcome {
+                reproduction: Some(failure.reproduction),
+                ..self.outcome(Err(failure.finding), &failure.log)
+            });
         let mut outcome = outcomes
             .next()
             .unwrap_or_else(|| self.outcome(check, &self.log));

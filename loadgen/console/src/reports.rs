@@ -43,8 +43,11 @@ impl Format {
             Self::Csv => report::csv_with_details(result, details),
             Self::Har => {
                 // A file keeps its last exchanges, and the first failure matters most.
-                let failures = details.failures.iter().rev();
-                let exchanges = failures.flat_map(|failure| failure.exchanges.iter().cloned());
+                let exchanges = details
+                    .failures
+                    .iter()
+                    .rev()
+                    .flat_map(|failure| failure.exchanges.iter().cloned());
                 har(&result.reason, &exchanges.collect::<Vec<_>>())
             }
         })

@@ -99,8 +99,10 @@ pub fn set_result_aside(out: &Path) {
         (reports::HTML, "report-before.html"),
         (reports::JUNIT, "junit.xml.before"),
     ];
-    let names = fs::read_dir(out).into_iter().flatten().flatten();
-    let har_files = names
+    let har_files = fs::read_dir(out)
+        .into_iter()
+        .flatten()
+        .flatten()
         .filter_map(|it| it.file_name().into_string().ok())
         .filter(|it| FailedCheck::is_file_name(it));
     let mut renames: Vec<_> = har_files

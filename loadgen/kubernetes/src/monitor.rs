@@ -36,8 +36,10 @@ impl Monitor {
             .map(|it| self.heartbeats.knows(it))
             .collect();
         self.heartbeats.observe(second, state);
-        let shards = state.shards.iter().enumerate();
-        shards
+        state
+            .shards
+            .iter()
+            .enumerate()
             .map(|(index, status)| {
                 let Some(status) = status else {
                     let index = index.to_string();
@@ -85,8 +87,9 @@ fn explanation(status: &Value) -> Option<String> {
 
 /// The entry for the shard's container in a list of containers or of their statuses.
 fn own_container(list: &Value) -> &Value {
-    let mut containers = list.as_array().into_iter().flatten();
-    containers
+    list.as_array()
+        .into_iter()
+        .flatten()
         .find(|it| it["name"] == CONTAINER)
         .unwrap_or(&Value::Null)
 }

@@ -206,8 +206,9 @@ pub(super) fn running_on(scenario: &Scenario, shard: ShardId, agents: u64) -> Ve
     let ranges: Vec<_> = (0..shard.count)
         .map(|it| split(populations, it, shard.count))
         .collect();
-    let running = apportion(&counts, agents).into_iter().enumerate();
-    running
+    apportion(&counts, agents)
+        .into_iter()
+        .enumerate()
         .map(|(population, agents)| {
             let servers = populations[population].servers_per_cluster;
             let clusters = ranges

@@ -142,8 +142,10 @@ impl ObserverLink {
 }
 
 fn notes(target: &ObservedTarget) -> impl Iterator<Item = String> {
-    let remarks = target.remarks().into_iter();
-    remarks.map(|remark| format!("--observe {}: {remark}", target.url))
+    target
+        .remarks()
+        .into_iter()
+        .map(|remark| format!("--observe {}: {remark}", target.url))
 }
 
 /// Validated options.

@@ -435,8 +435,11 @@ impl SimCluster {
     }
 
     pub fn pods(&mut self, node: &NodeName) -> Vec<String> {
-        let pods = self.data.pods_of(node).iter();
-        pods.map(|pod| pod.name.clone()).collect()
+        self.data
+            .pods_of(node)
+            .iter()
+            .map(|pod| pod.name.clone())
+            .collect()
     }
 
     /// The pods of a node that cannot be evicted. None if there is no such Node.
@@ -451,8 +454,12 @@ impl SimCluster {
 
     /// The next pod on a node that may be evicted.
     pub fn next_to_evict(&mut self, node: &NodeName) -> Result<Option<String>, ApiDown> {
-        let mut pods = self.api()?.pods_of(node).iter();
-        Ok(pods.find(|pod| !pod.guarded).map(|pod| pod.name.clone()))
+        Ok(self
+            .api()?
+            .pods_of(node)
+            .iter()
+            .find(|pod| !pod.guarded)
+            .map(|pod| pod.name.clone()))
     }
 
     /// Evicts a pod. It restarts on another schedulable node, if there is one.
@@ -462,8 +469,10 @@ impl SimCluster {
             Some(pods) => pods.extract_if(.., |entry| entry.name == pod).collect(),
             None => Vec::new(),
         };
-        let mut others = data.nodes.iter();
-        let other = others.find(|(name, entry)| *name != node && !entry.cordoned);
+        let other = data
+            .nodes
+            .iter()
+            .find(|(name, entry)| *name != node && !entry.cordoned);
         if let Some(other) = other.map(|(name, _)| name.clone()) {
             let target_pods = data.pods_of(&other);
             target_pods.extend(evicted);

@@ -242,8 +242,9 @@ impl InvariantCheckers {
 
     /// Whether an agent has a result for this operation that the portal has not acknowledged.
     pub fn is_result_pending(&self, operation: &OperationId) -> bool {
-        let mut agents = self.agents.iter();
-        agents.any(|agent| agent.results.is_pending(operation))
+        self.agents
+            .iter()
+            .any(|agent| agent.results.is_pending(operation))
     }
 
     /// A small copy for [`Self::reports`] and [`Self::stored_at_portal`]. It keeps only the agents with

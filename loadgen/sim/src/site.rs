@@ -134,8 +134,10 @@ impl SimSite {
     }
 
     fn inspect(&self, request: &InspectRequest) -> HostState {
-        let files = request.files.iter();
-        let files = files.filter_map(|path| Some((path.clone(), self.files.get(path)?.clone())));
+        let files = request
+            .files
+            .iter()
+            .filter_map(|path| Some((path.clone(), self.files.get(path)?.clone())));
         let units = MANAGED.iter().filter(|it| request.units.contains(&it.unit));
         let units = units.map(|managed| {
             let is_running = self.running.contains(&managed.service);

@@ -139,8 +139,10 @@ enrolled = { exactly = "all" }
     );
     let output = dir.run(&["--manager", &portal.running.manager_url]);
     output.assert_verdict(1, "FAIL");
-    let mut lines = output.stdout.lines();
-    let listed = lines.find(|line| line.contains("HTTP 200 unknown_site"));
+    let listed = output
+        .stdout
+        .lines()
+        .find(|line| line.contains("HTTP 200 unknown_site"));
     assert!(
         listed.is_some_and(|it| it.contains("unknown site 1")),
         "{output:#?}"
@@ -262,8 +264,12 @@ fn digest_depends_on_seed_but_not_on_wire_or_trace() {
     for scenario in [hosts_only, &format!("{MIXED}{DOCUMENT}")] {
         let digest = |extra: &[&str]| {
             let result = simulate(scenario, &[&["--agents", "20"], extra].concat(), Exit::Held);
-            let mut notes = result.notes.iter();
-            notes.find(|it| it.starts_with("digest: ")).unwrap().clone()
+            result
+                .notes
+                .iter()
+                .find(|it| it.starts_with("digest: "))
+                .unwrap()
+                .clone()
         };
         let first = digest(&[]);
         for same in [["--wire", "json"], ["--wire", "signed"], ["--trace", "t"]] {
@@ -298,8 +304,9 @@ fn documents_and_sites_reach_one_population_and_hosts_crash() {
     let (live, simulated) =
         run_live_and_simulated(&format!("{CANARIES}{DOCUMENT}"), &[], Exit::Held);
     for result in [live, simulated] {
-        let steps = result.timeline.iter();
-        let targets: Vec<u64> = steps
+        let targets: Vec<u64> = result
+            .timeline
+            .iter()
             .map(|it| it.outcome_at(record::Micros(u64::MAX)).unwrap().meant)
             .collect();
         assert_eq!(targets, [2, 3, 7, 7]);

@@ -262,8 +262,10 @@ fn shrinking_keeps_the_steps_that_make_the_reaction_possible() {
     let other = "at = '9m', do.crash.share = 0.5";
     let dir = mixed_fleet(&[blocked, RELEASE, TOO_OLD, other], &[UPDATES]);
     let output = dir.call(&["shrink", "s.toml", "--out", "small"]);
-    let mut files = dir.entries().into_iter();
-    let file = files.find(|it| it.starts_with("small/") && it.ends_with(".toml"));
+    let file = dir
+        .entries()
+        .into_iter()
+        .find(|it| it.starts_with("small/") && it.ends_with(".toml"));
     let small =
         fs::read_to_string(dir.path(&file.unwrap_or_else(|| panic!("{output:#?}")))).unwrap();
     for kept in ["tampered", "2026.12.1", "protocol_too_old"] {

@@ -28,8 +28,12 @@ expect = [{expect}]
     ));
     dir.run(&[]).assert_verdict(1, "FAIL");
     let result = RunResult::read(&fs::read(dir.path("out/result.json")).unwrap()).unwrap();
-    let failures = result.details.failures.into_iter();
-    failures.map(|it| it.exchanges).collect()
+    result
+        .details
+        .failures
+        .into_iter()
+        .map(|it| it.exchanges)
+        .collect()
 }
 
 fn assert_slow_requests_of(agent: &str, exchanges: &[RecordedExchange]) {

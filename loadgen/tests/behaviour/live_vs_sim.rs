@@ -133,8 +133,9 @@ pub(super) fn run_live_and_simulated(
 
 pub(super) fn assert_same_verdicts(name: &str, live: &RunResult, simulated: &RunResult) {
     let verdicts = |result: &RunResult| -> Vec<(String, Verdict)> {
-        let expectations = result.expectations.iter();
-        expectations
+        result
+            .expectations
+            .iter()
             .map(|it| (it.text.clone(), it.verdict))
             .collect()
     };
@@ -215,8 +216,13 @@ fn tls_faults_do_not_depend_on_fleet_size() {
     let dir = TestDir::with_scenario(TLS_FAULTS);
     let not_enrolled = |command: &str, agents: &str| -> BTreeSet<String> {
         dir.call(&[command, "s.toml", "--agents", agents, "--out", "out"]);
-        let agents = dir.result().fleet.not_enrolled.names().into_iter();
-        agents.map(|agent| agent.node).collect()
+        dir.result()
+            .fleet
+            .not_enrolled
+            .names()
+            .into_iter()
+            .map(|agent| agent.node)
+            .collect()
     };
     let in_fleet = not_enrolled("run", "12");
     assert!(

@@ -56,8 +56,12 @@ impl Portal {
         let input = serde_json::from_value(input).unwrap();
         let (created, _) = self.running.control().make_tokens(&input).unwrap();
         let created = serde_json::to_value(created).unwrap();
-        let lines = created["tokens"].as_array().unwrap().iter();
-        lines.map(|line| format!("{line}\n")).collect()
+        created["tokens"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .map(|line| format!("{line}\n"))
+            .collect()
     }
 
     pub(crate) fn counters(&self) -> PortalCounters {

@@ -13,8 +13,10 @@ use super::program::{
 
 /// The digest that a run printed.
 fn digest(output: &ProcessOutput) -> &str {
-    let lines = output.stderr.lines();
-    let mut digests = lines.filter_map(|line| line.strip_prefix("note: digest: "));
+    let mut digests = output
+        .stderr
+        .lines()
+        .filter_map(|line| line.strip_prefix("note: digest: "));
     digests.next().unwrap()
 }
 
@@ -27,8 +29,11 @@ fn json_lines(text: &str) -> Vec<Value> {
 fn shipped(dir: &TestDir) -> Vec<String> {
     let list = dir.call(&["list", "--json"]);
     let list: Value = serde_json::from_str(&list.stdout).unwrap();
-    let scenarios = list.as_array().unwrap().iter();
-    let scenarios = scenarios.filter(|it| it["virtual_time"] == true);
+    let scenarios = list
+        .as_array()
+        .unwrap()
+        .iter()
+        .filter(|it| it["virtual_time"] == true);
     scenarios
         .map(|it| it["name"].as_str().unwrap().to_owned())
         .collect()
@@ -220,8 +225,7 @@ fn timeline_steps_match_live_run() {
     let dir = TestDir::with_scenario(&small_scenario(&format!("{DOCUMENT}{STEPS}")));
     let describe_steps = |result: record::RunResult| {
         assert_counters_consistent(&result);
-        let steps = result.timeline.into_iter();
-        let steps = steps.map(|step| match step.became {
+        let steps = result.timeline.into_iter().map(|step| match step.became {
             record::timeline::StepStatus::Done(details) => format!("{}: {details}", step.what),
             other => format!("{}: {other:?}", step.what),
         });

@@ -552,8 +552,9 @@ impl<'a> Control<'a> {
     /// `GET /faults`: lists all rules, including expired ones, with their injection counts.
     pub fn faults(&self) -> Vec<FaultView> {
         let fault_rules = self.portal.fault_rules();
-        let rules = fault_rules.rules().iter();
-        rules
+        fault_rules
+            .rules()
+            .iter()
             .map(|active| FaultView::of(active, self.now.monotonic_ms))
             .collect()
     }
@@ -589,8 +590,8 @@ impl<'a> Control<'a> {
         add_injection_counts(&mut self.portal.removed_counts(), &cleared);
         let is_empty = rules.rules().is_empty();
         self.portal.has_faults.store(!is_empty, Ordering::Relaxed);
-        let cleared = cleared.iter();
         cleared
+            .iter()
             .map(|active| FaultView::of(active, self.now.monotonic_ms))
             .collect()
     }

@@ -62,8 +62,9 @@ impl ResponseCounters {
     fn lines(&self, read: impl Fn(&AtomicU64) -> u64) -> Counters {
         let endpoints = std::iter::once(None).chain(Endpoint::ALL.iter().copied().map(Some));
         let rows = endpoints.zip(&self.0).flat_map(|(endpoint, row)| {
-            let codes = ProblemCode::ALL.iter();
-            let codes = codes.map(|code| (code.status(), Some(*code)));
+            let codes = ProblemCode::ALL
+                .iter()
+                .map(|code| (code.status(), Some(*code)));
             let read = &read;
             let columns = [(0, None), (200, None)].into_iter().chain(codes).zip(row);
             columns.map(move |((status, code), cell)| CounterLine {

@@ -185,8 +185,10 @@ impl Portal {
     /// connections.
     pub fn closed_times(&self) -> Vec<(u64, Option<u64>)> {
         let rules = self.fault_rules();
-        let closing = rules.rules().iter();
-        let closing = closing.filter(|active| active.rule.fault == Fault::Refuse);
+        let closing = rules
+            .rules()
+            .iter()
+            .filter(|active| active.rule.fault == Fault::Refuse);
         closing.map(ActiveRule::active_period).collect()
     }
 

@@ -94,8 +94,9 @@ impl ReplayCache {
         capacity: usize,
         now: PortalInstant,
     ) -> ReplayStatus {
-        let mut generations = [&self.young, &self.old].into_iter();
-        let is_known = generations.any(|generation| generation.signatures.contains(&replay_key));
+        let is_known = [&self.young, &self.old]
+            .into_iter()
+            .any(|generation| generation.signatures.contains(&replay_key));
         if is_known && !mutant!("remembers-no-signatures") {
             return ReplayStatus::Replayed;
         }

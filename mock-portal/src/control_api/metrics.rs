@@ -194,8 +194,8 @@ fn operations(census: &Census) -> Vec<(Vec<&'static str>, Value)> {
         let labels = [Kind::from(kind).label(), state.as_str()];
         *counts.entry(labels).or_default() += count;
     }
-    let series = counts.into_iter();
-    series
+    counts
+        .into_iter()
         .map(|(labels, count)| (labels.to_vec(), Value::Number(count)))
         .collect()
 }

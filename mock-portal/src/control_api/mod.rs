@@ -187,8 +187,12 @@ impl FromRequest<Arc<ControlApi>> for ControlRequest {
 
 impl Call {
     fn query_names(&self) -> Vec<&'static str> {
-        let query = self.query.iter().copied().flatten();
-        query.map(|parameter| parameter.name).collect()
+        self.query
+            .iter()
+            .copied()
+            .flatten()
+            .map(|parameter| parameter.name)
+            .collect()
     }
 
     /// Rejects unknown query parameters and unexpected bodies before the handler runs.

@@ -388,8 +388,10 @@ mod tests {
         journal.push(entry("b", Endpoint::RotateKey, skewed, "{}"));
         let filter = matching(json!({"agent": "b", "endpoint": "rotate-key", "code": "ok"}));
         let error = EXACTLY_1.evaluate(journal.find(&filter, 0)).unwrap_err();
-        let nearest = error.found.nearest.iter();
-        let nearest: Vec<_> = nearest
+        let nearest: Vec<_> = error
+            .found
+            .nearest
+            .iter()
             .map(|miss| (miss.entry.sequence, miss.condition, miss.came.as_deref()))
             .collect();
         let sync = |number| (number, "endpoint", Some("sync"));

@@ -62,8 +62,10 @@ pub fn document(dialect: &Dialect) -> Map<String, Value> {
 
 /// Returns the portal's endpoints. Check-ins belong to the Manager and are excluded.
 fn portal_endpoints() -> impl Iterator<Item = Endpoint> {
-    let all = Endpoint::ALL.iter().copied();
-    all.filter(|endpoint| *endpoint != Endpoint::CheckIn)
+    Endpoint::ALL
+        .iter()
+        .copied()
+        .filter(|endpoint| *endpoint != Endpoint::CheckIn)
 }
 
 fn path_of(endpoint: Endpoint, dialect: &Dialect) -> String {

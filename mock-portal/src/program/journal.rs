@@ -210,8 +210,10 @@ fn format_entry(entry: &Value, suffix: &str) -> String {
             )
         }
     };
-    let faults = entry["faults"].as_array().into_iter().flatten();
-    let fault_names: String = faults
+    let fault_names: String = entry["faults"]
+        .as_array()
+        .into_iter()
+        .flatten()
         .map(|name| format!("  fault `{}`", display_value(name)))
         .filter(|label| !explanation.contains(label.trim_start()))
         .collect();

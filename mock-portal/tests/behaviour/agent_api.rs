@@ -101,8 +101,9 @@ impl Harness {
     /// Returns the response counts by endpoint and status. Status 0 means unanswered.
     fn response_counts(&self) -> Vec<(Option<Endpoint>, u16, u64)> {
         let counters = self.portal.control(Clock::start().now()).counters();
-        let lines = counters.answers.into_iter();
-        lines
+        counters
+            .answers
+            .into_iter()
             .map(|line| (line.endpoint, line.status, line.count))
             .collect()
     }
@@ -375,8 +376,9 @@ async fn incomplete_body_aborts_request() {
         harness.response_counts(),
         [(None, 0, 1), (Some(Endpoint::Sync), 0, 2)]
     );
-    let journal = harness.journal(false).into_iter();
-    let ends: Vec<_> = journal
+    let ends: Vec<_> = harness
+        .journal(false)
+        .into_iter()
         .map(|line| (line.status, line.lost, line.explanation.unwrap().rule))
         .collect();
     assert_eq!(

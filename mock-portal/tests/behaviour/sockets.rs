@@ -750,8 +750,10 @@ async fn reset_under_load_loses_no_counts() {
     );
 
     let count = |view: &serde_json::Value, code: serde_json::Value| -> u64 {
-        let lines = view["answers"].as_array().unwrap().iter();
-        lines
+        view["answers"]
+            .as_array()
+            .unwrap()
+            .iter()
             .filter(|line| line["endpoint"] == "sync" && line["code"] == code)
             .map(|line| line["count"].as_u64().unwrap())
             .sum()

@@ -358,12 +358,16 @@ impl RawSnapshot {
         }
         let site = self.parts().ok().and_then(|parts| parts.site);
         let list = site.and_then(|site| serde_json::from_str::<Volumes<'_>>(site.get()).ok());
-        let parts = list.unwrap_or_default().volumes.into_iter().enumerate();
-        let volumes = parts.filter_map(|(index, part)| {
-            let IdOnly { id } = serde_json::from_str(part.get()).ok()?;
-            let volume = parse_part(&format!("site.volumes[{index}]"), part);
-            Some(ListedVolume { id, volume })
-        });
+        let volumes = list
+            .unwrap_or_default()
+            .volumes
+            .into_iter()
+            .enumerate()
+            .filter_map(|(index, part)| {
+                let IdOnly { id } = serde_json::from_str(part.get()).ok()?;
+                let volume = parse_part(&format!("site.volumes[{index}]"), part);
+                Some(ListedVolume { id, volume })
+            });
         volumes.collect()
     }
 

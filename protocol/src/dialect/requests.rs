@@ -125,8 +125,10 @@ impl Dialect {
     }
 
     pub(super) fn body_shape(&self, message: Message) -> Option<&RequestShape> {
-        let mut shapes = self.0.shapes.iter();
-        shapes.find(|it| Message::request(it.endpoint) == Some(message) && it.changes_body())
+        self.0
+            .shapes
+            .iter()
+            .find(|it| Message::request(it.endpoint) == Some(message) && it.changes_body())
     }
 
     fn context<'a>(&'a self, values: &'a RequestValues<'a>) -> Context<'a> {
@@ -260,8 +262,9 @@ impl Dialect {
     #[doc(hidden)]
     pub fn added_strings(&self) -> Vec<(Vec<&str>, &str)> {
         let file = &self.0.file;
-        let labels = file.labels.iter();
-        let mut strings: Vec<_> = labels
+        let mut strings: Vec<_> = file
+            .labels
+            .iter()
             .map(|(name, value)| (vec![name.as_str()], value.as_str()))
             .collect();
         let tables = file.add.values().chain(file.query.values());

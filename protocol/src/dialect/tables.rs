@@ -124,21 +124,27 @@ impl Section {
             .into_iter()
             .filter_map(|name| tables.get_key_value(name?))
             .flat_map(|(table, keys)| {
-                let keys = keys.0.as_object().into_iter().flatten();
-                keys.map(move |(key, value)| Setting {
-                    section: self,
-                    table,
-                    key,
-                    value,
-                })
+                keys.0
+                    .as_object()
+                    .into_iter()
+                    .flatten()
+                    .map(move |(key, value)| Setting {
+                        section: self,
+                        table,
+                        key,
+                        value,
+                    })
             })
             .collect()
     }
 
     fn schema(self, value: &Value) -> Schema {
         let table = json!({"type": "object", "additionalProperties": value});
-        let names = self.table_names().into_iter();
-        let tables: Map<String, Value> = names.map(|name| (name, table.clone())).collect();
+        let tables: Map<String, Value> = self
+            .table_names()
+            .into_iter()
+            .map(|name| (name, table.clone()))
+            .collect();
         json_schema!({"type": "object", "properties": tables, "additionalProperties": false})
     }
 }

@@ -188,8 +188,10 @@ impl PathTemplate {
 
     /// The endpoint's own parameter, if `path` matches. It is empty if the endpoint has none.
     pub(super) fn parameter_in<'t>(&self, path: &'t str) -> Option<&'t str> {
-        let mut captures = self.captures(path)?.into_iter();
-        let parameter = captures.find(|(slot, _)| **slot == Slot::Parameter);
+        let parameter = self
+            .captures(path)?
+            .into_iter()
+            .find(|(slot, _)| **slot == Slot::Parameter);
         Some(parameter.map_or("", |(_, value)| value))
     }
 

@@ -69,8 +69,10 @@ mod tests {
 
     fn parsed(values: &[&str]) -> Vec<(String, u64)> {
         let values: Vec<_> = values.iter().map(|value| value.as_bytes()).collect();
-        let metrics = parse(&values).into_iter();
-        metrics.map(|(name, it)| (name.to_owned(), it.0)).collect()
+        parse(&values)
+            .into_iter()
+            .map(|(name, it)| (name.to_owned(), it.0))
+            .collect()
     }
 
     #[test]

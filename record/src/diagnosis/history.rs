@@ -100,8 +100,8 @@ impl<'a> History<'a> {
     /// The quiet intervals in which the fleet arrived, back to the latest change.
     pub(super) fn ramp(&self) -> Vec<&Interval> {
         let epoch = self.intervals[self.arrived].epoch;
-        let intervals = self.intervals[..=self.arrived].iter();
-        intervals
+        self.intervals[..=self.arrived]
+            .iter()
             .filter(|interval| interval.is_quiet && interval.epoch == epoch)
             .collect()
     }

@@ -204,8 +204,12 @@ struct RankedIncident {
 /// A diagnosis without trends.
 pub(super) fn find(observed: &Observed<'_>) -> Diagnosis {
     let requests = Requests::new(observed);
-    let tracks = observed.sent.tracks().iter();
-    let courses: Vec<_> = tracks.map(|it| Course::new(&requests, it)).collect();
+    let courses: Vec<_> = observed
+        .sent
+        .tracks()
+        .iter()
+        .map(|it| Course::new(&requests, it))
+        .collect();
     let mut episodes = episodes::find(&courses);
     let mut explanations = BTreeMap::new();
     for failed in observed.failed_expectations {

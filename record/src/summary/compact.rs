@@ -54,8 +54,11 @@ fn history(result: &RunResult, titles: &Titles) -> Option<Vec<String>> {
         .any(|it| it.origin == Origin::Target);
     let is_about_agents =
         |it: &Evaluation| !has_incident || it.violated_duty().is_some() || it.naming_few() == *it;
-    let evaluations = result.expectations.iter().enumerate();
-    let mut failed = evaluations.filter(|(_, it)| is_about_agents(it));
+    let mut failed = result
+        .expectations
+        .iter()
+        .enumerate()
+        .filter(|(_, it)| is_about_agents(it));
     failed.find_map(|(index, evaluation)| {
         Some(history_lines(
             titles.of(index, evaluation).unwrap_or(&evaluation.text),

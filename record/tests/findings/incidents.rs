@@ -101,20 +101,22 @@ fn diagnosis(reply: fn(u64) -> Reply, failed: &[Measure], started_at: Option<&st
 
 /// The columns of each incident.
 fn rows(reply: fn(u64) -> Reply) -> Vec<String> {
-    let incidents = diagnosis(reply, &[], None).incidents.into_iter();
-    let columns = incidents.filter_map(|incident| {
-        let row = incident.row?;
-        Some(
-            [
-                incident.when,
-                row.what,
-                row.requests,
-                row.agents,
-                row.afterwards,
-            ]
-            .join(" | "),
-        )
-    });
+    let columns = diagnosis(reply, &[], None)
+        .incidents
+        .into_iter()
+        .filter_map(|incident| {
+            let row = incident.row?;
+            Some(
+                [
+                    incident.when,
+                    row.what,
+                    row.requests,
+                    row.agents,
+                    row.afterwards,
+                ]
+                .join(" | "),
+            )
+        });
     columns.collect()
 }
 

@@ -111,8 +111,9 @@ pub(crate) fn micros(seconds: f64) -> Micros {
 
 /// The end of the period that contains `time`, or else `time`.
 fn after(periods: &[(f64, f64)], time: f64) -> f64 {
-    let mut periods = periods.iter();
-    let current = periods.find(|(start, length)| (*start..start + length).contains(&time));
+    let current = periods
+        .iter()
+        .find(|(start, length)| (*start..start + length).contains(&time));
     current.map_or(time, |(start, length)| start + length)
 }
 

@@ -102,8 +102,7 @@ impl<'a> History<'a> {
 
     /// The sizes that passed while no further agents were enrolled, in ascending order.
     pub(super) fn ascent(&self) -> impl DoubleEndedIterator<Item = Step<'a>> {
-        let trials = self.trials.iter().copied();
-        trials.filter(|step| {
+        self.trials.iter().copied().filter(|step| {
             step.passed() && step.agents == step.enrolled && step.purpose != Purpose::Confirm
         })
     }

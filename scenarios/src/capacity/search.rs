@@ -104,8 +104,9 @@ fn verification(
     steps: &[Measurement],
 ) -> Option<(u64, Purpose)> {
     let is_repeated = |size: u64| {
-        let mut steps = steps.iter();
-        steps.any(|step| step.agents == size && step.purpose != Purpose::Probe)
+        steps
+            .iter()
+            .any(|step| step.agents == size && step.purpose != Purpose::Probe)
     };
     let has_fleet_growth = history.condition() == Condition::FleetGrowth;
     let upper = bracket.upper.map(|upper| {

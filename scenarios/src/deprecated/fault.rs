@@ -319,8 +319,8 @@ impl Profile {
     /// The rules with which a portal of this profile starts. Random ones are omitted unless
     /// `include_random` is set.
     pub fn rules(self, include_random: bool) -> Vec<Injection> {
-        let rules = self.initial_rules(include_random).into_iter();
-        rules
+        self.initial_rules(include_random)
+            .into_iter()
             .map(|it| it.try_into().expect("profiles use only released faults"))
             .collect()
     }

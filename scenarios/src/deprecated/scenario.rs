@@ -331,8 +331,11 @@ impl Scenario {
 
     /// Every fault rule of the scenario: those of the profile, then those of the timeline.
     pub fn fault_rules(&self) -> Vec<Injection> {
-        let rules = self.outline().fault_rules().into_iter();
-        rules.map(|it| it.try_into().expect(ROUND_TRIP)).collect()
+        self.outline()
+            .fault_rules()
+            .into_iter()
+            .map(|it| it.try_into().expect(ROUND_TRIP))
+            .collect()
     }
 
     /// Removes the parts of the scenario that a capacity search does not use, and returns a warning

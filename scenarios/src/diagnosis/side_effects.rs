@@ -144,8 +144,10 @@ impl Scenario {
                 )
             },
         ];
-        let applied = settings.into_iter();
-        applied.filter(|it| !it.populations.is_empty()).collect()
+        settings
+            .into_iter()
+            .filter(|it| !it.populations.is_empty())
+            .collect()
     }
 }
 

@@ -674,8 +674,10 @@ impl Expected {
         let window = self.window(evidence.window);
         // In an unfinished run, compare only the part of the range that has elapsed.
         let now = evidence.window.until;
-        let mut excerpts = evidence.excerpts.iter();
-        let matching = excerpts.find(|excerpt| excerpt.window.truncated_at(now) == window);
+        let matching = evidence
+            .excerpts
+            .iter()
+            .find(|excerpt| excerpt.window.truncated_at(now) == window);
         matching.filter(|_| window.length() > Micros::ZERO)
     }
 }
@@ -705,8 +707,11 @@ impl Evidence<'_> {
     }
 
     fn unfinished_operations(&self) -> u64 {
-        let kinds = self.fleet.operations.values();
-        kinds.map(|states| states[OperationEnd::Unfinished]).sum()
+        self.fleet
+            .operations
+            .values()
+            .map(|states| states[OperationEnd::Unfinished])
+            .sum()
     }
 
     /// The agents that had installed `version` by the end, and had neither synced with it nor reported its rollback.
@@ -736,7 +741,9 @@ impl Evidence<'_> {
 
     /// The recovery statistics for the point in time `after`.
     fn recovery(&self, after: Duration) -> Option<&Recovery> {
-        let mut recoveries = self.fleet.recoveries.iter();
-        recoveries.find(|recovery| recovery.after == after.into())
+        self.fleet
+            .recoveries
+            .iter()
+            .find(|recovery| recovery.after == after.into())
     }
 }

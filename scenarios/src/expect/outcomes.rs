@@ -137,8 +137,9 @@ impl Outcomes {
 
     /// The outcomes that a selected request can have.
     pub(crate) fn candidates(self) -> Vec<Outcome> {
-        let all = Outcome::ALL.into_iter();
-        all.filter(|it| self.matches(*it, None) || self.contains(*it))
+        Outcome::ALL
+            .into_iter()
+            .filter(|it| self.matches(*it, None) || self.contains(*it))
             .collect()
     }
 

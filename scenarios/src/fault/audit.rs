@@ -40,8 +40,10 @@ impl Scenario {
 
     /// Describes the faults that end before they can start.
     pub(crate) fn never_active_faults(&self) -> impl Iterator<Item = String> + use<> {
-        let never_active = self.audit_faults(None).never_active.into_iter();
-        never_active.map(|(name, reason)| format!("fault `{name}` is never active: {reason}"))
+        self.audit_faults(None)
+            .never_active
+            .into_iter()
+            .map(|(name, reason)| format!("fault `{name}` is never active: {reason}"))
     }
 
     /// Audits a finished run, or the plan if there is no `result`. Steps without a condition count at their scheduled time, so

@@ -40,8 +40,11 @@ impl FaultRule {
         if let Some(step) = &when.step {
             text += &format!(" in step `{step}`");
         }
-        let labels = when.label.iter().flatten();
-        let labels = labels.map(|(key, value)| format!("{key}={value}"));
+        let labels = when
+            .label
+            .iter()
+            .flatten()
+            .map(|(key, value)| format!("{key}={value}"));
         let targets = [
             when.share.map(|it| format!("about {it} of the agents")),
             when.agent.as_ref().map(|it| format!("agent `{it}`")),

@@ -34,8 +34,9 @@ pub fn faults() -> String {
     }
 
     write_heading(&mut page, "Codes of `problem`");
-    let codes = ProblemCode::ALL.iter();
-    let codes = codes.map(|code| (format!("`{code}`"), format!("Status {}.", code.status())));
+    let codes = ProblemCode::ALL
+        .iter()
+        .map(|code| (format!("`{code}`"), format!("Status {}.", code.status())));
     write_table(&mut page, "Code", codes.collect());
     page
 }

@@ -78,8 +78,11 @@ mod tests {
                         population = [{ name = 'a', count = 1 }, { name = 'b', count = 1, client = 'go' }]";
 
     fn clients(scenario: &Scenario) -> Vec<HttpClient> {
-        let populations = scenario.populations.iter();
-        populations.map(|it| scenario.client_of(it)).collect()
+        scenario
+            .populations
+            .iter()
+            .map(|it| scenario.client_of(it))
+            .collect()
     }
 
     #[test]

@@ -140,8 +140,11 @@ impl Scenario {
     /// Names the real fleet that syncs as often as `agents` of this one, unless both are equal. A run of agent processes tests those,
     /// and not the portal.
     pub(crate) fn real_pace_clause(&self, agents: u64) -> Option<String> {
-        let populations = self.populations.iter();
-        let whole: f64 = populations.map(|it| it.count as f64 / it.tempo).sum();
+        let whole: f64 = self
+            .populations
+            .iter()
+            .map(|it| it.count as f64 / it.tempo)
+            .sum();
         let real = (whole * agents as f64 / self.agents() as f64).round() as u64;
         (real != agents && self.processes.populations.is_empty()).then(|| {
             format!(

@@ -43,8 +43,11 @@ pub(super) enum StatusFault {
 
 impl StatusFault {
     pub(super) fn of(status: u16) -> Self {
-        let all = ProblemCode::ALL.iter().copied();
-        let codes: Vec<_> = all.filter(|code| code.status() == status).collect();
+        let codes: Vec<_> = ProblemCode::ALL
+            .iter()
+            .copied()
+            .filter(|code| code.status() == status)
+            .collect();
         // These only repeat the name of their status.
         let general = [ProblemCode::InvalidRequest, ProblemCode::Conflict];
         match codes[..] {
@@ -70,8 +73,10 @@ fn status_of(value: &DeValue<'_>) -> Option<u16> {
 }
 
 fn code_named(name: &str) -> Option<ProblemCode> {
-    let mut codes = ProblemCode::ALL.iter().copied();
-    codes.find(|code| is_same_name(code.as_str(), name))
+    ProblemCode::ALL
+        .iter()
+        .copied()
+        .find(|code| is_same_name(code.as_str(), name))
 }
 
 /// Whether a delay is meant to vary, but is not written as a distribution: `"1s..3s"`, `["1s", "3s"]` or `{ min = "1s", max = "3s" }`.

@@ -50,8 +50,13 @@ fn extend(schema: &mut Value) {
 }
 
 fn extend_percentile_limit(schema: &mut Value) {
-    let long_keys = schema["required"].as_array().into_iter().flatten();
-    let long_keys: Vec<_> = long_keys.filter(|key| *key != "of").cloned().collect();
+    let long_keys: Vec<_> = schema["required"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .filter(|key| *key != "of")
+        .cloned()
+        .collect();
     schema["required"] = json!([]);
     let has_short_key =
         json!({ "not": { "propertyNames": { "not": { "pattern": PERCENTILE_KEY } } } });

@@ -262,8 +262,10 @@ impl Walk<'_> {
 
 /// The required keys that `table` lacks.
 fn missing_keys<'s>(table: &Node<'_>, schema: &'s Value) -> impl Iterator<Item = &'s str> {
-    let required = schema["required"].as_array().into_iter().flatten();
-    required
+    schema["required"]
+        .as_array()
+        .into_iter()
+        .flatten()
         .filter_map(Value::as_str)
         .filter(|key| table.value.get(*key).is_none())
 }

@@ -30,8 +30,8 @@ pub(super) struct Field<'a> {
 
 impl<'a> Field<'a> {
     pub(super) fn all(table: &'a DeTable<'a>, parent: &Node<'a>) -> Vec<Self> {
-        let fields = table_fields(table).into_iter();
-        fields
+        table_fields(table)
+            .into_iter()
             .map(|(key, (key_span, value))| Self {
                 key,
                 key_span,
@@ -62,8 +62,11 @@ impl<'s> Forms<'s> {
 
     pub(super) fn keywords(&self) -> impl Iterator<Item = &'s str> {
         let values = self.0.iter().flat_map(|form| {
-            let listed = form["enum"].as_array().into_iter().flatten();
-            listed.chain(form.get("const"))
+            form["enum"]
+                .as_array()
+                .into_iter()
+                .flatten()
+                .chain(form.get("const"))
         });
         values.filter_map(Value::as_str)
     }
@@ -89,8 +92,12 @@ impl<'s> Forms<'s> {
     /// Whether a word can be something other than a keyword, such as the name of a step.
     fn allows_any_word(&self) -> bool {
         self.0.iter().any(|form| {
-            let types = form["type"].as_array().into_iter().flatten();
-            let is_text = types.chain([&form["type"]]).any(|it| it == "string");
+            let is_text = form["type"]
+                .as_array()
+                .into_iter()
+                .flatten()
+                .chain([&form["type"]])
+                .any(|it| it == "string");
             let pattern = form["pattern"].as_str().unwrap_or_default();
             let pattern = pattern.trim_start_matches(['^', '(', '[']);
             let starts_with_digit = pattern.starts_with(|it: char| it.is_ascii_digit());

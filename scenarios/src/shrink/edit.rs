@@ -61,8 +61,11 @@ impl Edit {
 
 /// Removes steps, and the `clear` steps of the faults among them.
 fn remove_steps(draft: &mut Draft, is_removed: impl Fn(usize, &Value) -> bool) {
-    let steps = draft.list("timeline").iter().enumerate();
-    let removed = steps.filter(|(index, step)| is_removed(*index, step));
+    let removed = draft
+        .list("timeline")
+        .iter()
+        .enumerate()
+        .filter(|(index, step)| is_removed(*index, step));
     let faults = removed.filter_map(|(_, step)| step.pointer("/do/inject/name").cloned());
     let faults: Vec<Value> = faults.collect();
     draft.retain("timeline", |index, step| {
@@ -163,8 +166,9 @@ pub(super) fn without_defects(draft: &Draft) -> Draft {
 /// are still published, and the last document has not become one with a defective release.
 pub(super) fn keeps_goal_reachable(before: &Draft, after: &Draft) -> bool {
     let values = |draft: &Draft, pointer: &str| -> Vec<Value> {
-        let steps = draft.list("timeline").iter();
-        steps
+        draft
+            .list("timeline")
+            .iter()
             .filter_map(|it| it.pointer(pointer).cloned())
             .collect()
     };

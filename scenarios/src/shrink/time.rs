@@ -12,8 +12,10 @@ use crate::form::time::Relative;
 /// Shortens each period between two events, the last one first. With a deadline, only the periods
 /// before both the last step and the first evaluated time.
 pub(super) fn shorter(draft: &Draft, has_deadline: bool) -> Vec<Edit> {
-    let steps = draft.list("timeline").iter();
-    let steps = steps.flat_map(|step| [duration_of(&step["at"]), fault_end(step)]);
+    let steps = draft
+        .list("timeline")
+        .iter()
+        .flat_map(|step| [duration_of(&step["at"]), fault_end(step)]);
     let mut events: BTreeSet<Duration> = steps.flatten().collect();
     let mut limit = draft.duration();
     if has_deadline {
@@ -22,8 +24,9 @@ pub(super) fn shorter(draft: &Draft, has_deadline: bool) -> Vec<Edit> {
         let has_default_end =
             steps.any(|it| it["do"]["inject"].is_object() && it["do"]["inject"]["lasts"].is_null());
         let last_step = events.range(..limit).next_back().copied();
-        let evaluated = expectation_times(draft).into_iter();
-        let evaluated = evaluated.filter_map(|pointer| duration_of(draft.get(&pointer)?));
+        let evaluated = expectation_times(draft)
+            .into_iter()
+            .filter_map(|pointer| duration_of(draft.get(&pointer)?));
         limit = evaluated.fold(last_step.unwrap_or_default(), Duration::min);
         if has_default_end {
             limit = limit.min(events.first().copied().unwrap_or_default());

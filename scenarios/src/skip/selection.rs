@@ -97,8 +97,11 @@ impl<'a> Skips<'_, 'a> {
         }
         self.lacks(action.capability()?).or_else(|| {
             let needed = action.needed_release()?;
-            let mut steps = self.scenario.timeline.iter();
-            let is_new = steps.any(|step| publishes(&step.action, needed));
+            let is_new = self
+                .scenario
+                .timeline
+                .iter()
+                .any(|step| publishes(&step.action, needed));
             self.lacks(Capability::Release)
                 .filter(|_| is_new)
                 .or_else(|| self.lacks(Capability::ReleaseKey))

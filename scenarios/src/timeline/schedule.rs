@@ -363,8 +363,8 @@ impl<'a> Schedule<'a> {
         let entries = self.entries;
         let name = &injection_of(&entries[index].value)?.rule.name;
         let after = (start, index);
-        let removals = [Removal::Named(name), Removal::All].into_iter();
-        removals
+        [Removal::Named(name), Removal::All]
+            .into_iter()
             .filter_map(|removal| self.next_removal(removal, after))
             .min()
     }

@@ -168,8 +168,9 @@ fn failed_checks(result: &Value) -> Vec<Failure> {
     let numbers = violated.filter_map(|it| u8::try_from(it["number"].as_u64()?).ok());
     failures.extend(numbers.map(Failure::Invariant));
     let with_verdict = |verdict: &str| {
-        let expectations = list("expectations").iter();
-        let matching = expectations.filter(|it| it["verdict"] == verdict);
+        let matching = list("expectations")
+            .iter()
+            .filter(|it| it["verdict"] == verdict);
         let texts = matching.filter_map(|it| it["text"].as_str());
         let failures = texts.map(|text| Failure::Expectation(text.to_owned()));
         failures.collect::<Vec<_>>()
@@ -259,8 +260,11 @@ impl<'a> MutantRunner<'a> {
         let output = project.run("mutants-list", list.args(["list", "--json"]))?;
         let output = output.ensure_success("cannot list loadgen's scenarios")?;
         let listing: Value = serde_json::from_str(&output.text).context("loadgen list --json")?;
-        let names = listing.as_array().into_iter().flatten();
-        let names = names.filter(|it| it["virtual_time"] == true);
+        let names = listing
+            .as_array()
+            .into_iter()
+            .flatten()
+            .filter(|it| it["virtual_time"] == true);
         let names = names.filter_map(|it| Some(it["name"].as_str()?.to_owned()));
         Ok(Self {
             project,
@@ -359,8 +363,9 @@ impl<'a> MutantRunner<'a> {
         sim.args(["--json", "--seeds", &seeds, "--out"]);
         sim.arg(self.project.target.join("mutants/results").join(&name));
         let output = self.project.run(&name, &mut sim)?;
-        let lines = output.text.lines();
-        let summaries: Vec<Value> = lines
+        let summaries: Vec<Value> = output
+            .text
+            .lines()
             .filter_map(|it| serde_json::from_str(it).ok())
             .collect();
         ensure!(

@@ -40,8 +40,9 @@ impl Subject {
     }
 
     fn including_pattern(self, file: &str) -> Option<&'static str> {
-        let mut patterns = self.patterns().iter().copied();
-        patterns
+        self.patterns()
+            .iter()
+            .copied()
             .rfind(|pattern| matches(pattern, file))
             .filter(|pattern| !pattern.starts_with('!'))
     }

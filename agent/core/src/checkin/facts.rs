@@ -22,8 +22,10 @@ pub struct BootFacts {
 impl BootFacts {
     /// The services of the enabled groups, in the order in which they are reported.
     pub fn services(&self) -> impl Iterator<Item = Service> {
-        let all = Service::ALL.iter().copied();
-        all.filter(|service| self.groups.contains(&service.group()))
+        Service::ALL
+            .iter()
+            .copied()
+            .filter(|service| self.groups.contains(&service.group()))
     }
 }
 

@@ -94,8 +94,10 @@ impl ReportSchedule {
 
     /// The service to report next.
     pub fn next(&self) -> Option<u64> {
-        let first = self.pending.front().copied();
-        first.filter(|_| self.failed_at.is_none())
+        self.pending
+            .front()
+            .copied()
+            .filter(|_| self.failed_at.is_none())
     }
 
     /// Whether services wait for their report, also during the pause after a failure.

@@ -38,8 +38,9 @@ impl LocalSettings {
 
     /// The paths of the files that an inspection has found.
     pub(super) fn found(host_state: &HostState) -> Vec<&'static str> {
-        let paths = Self::ALL.map(Self::path).into_iter();
-        paths
+        Self::ALL
+            .map(Self::path)
+            .into_iter()
             .filter(|it| host_state.files.contains_key(*it))
             .collect()
     }

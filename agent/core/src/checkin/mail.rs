@@ -167,8 +167,11 @@ pub(super) fn certificate_warnings(
 
 /// All server names that a TLS client may request.
 fn names(mail: &Mail) -> Result<BTreeSet<String>, RenderError> {
-    let keys = mail.dkim.iter().enumerate();
-    let keys = keys.map(|(index, key)| name(|| format!("mail.dkim[{index}].domain"), &key.domain));
+    let keys = mail
+        .dkim
+        .iter()
+        .enumerate()
+        .map(|(index, key)| name(|| format!("mail.dkim[{index}].domain"), &key.domain));
     let hostname = mail.hostname.iter();
     let hostname = hostname.map(|hostname| name(|| "mail.hostname".to_owned(), hostname));
     let all = keys.chain(receive_domains(mail)).chain(hostname);
@@ -176,8 +179,10 @@ fn names(mail: &Mail) -> Result<BTreeSet<String>, RenderError> {
 }
 
 fn receive_domains(mail: &Mail) -> impl Iterator<Item = Result<String, values::InvalidValue>> {
-    let domains = mail.receive_domains.iter().enumerate();
-    domains.map(|(index, domain)| name(|| format!("mail.receiveDomains[{index}]"), domain))
+    mail.receive_domains
+        .iter()
+        .enumerate()
+        .map(|(index, domain)| name(|| format!("mail.receiveDomains[{index}]"), domain))
 }
 
 /// The file of a domain's key once its selector has changed. A connection that was open during the
@@ -364,8 +369,7 @@ pub(super) fn postfix(
     // Bounces are addressed to the rewritten sender.
     domains.extend(forwarding.srs_domain.map(str::to_owned));
     let domains = domains.into_iter().map(|domain| domain + " ok\n");
-    let by_name = certificates.others.iter();
-    let by_name = by_name.map(|certificate| {
+    let by_name = certificates.others.iter().map(|certificate| {
         let files = certificate.postfix_files(host_state);
         format!(
             "# {}\n{} {files}\n",

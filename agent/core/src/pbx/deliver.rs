@@ -54,8 +54,12 @@ impl Batch {
     /// The first persisted events of the oldest operation.
     fn next(shared: &Shared, count_max: usize) -> Option<Self> {
         let latest = shared.journal.outbox.first()?;
-        let mut on_disk = shared.journal.on_disk().outbox.iter();
-        let on_disk = on_disk.find(|outbox| outbox.operation == latest.operation)?;
+        let on_disk = shared
+            .journal
+            .on_disk()
+            .outbox
+            .iter()
+            .find(|outbox| outbox.operation == latest.operation)?;
         let stored = latest
             .events
             .iter()

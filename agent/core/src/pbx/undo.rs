@@ -169,8 +169,9 @@ impl Undo {
 }
 
 fn describe(undone: &Undone, k3s: &str) -> String {
-    let parts = [&undone.cause, undone.datastore.describe(), k3s].into_iter();
-    let parts = parts.chain(undone.remarks.iter().map(String::as_str));
+    let parts = [&undone.cause, undone.datastore.describe(), k3s]
+        .into_iter()
+        .chain(undone.remarks.iter().map(String::as_str));
     parts.collect::<Vec<_>>().join("; ")
 }
 

@@ -461,8 +461,12 @@ pub(super) fn is_past_arming(shared: &Shared) -> bool {
 
 /// The most recently rolled-back version (UPD-3).
 pub(super) fn rolled_back_from(shared: &Shared) -> Option<AgentVersion> {
-    let mut bans = shared.journal.bans.iter().rev();
-    let last = bans.find(|ban| ban.reason == BanReason::RolledBack)?;
+    let last = shared
+        .journal
+        .bans
+        .iter()
+        .rev()
+        .find(|ban| ban.reason == BanReason::RolledBack)?;
     Some(last.version.clone())
 }
 
@@ -580,16 +584,22 @@ fn ban(shared: &mut Shared, version: AgentVersion, reason: BanReason) {
 }
 
 fn ban_of<'a>(shared: &'a Shared, version: &AgentVersion) -> Option<&'a Ban> {
-    let mut bans = shared.journal.bans.iter();
-    bans.find(|ban| ban.version == *version)
+    shared
+        .journal
+        .bans
+        .iter()
+        .find(|ban| ban.version == *version)
 }
 
 /// Selects this node's binary from a release (UPD-1).
 fn binary_of(shared: &Shared, manifest: &Manifest) -> Result<Program, MissingBinary> {
     let arch = shared.facts.arch;
     let version = &manifest.agent.version;
-    let mut artifacts = manifest.agent.artifacts.iter();
-    let artifact = artifacts.find(|artifact| artifact.arch == arch);
+    let artifact = manifest
+        .agent
+        .artifacts
+        .iter()
+        .find(|artifact| artifact.arch == arch);
     let artifact = artifact.ok_or_else(|| MissingBinary {
         release: manifest.version.clone(),
         version: version.clone(),

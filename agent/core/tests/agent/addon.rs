@@ -124,8 +124,10 @@ impl World {
                 Task::LookAtAddons(_) => "look".to_owned(),
                 Task::CheckCharts { charts, query } => {
                     let charts = charts.iter().map(|it| format!(" {}", it.name()));
-                    let deployments = query.deployments.iter();
-                    let deployments = deployments.map(|it| format!(" deployment/{}", it.name));
+                    let deployments = query
+                        .deployments
+                        .iter()
+                        .map(|it| format!(" deployment/{}", it.name));
                     format!("check{}", charts.chain(deployments).collect::<String>())
                 }
                 Task::ApplyAddon { addon, objects } => format!("apply {addon} {}", ids(objects)),

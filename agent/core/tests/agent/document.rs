@@ -121,8 +121,9 @@ fn unchanged_document_is_recognized_regardless_of_formatting() {
     world.tasks();
     let stores = world.stores;
     let fields: BTreeMap<String, Value> = serde_json::from_str(document(1).get()).unwrap();
-    let fields = fields.iter().rev();
     let fields: Vec<String> = fields
+        .iter()
+        .rev()
         .map(|(name, value)| format!("\"{name}\" : {value:#}"))
         .collect();
     let reformatted =

@@ -59,8 +59,9 @@ impl World {
     /// Whether the agent currently leads, according to its log.
     fn leads(&mut self) -> bool {
         self.send_input(agent_core::machine::Input::Tick);
-        let mut events = self.log_events.iter().rev();
-        events
+        self.log_events
+            .iter()
+            .rev()
             .find_map(|event| match event {
                 LogEvent::Leadership { leads } => Some(*leads),
                 _ => None,

@@ -254,8 +254,9 @@ impl Addons {
 
     fn delete(&mut self, targets: &[DeletionTarget]) {
         let is_target = |object: &ObservedObject| {
-            let mut targets = targets.iter();
-            targets.any(|it| it.id == object.id && it.uid == object.uid)
+            targets
+                .iter()
+                .any(|it| it.id == object.id && it.uid == object.uid)
         };
         let charts_are_slow = self.charts_are_slow;
         for object in &mut self.observed.objects {
@@ -381,8 +382,11 @@ impl World {
                 assert_eq!(stored, Some((request.signing_key, request.sealing_key)));
             }
             Request::Events { operation, body } => {
-                let mut outboxes = self.disk.outbox.iter();
-                let stored = outboxes.find(|outbox| outbox.operation == *operation);
+                let stored = self
+                    .disk
+                    .outbox
+                    .iter()
+                    .find(|outbox| outbox.operation == *operation);
                 let stored = &stored.expect("events of an operation on disk").events;
                 assert!(body.events().iter().all(|event| stored.contains(event)));
             }

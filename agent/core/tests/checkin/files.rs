@@ -33,8 +33,9 @@ const SITE: &str = r#"{
 }"#;
 
 fn host_state(no_certificate: &[&str]) -> HostState {
-    let missing = no_certificate.iter();
-    let missing = missing.map(|domain| ((*domain).to_owned(), "it is not there".to_owned()));
+    let missing = no_certificate
+        .iter()
+        .map(|domain| ((*domain).to_owned(), "it is not there".to_owned()));
     HostState {
         no_certificate: missing.collect(),
         nginx_build: "nginx version: nginx/1.26.3\n--with-http_v3_module --with-stream=dynamic"

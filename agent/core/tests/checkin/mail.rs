@@ -39,8 +39,11 @@ pub(crate) fn site(change: impl FnOnce(&mut Value)) -> String {
 fn files(service: Service, site: &str, state: &HostState) -> BTreeMap<String, File> {
     let desired = render(service, site, state).unwrap();
     assert!(desired.lacking.is_empty(), "{:?}", desired.lacking);
-    let files = desired.files.into_iter();
-    files.map(|file| (file.path.clone(), file)).collect()
+    desired
+        .files
+        .into_iter()
+        .map(|file| (file.path.clone(), file))
+        .collect()
 }
 
 // rules SVC-1, MAIL-5, MAIL-6

@@ -335,8 +335,10 @@ impl World {
     }
 
     fn inspect(&self, query: &InspectRequest) -> HostState {
-        let files = query.files.iter();
-        let files = files.filter_map(|path| Some((path.clone(), self.files.get(path)?.clone())));
+        let files = query
+            .files
+            .iter()
+            .filter_map(|path| Some((path.clone(), self.files.get(path)?.clone())));
         let is_requested = |domain: &&String| query.certificates.contains(*domain);
         let missing = self
             .no_certificate

@@ -170,8 +170,11 @@ impl<'a> Host<'a> {
     /// The programs that a service needs but that are not installed. The mail helper is detected by
     /// its directory.
     pub(super) fn missing(&self, managed: &ManagedService) -> Vec<String> {
-        let programs = managed.programs.iter().copied();
-        let missing = programs.filter(|name| self.program(name).is_none());
+        let missing = managed
+            .programs
+            .iter()
+            .copied()
+            .filter(|name| self.program(name).is_none());
         let helper = &self.0.facts.mail.helper;
         let lacks_helper = managed.service == Service::MailHelper
             && !self.path(helper).join("config.json").exists();

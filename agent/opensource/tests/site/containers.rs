@@ -36,8 +36,10 @@ pub(crate) struct Host {
 
 /// Responds with the request's path, headers and body size.
 async fn echo(request: Request) -> axum::Json<Value> {
-    let headers = request.headers().iter();
-    let headers = headers.map(|(name, value)| (name.to_string(), value.to_str().unwrap_or("?")));
+    let headers = request
+        .headers()
+        .iter()
+        .map(|(name, value)| (name.to_string(), value.to_str().unwrap_or("?")));
     let headers: serde_json::Map<_, _> =
         headers.map(|(name, value)| (name, value.into())).collect();
     let path = request.uri().to_string();
@@ -209,8 +211,10 @@ impl Host {
     pub(crate) fn alerting(&self) -> Vec<String> {
         let status: Value =
             serde_json::from_str(&self.sh("opensource-agent status --json; true")).unwrap();
-        let conditions = status["conditions"].as_array().unwrap().iter();
-        conditions
+        status["conditions"]
+            .as_array()
+            .unwrap()
+            .iter()
             .filter(|it| it["severity"] != "info" && it["code"] != "volume_failed")
             .map(|it| format!("{} {}", it["code"], it["subject"]).replace('"', ""))
             .collect()

@@ -22,8 +22,12 @@ fn configure(lab: &Lab, older: bool) {
 }
 
 fn reports(lab: &Lab) -> Vec<(u64, u64)> {
-    let all = lab.portal.manager.last_access().into_iter();
-    all.map(|it| (it.service, it.reports)).collect()
+    lab.portal
+        .manager
+        .last_access()
+        .into_iter()
+        .map(|it| (it.service, it.reports))
+        .collect()
 }
 
 // rules CHK-12, MGR-8

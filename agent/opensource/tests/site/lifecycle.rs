@@ -31,8 +31,8 @@ struct Host {
 /// The host's service configuration files.
 fn served_files(lab: &Lab) -> BTreeMap<PathBuf, Vec<u8>> {
     let root = lab.path("");
-    let files = lab.files().into_iter();
-    files
+    lab.files()
+        .into_iter()
         .map(|(path, content)| (path.strip_prefix(&root).unwrap().to_owned(), content))
         .filter(|(path, _)| path.starts_with("etc") || path.starts_with("var"))
         .filter(|(path, _)| !path.starts_with("var/lib/opensource-agent"))

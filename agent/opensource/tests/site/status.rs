@@ -109,8 +109,11 @@ fn outage_is_another_condition_than_a_change_that_was_not_applied() {
     fs::remove_file(lab.path("run/pbx-agent/units/dnsmasq.service")).unwrap();
     let output = lab.command().args(["status", "--json"]).output().unwrap();
     let status: Value = serde_json::from_slice(&output.stdout).unwrap();
-    let conditions = status["conditions"].as_array().unwrap().iter();
-    let serious = conditions.filter(|it| it["severity"] != "info");
+    let serious = status["conditions"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .filter(|it| it["severity"] != "info");
     assert!(
         serious
             .map(|it| &it["code"])

@@ -353,8 +353,10 @@ impl World {
 
     /// The messages of the failures that the Manager shows.
     fn reported_failures(&self) -> Vec<String> {
-        let services = self.reported_services.values();
-        let services = services.filter(|it| it.last_apply != LastApply::Success);
+        let services = self
+            .reported_services
+            .values()
+            .filter(|it| it.last_apply != LastApply::Success);
         let volumes = self.reported_volumes.values().filter(|it| !it.applied);
         services
             .map(|it| &it.detail)

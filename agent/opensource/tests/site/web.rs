@@ -82,8 +82,12 @@ fn uploads_pass_and_used_services_are_reported(host: &Host) {
         .unwrap();
     udp_backend.recv(&mut [0; 8]).unwrap();
     let reports = || -> Vec<_> {
-        let all = host.portal.manager.last_access().into_iter();
-        all.map(|it| (it.service, it.reports)).collect()
+        host.portal
+            .manager
+            .last_access()
+            .into_iter()
+            .map(|it| (it.service, it.reports))
+            .collect()
     };
     host.run();
     assert_eq!(reports(), [(1, 1), (5, 1), (6, 1), (7, 1)]);

@@ -410,8 +410,12 @@ fn simulate_loads_portal_without_changing_files() {
     let input = serde_json::from_value(input).unwrap();
     let (issued, _) = lab.portal.control().make_tokens(&input).unwrap();
     let issued = serde_json::to_value(issued).unwrap();
-    let tokens = issued["tokens"].as_array().unwrap().iter();
-    let tokens: String = tokens.map(|token| format!("{token}\n")).collect();
+    let tokens: String = issued["tokens"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|token| format!("{token}\n"))
+        .collect();
 
     let image = node_image();
     let mut create = vec!["create", "--network", "host", "--user", "nobody"];

@@ -41,8 +41,10 @@ impl Lab {
         let found = std::cell::OnceCell::new();
         self.until(text, |lab| {
             let status = lab.status();
-            let problems = status["problems"].as_array().unwrap().iter();
-            let problem = problems
+            let problem = status["problems"]
+                .as_array()
+                .unwrap()
+                .iter()
                 .filter_map(Value::as_str)
                 .find(|it| it.contains(text));
             problem.is_some_and(|it| found.set(it.to_owned()).is_ok())

@@ -51,8 +51,10 @@ impl Lab {
     fn wait_for_alerts(&self, expected: &[&str]) {
         let are_present = || {
             let status = self.status();
-            let conditions = status["conditions"].as_array().unwrap().iter();
-            conditions
+            status["conditions"]
+                .as_array()
+                .unwrap()
+                .iter()
                 .filter(|it| it["severity"] != "info")
                 .map(|it| &it["code"])
                 .eq(expected)

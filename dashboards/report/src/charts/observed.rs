@@ -32,8 +32,9 @@ impl TimeCharts<'_> {
         let marks = &self.overview_marks(details);
         let section = |target: &ObservedTarget| {
             let points = self.steps_of(target);
-            let charts = by_metric(&target.series).into_iter();
-            let charts = charts.map(|series| self.observed_chart(&series, &points, marks));
+            let charts = by_metric(&target.series)
+                .into_iter()
+                .map(|series| self.observed_chart(&series, &points, marks));
             json!({
                 "url": target.url,
                 "about": about(target),
@@ -126,8 +127,9 @@ fn line_name(series: &ObservedSeries) -> String {
     if series.labels.is_empty() {
         return series.name.clone();
     }
-    let labels = series.labels.iter();
-    let labels: Vec<String> = labels
+    let labels: Vec<String> = series
+        .labels
+        .iter()
         .map(|(name, value)| format!("{name}=\"{value}\""))
         .collect();
     labels.join(", ")

@@ -79,8 +79,10 @@ impl Limits {
             .map(|it| format!("{} {}", it.endpoint, it.statistic))
             .collect();
         let has_samples = |statistic: &Statistic| {
-            let mut rows = comparison.rows.iter();
-            rows.any(|it| it.statistic == statistic.name() && it.assessment != TOO_FEW_SAMPLES)
+            comparison
+                .rows
+                .iter()
+                .any(|it| it.statistic == statistic.name() && it.assessment != TOO_FEW_SAMPLES)
         };
         let (exit, reason) = if let Some(reason) = comparison.incomparable.first() {
             (

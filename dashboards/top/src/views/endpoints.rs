@@ -22,8 +22,10 @@ struct Column<'a> {
 
 /// The endpoints with at least one scheduled request.
 pub(super) fn active_endpoints(scene: &Scene<'_>) -> Vec<Endpoint> {
-    let all = Endpoint::ALL.iter().copied();
-    all.filter(|endpoint| scene.now.account.endpoint(*endpoint).planned > 0)
+    Endpoint::ALL
+        .iter()
+        .copied()
+        .filter(|endpoint| scene.now.account.endpoint(*endpoint).planned > 0)
         .collect()
 }
 

@@ -26,8 +26,9 @@ pub(super) fn newest(scene: &Scene<'_>, width: u16, height: u16) -> Vec<Line<'st
 }
 
 fn rows(scene: &Scene<'_>, width: u16) -> Vec<String> {
-    let entries = scene.log.iter();
-    entries
+    scene
+        .log
+        .iter()
         .flat_map(|text| wrapped(&scene.theme.text(text), usize::from(width), INDENT))
         .collect()
 }
@@ -35,7 +36,8 @@ fn rows(scene: &Scene<'_>, width: u16) -> Vec<String> {
 /// The last `height` of `rows`.
 fn tail(scene: &Scene<'_>, rows: &[String], height: usize) -> Vec<Line<'static>> {
     let first = rows.len().saturating_sub(height);
-    let rows = rows[first..].iter();
-    rows.map(|text| line(scene.theme, Tone::Plain, text.as_str()))
+    rows[first..]
+        .iter()
+        .map(|text| line(scene.theme, Tone::Plain, text.as_str()))
         .collect()
 }

@@ -184,8 +184,9 @@ const TEXT_WIDTH: u16 = 80;
 pub(crate) fn text_summary(scene: &Scene<'_>) -> Vec<String> {
     let requests = endpoints::requests(scene, TEXT_WIDTH);
     let requests = requests.iter().map(Line::to_string);
-    let states = overview::states(scene).into_iter();
-    let states = states.flat_map(|text| wrapped(&text, usize::MAX, 0));
+    let states = overview::states(scene)
+        .into_iter()
+        .flat_map(|text| wrapped(&text, usize::MAX, 0));
     let lines = states.chain(requests);
     lines.map(|line| line.trim_end().to_owned()).collect()
 }
@@ -375,8 +376,10 @@ fn draw_help(scene: &Scene<'_>, buffer: &mut Buffer, body: Rect, scroll: &Scroll
     let theme = scene.theme;
     let width = HELP_WIDTH.min(body.width);
     let inside = usize::from(width).saturating_sub(4);
-    let texts = scene.key_hints.help.iter();
-    let rows: Vec<Line<'_>> = texts
+    let rows: Vec<Line<'_>> = scene
+        .key_hints
+        .help
+        .iter()
         .flat_map(|text| wrapped(text, inside, HELP_KEY_WIDTH))
         .map(|row| line(theme, Tone::Plain, row))
         .collect();

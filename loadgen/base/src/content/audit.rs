@@ -254,8 +254,8 @@ impl OperationAudit<'_> {
     /// The receipt with the highest acknowledged sequence number among the agents of the
     /// operation's cluster.
     fn best_receipt(&self) -> Option<&Receipt> {
-        let receipts = self.receipts.iter();
-        receipts
+        self.receipts
+            .iter()
             .filter(|it| it.agent.cluster == *self.cluster)
             .max_by_key(|it| it.accepted)
     }

@@ -24,8 +24,8 @@ pub fn difference(expected: &Value, actual: &Value) -> Option<String> {
 
 /// Like [`difference`], for all values.
 pub fn differences(expected: &Value, actual: &Value) -> Vec<String> {
-    let changes = compare("", expected, actual).into_iter();
-    changes
+    compare("", expected, actual)
+        .into_iter()
         .map(|change| match change {
             Change::Missing(path) => format!("{path} is missing"),
             Change::Other(description) => description,

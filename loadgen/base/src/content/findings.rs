@@ -203,7 +203,8 @@ impl Findings {
     }
 
     pub fn notes(&self) -> impl Iterator<Item = String> {
-        let reasons = self.unchecked.iter();
-        reasons.map(|reason| format!("{UNCHECKED}{}", reason.text()))
+        self.unchecked
+            .iter()
+            .map(|reason| format!("{UNCHECKED}{}", reason.text()))
     }
 }

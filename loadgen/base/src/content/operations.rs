@@ -67,8 +67,9 @@ impl Receipt {
     }
 
     pub(super) fn acknowledged(&self) -> impl Iterator<Item = &SentEvent> {
-        let events = self.events.iter();
-        events.filter(|event| event.sequence <= self.accepted)
+        self.events
+            .iter()
+            .filter(|event| event.sequence <= self.accepted)
     }
 
     pub(super) fn acknowledged_final(&self) -> Option<&SentEvent> {
@@ -259,10 +260,10 @@ pub(super) fn condense(value: Value) -> Value {
             }
         }
         Value::Array(items) => items.into_iter().map(condense).collect(),
-        Value::Object(fields) => {
-            let fields = fields.into_iter();
-            fields.map(|(name, it)| (name, condense(it))).collect()
-        }
+        Value::Object(fields) => fields
+            .into_iter()
+            .map(|(name, it)| (name, condense(it)))
+            .collect(),
         other => other,
     }
 }

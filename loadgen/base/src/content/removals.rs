@@ -51,8 +51,11 @@ fn leftover_option(
 pub(super) fn secret_options(document: &Value) -> impl Iterator<Item = (String, &Value)> {
     addons(document).flat_map(|addon| {
         let path = field_path(&addon_path(addon), "secret_options");
-        let options = addon["secret_options"].as_object().into_iter().flatten();
-        options.map(move |(name, value)| (field_path(&path, name), value))
+        addon["secret_options"]
+            .as_object()
+            .into_iter()
+            .flatten()
+            .map(move |(name, value)| (field_path(&path, name), value))
     })
 }
 

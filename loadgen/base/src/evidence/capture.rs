@@ -155,8 +155,10 @@ impl Capture {
     pub(crate) fn portal_request_id(&self) -> Option<&str> {
         let headers = &self.response.as_ref().ok()?.headers;
         let has_ours = |text: &str| self.request_id.as_ref().is_some_and(|it| text.contains(it));
-        let sent = self.headers.iter();
-        let sent = sent.filter(|(_, value)| value.to_str().is_ok_and(has_ours));
+        let sent = self
+            .headers
+            .iter()
+            .filter(|(_, value)| value.to_str().is_ok_and(has_ours));
         let names = sent.map(|(name, _)| name.as_str()).chain(ID_HEADERS);
         let mut values = names.filter_map(|name| headers.get(name)?.to_str().ok());
         values.find(|it| !has_ours(it) && it.len() <= ID_BYTES_MAX)

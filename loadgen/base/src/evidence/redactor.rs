@@ -142,8 +142,9 @@ impl Redactor {
         if capture.is_control {
             return (Body::Control, Body::Control);
         }
-        let mut routes = ["POST", "GET"].into_iter();
-        let route = routes.find_map(|method| route(&self.dialect, method, &capture.path).ok());
+        let route = ["POST", "GET"]
+            .into_iter()
+            .find_map(|method| route(&self.dialect, method, &capture.path).ok());
         let body = |message: Option<Message>| message.map_or(Body::Unknown, Body::Of);
         let is_success = capture.response.as_ref().is_ok_and(|it| it.status < 300);
         match route.map(|it| it.endpoint) {
@@ -167,8 +168,11 @@ impl Redactor {
         mask: &Mask,
     ) -> (String, String) {
         let name = name.as_str();
-        let mut signed = self.dialect.signature_headers().iter();
-        let signed = signed.find(|it| it.name().eq_ignore_ascii_case(name));
+        let signed = self
+            .dialect
+            .signature_headers()
+            .iter()
+            .find(|it| it.name().eq_ignore_ascii_case(name));
         let request_id = capture.request_id.as_deref();
         let shown = value.and_then(|value| match request_id {
             // The rest of the value is the user's, and may be a credential.

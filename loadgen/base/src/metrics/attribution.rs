@@ -66,8 +66,12 @@ impl<'a> Attribution<'a> {
         for (endpoint, counters) in self.result.account.by_endpoint() {
             let ended = counters.ended.counted();
             for (outcome, count) in ended.filter(|(outcome, _)| is_selected(endpoint, *outcome)) {
-                let errors = self.result.fleet.responses.errors.iter();
-                let marked: u64 = errors
+                let marked: u64 = self
+                    .result
+                    .fleet
+                    .responses
+                    .errors
+                    .iter()
                     .filter(|it| it.kind.injected)
                     .filter(|it| (it.kind.endpoint, it.kind.outcome) == (endpoint, outcome))
                     .map(|it| it.occurrences.count)

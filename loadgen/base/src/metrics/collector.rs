@@ -389,8 +389,10 @@ impl MetricsCollector {
 
     /// The ID and index of each agent that has enrolled.
     pub fn indexed_identities(&self) -> impl Iterator<Item = (&AgentId, usize)> {
-        let agents = self.agents.iter().enumerate();
-        agents.filter_map(|(index, agent)| Some((agent.identity.as_ref()?, index)))
+        self.agents
+            .iter()
+            .enumerate()
+            .filter_map(|(index, agent)| Some((agent.identity.as_ref()?, index)))
     }
 
     /// The agent's cluster and node name.

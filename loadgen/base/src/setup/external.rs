@@ -487,8 +487,10 @@ async fn assign_tokens(
         line.server_id
             .get_or_insert_with(|| AgentSeed::from_token(scenario.seed, &line.token).server_id());
     }
-    let stored_nodes = stored_agents.iter().flatten().flatten();
-    let stored_nodes: BTreeSet<_> = stored_nodes
+    let stored_nodes: BTreeSet<_> = stored_agents
+        .iter()
+        .flatten()
+        .flatten()
         .map(|spec| (&spec.cluster, &spec.node))
         .collect();
     // Agents with a stored identity have already used their tokens.

@@ -124,8 +124,10 @@ impl Tap {
 
 /// Whether the response has `Connection: close`.
 fn announces_close(response: &RawResponse) -> bool {
-    let values = response.headers.get_all(http::header::CONNECTION).iter();
-    values
+    response
+        .headers
+        .get_all(http::header::CONNECTION)
+        .iter()
         .flat_map(|it| it.as_bytes().split(|byte| *byte == b','))
         .any(|it| it.trim_ascii().eq_ignore_ascii_case(b"close"))
 }

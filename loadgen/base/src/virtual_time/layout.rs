@@ -91,8 +91,10 @@ mod tests {
         let scenario = Scenario::parse("s.toml", &text).unwrap();
         let count = partition_count(&scenario);
         let partition = |number| {
-            let ranges = ranges(&scenario, number, count).into_iter();
-            ranges.map(|it| (it.first, it.count)).collect()
+            ranges(&scenario, number, count)
+                .into_iter()
+                .map(|it| (it.first, it.count))
+                .collect()
         };
         (0..count).map(partition).collect()
     }

@@ -512,8 +512,11 @@ impl<'a> Partition<'a> {
 /// A restore that failed halfway leaves k3s stopped, and the document cannot be applied until an
 /// operator intervenes.
 fn is_stopped_by_failed_restore(durable: &Durable) -> bool {
-    let mut operations = durable.finished.iter().rev();
-    let last = operations.find(|operation| operation.kind == OperationKind::ClusterRestore);
+    let last = durable
+        .finished
+        .iter()
+        .rev()
+        .find(|operation| operation.kind == OperationKind::ClusterRestore);
     last.is_some_and(|last| last.end.state == EventState::Failed)
 }
 

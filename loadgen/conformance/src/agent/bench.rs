@@ -278,8 +278,10 @@ impl Bench {
 
     /// How often the case's own faults have been injected since [`Self::clear`].
     pub(super) fn injections(&self) -> u64 {
-        let rules = self.portal.control().faults().into_iter();
-        rules
+        self.portal
+            .control()
+            .faults()
+            .into_iter()
             .filter(|it| it.name.starts_with("case"))
             .map(|it| it.struck)
             .sum()

@@ -140,8 +140,11 @@ fn boundaries(key: &str, schema: &Value) -> Vec<(String, Value)> {
 }
 
 fn keywords(schema: &Value) -> Vec<(String, Value)> {
-    let alternatives = schema["oneOf"].as_array().into_iter().flatten();
-    let words = alternatives.filter_map(|it| it["const"].as_str());
+    let words = schema["oneOf"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .filter_map(|it| it["const"].as_str());
     words.map(|it| (it.to_owned(), json!(it))).collect()
 }
 

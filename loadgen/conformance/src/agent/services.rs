@@ -134,8 +134,12 @@ impl Bench {
             return Ok(None);
         }
         let running = self.with_document().await?.agent_version;
-        let mut versions = self.build.updates.keys();
-        let target = versions.find(|it| may_update && **it != running).cloned();
+        let target = self
+            .build
+            .updates
+            .keys()
+            .find(|it| may_update && **it != running)
+            .cloned();
         let unavailable = "999.0.0".parse().map_err(untested)?;
         let manifest = self.new_release(target.as_ref().unwrap_or(&unavailable))?;
         if purpose == Purpose::Update {

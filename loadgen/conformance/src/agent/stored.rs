@@ -199,8 +199,11 @@ async fn result(bench: &mut Bench, interruption: Interruption) -> Check {
     bench.interrupt_work(&planned).await?;
     bench.reports_unsupported(&id).await?;
     let stored = bench.portal.control().operation(&id).map_err(untested)?;
-    let mut events = stored.events.iter();
-    let delivered = events.find(|it| it.is_final()).map(|it| it.at);
+    let delivered = stored
+        .events
+        .iter()
+        .find(|it| it.is_final())
+        .map(|it| it.at);
     ensure(
         delivered == Some(first.at),
         format!("the stored result, with its time {}", first.at),

@@ -238,8 +238,9 @@ impl Values {
     pub(super) fn document(&mut self, release: &str) -> Value {
         let names = self.some(&["cert-manager", "external-dns", "metrics"]);
         let addon = |name| {
-            let secrets = self.some(&["acme_key", "apiToken", "tls.key"]).into_iter();
-            let secrets: Map<_, _> = secrets
+            let secrets: Map<_, _> = self
+                .some(&["acme_key", "apiToken", "tls.key"])
+                .into_iter()
                 .map(|it| (it.to_owned(), json!(self.secret())))
                 .collect();
             json!({"name": name, "enabled": !self.one_in(4), "options": self.options(0), "secret_options": secrets})

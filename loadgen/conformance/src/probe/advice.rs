@@ -261,8 +261,10 @@ impl Advice {
     fn describe_body(&self, message: Message, settings: &Settings, lines: &mut Lines) {
         let name = message.name();
         let canonical = |wire: &str| {
-            let mut paths = message.field_paths().into_iter();
-            paths.find(|path| settings.wire_path(message, path) == wire)
+            message
+                .field_paths()
+                .into_iter()
+                .find(|path| settings.wire_path(message, path) == wire)
         };
         let can_omit = |path: &String| settings.with(&["omit", name], json!([path])).is_some();
         let unknown = self.unknown.iter().filter_map(|it| canonical(it));

@@ -101,8 +101,8 @@ impl Settings {
 
     /// `key = value` for each setting that differs from `before`.
     pub(super) fn changes(&self, before: &Self) -> Vec<String> {
-        let changed = self.changed(before).into_iter();
-        changed
+        self.changed(before)
+            .into_iter()
             .map(|setting| format!("{} = {}", dotted(&setting.key), setting.value))
             .collect()
     }

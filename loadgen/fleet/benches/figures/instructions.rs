@@ -132,8 +132,9 @@ fn read_profiles(directory: &Path, syncs: f64) -> Result<Counts> {
     };
     for file in fs::read_dir(directory)? {
         let profile = fs::read_to_string(file?.path())?;
-        let mut arguments = header(&profile, "cmd:")?.split_whitespace();
-        let is_portal = arguments.any(|it| it == ThreadGroup::Portal.thread_name());
+        let is_portal = header(&profile, "cmd:")?
+            .split_whitespace()
+            .any(|it| it == ThreadGroup::Portal.thread_name());
         for (stage, count) in by_stage(&profile)? {
             *counts.stages[usize::from(is_portal)]
                 .entry(stage)

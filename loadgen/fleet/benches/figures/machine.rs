@@ -84,8 +84,11 @@ impl Stat {
         // The second field is the name in parentheses, which may contain any character.
         let (_, rest) = text.rsplit_once(')')?;
         let fields: Vec<&str> = rest.split_whitespace().collect();
-        let ticks = fields.get(11..15)?.iter();
-        let ticks: f64 = ticks.filter_map(|field| field.parse::<f64>().ok()).sum();
+        let ticks: f64 = fields
+            .get(11..15)?
+            .iter()
+            .filter_map(|field| field.parse::<f64>().ok())
+            .sum();
         Some(Self {
             parent: fields.get(1)?.parse().ok()?,
             is_zombie: *fields.first()? == "Z",
@@ -97,8 +100,7 @@ impl Stat {
 /// Whether a process exists and has a thread whose name starts with `prefix`.
 pub(crate) fn has_thread(process: u32, prefix: &str) -> bool {
     let threads = fs::read_dir(format!("/proc/{process}/task"));
-    let mut threads = threads.into_iter().flatten().flatten();
-    threads.any(|thread| {
+    threads.into_iter().flatten().flatten().any(|thread| {
         fs::read_to_string(thread.path().join("comm")).is_ok_and(|name| name.starts_with(prefix))
     })
 }

@@ -154,8 +154,10 @@ fn check(seed: u64, seconds: u64, agents: u64) -> Vec<Incident> {
         reported, failures,
         "each failure is in one incident: {text}"
     );
-    let unlabelled = result.details.incidents.iter();
-    let unlabelled: Vec<_> = unlabelled
+    let unlabelled: Vec<_> = result
+        .details
+        .incidents
+        .iter()
         .filter(|it| !it.text.contains("Caused by fault"))
         .collect();
     assert!(unlabelled.is_empty(), "{text}\n{unlabelled:#?}");

@@ -147,8 +147,11 @@ impl Coordinator {
             .broadcast(async |shard| shard.agents.send(FailedChecks).await)
             .await
             .concat();
-        let checks = self.scenario.checks.iter();
-        let checks = checks.filter(|it| !it.tolerates_failures() && failed.contains(&it.name));
+        let checks = self
+            .scenario
+            .checks
+            .iter()
+            .filter(|it| !it.tolerates_failures() && failed.contains(&it.name));
         let mut names = checks
             .map(|it| it.name.as_str())
             .chain(violated.iter().flatten().map(|it| invariant::name(*it)))

@@ -164,8 +164,9 @@ impl Coordinator {
 
     /// The populations, without any agents yet.
     fn empty_populations(&self) -> Vec<PopulationPart> {
-        let populations = self.scenario.populations.iter();
-        populations
+        self.scenario
+            .populations
+            .iter()
             .map(|population| PopulationPart {
                 name: population.name.clone(),
                 protocol: population.protocol,

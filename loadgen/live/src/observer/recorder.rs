@@ -146,8 +146,9 @@ impl Recorder {
         }
         target.series = self.series.iter().map(Series::stored).collect();
         target.series.sort_by_key(|series| {
-            let mut selectors = self.selectors.iter();
-            selectors.position(|it| series.name.starts_with(&it.name))
+            self.selectors
+                .iter()
+                .position(|it| series.name.starts_with(&it.name))
         });
         target
     }

@@ -76,8 +76,10 @@ fn parse_response(
         Err(_) => return Err(Outcome::BrokenAnswer),
     };
     let values = |name: &str| -> Vec<String> {
-        let lines = head.headers.iter();
-        let lines = lines.filter(|line| line.name.eq_ignore_ascii_case(name));
+        let lines = head
+            .headers
+            .iter()
+            .filter(|line| line.name.eq_ignore_ascii_case(name));
         lines
             .map(|line| String::from_utf8_lossy(line.value).into_owned())
             .collect()
@@ -103,10 +105,9 @@ fn parse_response(
     };
     let mut names: Vec<&'static str> = original.headers.iter().map(|(name, _)| *name).collect();
     names.dedup();
-    let headers = names.into_iter().flat_map(|name| {
-        let values = values(name).into_iter();
-        values.map(move |value| (name, value))
-    });
+    let headers = names
+        .into_iter()
+        .flat_map(|name| values(name).into_iter().map(move |value| (name, value)));
     Ok(body.map(|body| EncodedResponse {
         status,
         headers: headers.collect(),

@@ -42,8 +42,10 @@ impl CheckInRequest {
     }
 
     fn headers(&self) -> Vec<(&str, &[u8])> {
-        let headers = self.headers.iter();
-        headers.map(|(name, it)| (*name, it.as_bytes())).collect()
+        self.headers
+            .iter()
+            .map(|(name, it)| (*name, it.as_bytes()))
+            .collect()
     }
 
     /// The faults that apply to this request.
@@ -63,8 +65,9 @@ pub(super) fn read_response(response: EncodedResponse) -> CallResult {
     if response.body.len() > BODY_BYTES_MAX {
         return CallResult::NoResponse(Outcome::AnswerTooLarge);
     }
-    let headers = response.headers.into_iter();
-    let headers: Vec<_> = headers
+    let headers: Vec<_> = response
+        .headers
+        .into_iter()
         .map(|(name, value)| (name.to_ascii_lowercase(), value))
         .collect();
     let headers: Vec<(&str, &[u8])> = headers

@@ -158,12 +158,13 @@ fn second_crashes() -> SecondCrashes {
 fn cells() -> Vec<(usize, Cell)> {
     let cells = CASES.iter().flat_map(|case| {
         let result = run(case, &[]);
-        let points = points(&result.opportunities, 0).into_iter();
-        points.map(move |(planned, location)| Cell {
-            case,
-            location,
-            planned,
-        })
+        points(&result.opportunities, 0)
+            .into_iter()
+            .map(move |(planned, location)| Cell {
+                case,
+                location,
+                planned,
+            })
     });
     cells.enumerate().collect()
 }

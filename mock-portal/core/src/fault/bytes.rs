@@ -217,8 +217,12 @@ fn corrupt_object(
             "]".repeat(NESTING_DEPTH)
         )),
         Json::Shuffled => {
-            let reversed = fields.into_iter().collect::<Vec<_>>().into_iter().rev();
-            let fields = reversed.map(|(name, value)| format!("{} : {value:#}", json!(name)));
+            let fields = fields
+                .into_iter()
+                .collect::<Vec<_>>()
+                .into_iter()
+                .rev()
+                .map(|(name, value)| format!("{} : {value:#}", json!(name)));
             let mut fields: Vec<String> = fields.collect();
             let first = context.random_index(fields.len());
             fields.rotate_left(first);

@@ -231,8 +231,9 @@ impl Steps {
 
     fn bytes(&self, range: Range<u64>) -> Vec<u8> {
         let mask = |index| {
-            let mut flipped = self.flipped.iter();
-            flipped.find_map(|(byte, mask)| (*byte == index).then_some(*mask))
+            self.flipped
+                .iter()
+                .find_map(|(byte, mask)| (*byte == index).then_some(*mask))
         };
         let sent = |index| Some(self.response.byte(index)? ^ mask(index).unwrap_or(0));
         range.map_while(sent).collect()

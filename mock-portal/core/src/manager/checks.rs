@@ -128,8 +128,7 @@ impl ManagerState {
     /// The presented key, if this Manager issued it.
     fn find_key(&self, request: &ManagerRequest<'_>) -> Option<Arc<ApiKey>> {
         let sha256 = Sha256Hex::of(request.bearer()?.as_bytes());
-        let mut keys = self.keys.iter();
-        keys.find(|key| key.sha256 == sha256).cloned()
+        self.keys.iter().find(|key| key.sha256 == sha256).cloned()
     }
 }
 
@@ -424,8 +423,11 @@ impl Manager {
 
 /// Removes a host's pin, so that it is pinned to the next key that it presents.
 fn unpin(state: &mut ManagerState, host: u64) -> Result<ManagerResponse, Rejection> {
-    let mut hosts = state.agents.values_mut();
-    let host = hosts.find(|it| it.id == host).ok_or(NOT_FOUND)?;
+    let host = state
+        .agents
+        .values_mut()
+        .find(|it| it.id == host)
+        .ok_or(NOT_FOUND)?;
     host.key = None;
     host.has_api_key_pin = false;
     Ok(ManagerResponse {

@@ -77,8 +77,9 @@ fn check_in(
 
 impl Call<'_> {
     fn send_at(&self, manager: &Manager, now: Timestamp) -> ManagerResponse {
-        let headers = self.headers.iter();
-        let headers: Vec<_> = headers
+        let headers: Vec<_> = self
+            .headers
+            .iter()
             .map(|(name, value)| (*name, value.as_bytes()))
             .collect();
         let request = ManagerRequest {

@@ -167,8 +167,10 @@ impl Portal {
             .as_str()
             .context("POST /tokens returned no token")?;
         let releases = self.client.get("/releases")?;
-        let mut releases = releases["releases"].as_array().into_iter().flatten();
-        let latest = releases
+        let latest = releases["releases"]
+            .as_array()
+            .into_iter()
+            .flatten()
             .find(|release| release["latest"] == true)
             .context("the portal has no release")?;
         let document = document(node, &latest["version"]);

@@ -39,8 +39,8 @@ impl Aftermath {
         let course = episode.course;
         let last = course.buckets(episode.last_period());
         let neighbours = || {
-            let same = all.iter();
-            same.filter(|it| it.course.track.endpoint == course.track.endpoint)
+            all.iter()
+                .filter(|it| it.course.track.endpoint == course.track.endpoint)
         };
         let recurrence = neighbours()
             .filter(|it| it.symptom().is_like(episode.symptom()))

@@ -63,8 +63,10 @@ impl AffectedAgents {
         let last = episode.last_period();
         let later = last.end..course.track.spells.len();
         let never = spells(course, &episode.periods).map(|it| it.unrecovered);
-        let carried_over = episode.periods.iter();
-        let carried_over = carried_over.map(|it| course.carried_over(it, &later));
+        let carried_over = episode
+            .periods
+            .iter()
+            .map(|it| course.carried_over(it, &later));
         let recoveries = spells(course, &episode.periods).map(|it| it.recovered_by);
         Self {
             count: least,
@@ -87,8 +89,12 @@ pub(super) fn populations<'a>(course: &Course<'a>) -> impl Iterator<Item = &'a P
     } else {
         Protocol::Pbx
     };
-    let all = course.requests.observed.populations.iter();
-    all.filter(move |it| it.protocol == protocol)
+    course
+        .requests
+        .observed
+        .populations
+        .iter()
+        .filter(move |it| it.protocol == protocol)
 }
 
 pub(super) fn names(course: &Course<'_>, periods: &[Period]) -> SpellNames {

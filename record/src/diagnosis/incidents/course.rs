@@ -110,7 +110,9 @@ impl<'a> Course<'a> {
             let known = spell.repeats.iter().filter(|it| it.from >= start);
             known.fold(spell.agents, |agents, it| agents.saturating_sub(it.agents))
         };
-        let spells = self.spells(period).iter();
-        spells.map(new_agents).fold(0, u64::saturating_add)
+        self.spells(period)
+            .iter()
+            .map(new_agents)
+            .fold(0, u64::saturating_add)
     }
 }

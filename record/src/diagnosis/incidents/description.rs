@@ -199,8 +199,10 @@ impl<'a> Description<'a> {
     }
 
     fn sent(&self) -> u64 {
-        let periods = self.periods.iter();
-        periods.map(|it| sum(&self.episode.course.sent, it)).sum()
+        self.periods
+            .iter()
+            .map(|it| sum(&self.episode.course.sent, it))
+            .sum()
     }
 
     fn noun(&self) -> &'static str {
@@ -390,8 +392,11 @@ impl<'a> Description<'a> {
             }
             Origin::Generator => {
                 let wait = episode.durations().at(1.0);
-                let periods = self.periods.iter();
-                let lateness = periods.map(|it| requests.lateness(it, wait)).max()?;
+                let lateness = self
+                    .periods
+                    .iter()
+                    .map(|it| requests.lateness(it, wait))
+                    .max()?;
                 Some(format!(
                     "the generator itself was up to {} late then",
                     rounded(lateness)

@@ -77,8 +77,10 @@ impl<'a> Episode<'a> {
     }
 
     pub(super) fn buckets(&self) -> Vec<Buckets> {
-        let periods = self.periods.iter();
-        periods.map(|it| self.course.buckets(it)).collect()
+        self.periods
+            .iter()
+            .map(|it| self.course.buckets(it))
+            .collect()
     }
 
     pub(super) fn last_period(&self) -> &Period {
@@ -295,8 +297,10 @@ fn regular<'a>(
     }
     let starts: Vec<_> = candidates.iter().map(|it| it.first()).collect();
     let rhythm = periods::rhythm(&starts)?;
-    let indexes = rhythm.indexes.iter();
-    let periods = indexes.map(|it| candidates[*it].last_period().clone());
+    let periods = rhythm
+        .indexes
+        .iter()
+        .map(|it| candidates[*it].last_period().clone());
     Some(Episode::new(
         course,
         origin,

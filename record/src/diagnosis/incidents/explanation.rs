@@ -99,8 +99,11 @@ pub(super) fn explain(
     }
     let needed = match failed.measure {
         Measure::Absence { share, .. } => {
-            let scope = requests.observed.populations.iter();
-            let scope = scope.filter(|it| failed.population.as_ref().is_none_or(|n| *n == it.name));
+            let scope = requests
+                .observed
+                .populations
+                .iter()
+                .filter(|it| failed.population.as_ref().is_none_or(|n| *n == it.name));
             let agents: u64 = scope.map(|it| it.agent_count()).sum();
             (share * agents as f64 * failed.window.length().0 as f64) as u64
         }

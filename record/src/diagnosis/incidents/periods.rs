@@ -85,8 +85,11 @@ pub(super) fn divide(course: &Course<'_>, whole: Period) -> Vec<Period> {
 
 /// The spells at the even indexes, and the gaps between them at the odd ones.
 fn spells_and_gaps(course: &Course<'_>, period: &Period) -> Vec<Counts> {
-    let spells = course.spells(period).iter();
-    let edges: Vec<_> = spells.flat_map(|it| [it.start, it.buckets().end]).collect();
+    let edges: Vec<_> = course
+        .spells(period)
+        .iter()
+        .flat_map(|it| [it.start, it.buckets().end])
+        .collect();
     let counts = |pair: &[usize]| Counts {
         affected: sum(&course.affected, &(pair[0]..pair[1])),
         normal: sum(&course.normal, &(pair[0]..pair[1])),

@@ -67,8 +67,10 @@ impl<'a> Requests<'a> {
             _ => own,
         };
         let highest = SLOW_LEVELS[SLOW_LEVELS.len() - 1];
-        let mut levels = SLOW_LEVELS.into_iter();
-        levels.find(|it| 4 * it.0 >= 3 * limit.0).unwrap_or(highest)
+        SLOW_LEVELS
+            .into_iter()
+            .find(|it| 4 * it.0 >= 3 * limit.0)
+            .unwrap_or(highest)
     }
 
     /// The generator's greatest lateness while the requests of these buckets waited for `wait`.

@@ -71,8 +71,7 @@ impl Scenario {
     }
 
     fn agents_in_scope(&self, expectation: &Expectation) -> u64 {
-        let populations = self.populations.iter();
-        let selected = populations.filter(|it| expectation.covers(it));
+        let selected = self.populations.iter().filter(|it| expectation.covers(it));
         selected.map(|it| it.count).sum()
     }
 

@@ -120,8 +120,10 @@ impl Scenario {
         let Action::Operation(operation) = &step.action else {
             return None;
         };
-        let mut populations = self.populations.iter();
-        let has_peers = populations.any(|it| operation.is_for(it) && it.servers_per_cluster > 1);
+        let has_peers = self
+            .populations
+            .iter()
+            .any(|it| operation.is_for(it) && it.servers_per_cluster > 1);
         (has_peers && operation.target.is_none()).then(|| {
             format!(
                 "any server of a cluster may get the operation of step `{name}`; give it a `target`"

@@ -60,15 +60,18 @@ pub(super) fn inline(facade: Value, parts: Vec<Value>) -> Result<Value> {
 }
 
 fn items(krate: &Value) -> impl Iterator<Item = Item> {
-    let paths = krate["paths"].as_object().into_iter().flatten();
-    paths.filter_map(|(id, item)| {
-        let name = format!("{} {}", item["kind"], item["path"]);
-        Some(Item {
-            id: id.parse().ok()?,
-            name,
-            is_own: item["crate_id"] == 0,
+    krate["paths"]
+        .as_object()
+        .into_iter()
+        .flatten()
+        .filter_map(|(id, item)| {
+            let name = format!("{} {}", item["kind"], item["path"]);
+            Some(Item {
+                id: id.parse().ok()?,
+                name,
+                is_own: item["crate_id"] == 0,
+            })
         })
-    })
 }
 
 /// Every number is an item's ID, except positions in the source and the IDs of crates.

@@ -68,8 +68,8 @@ impl OwnSettings {
         let texts = if context == MAIN {
             vec![self.text.as_str()]
         } else {
-            let blocks = top_level(&self.text).into_iter();
-            blocks
+            top_level(&self.text)
+                .into_iter()
                 .filter(|block| block.words == [context])
                 .filter_map(|block| Some(&self.text[block.body?]))
                 .collect()

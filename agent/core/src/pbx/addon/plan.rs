@@ -291,8 +291,11 @@ impl Round {
                     _ => {}
                 }
             }
-            let records = shared.journal.addons.iter();
-            let records = records.filter(|record| is_enabled && record.name == *name);
+            let records = shared
+                .journal
+                .addons
+                .iter()
+                .filter(|record| is_enabled && record.name == *name);
             query
                 .deployments
                 .extend(records.flat_map(|record| record.deployments.clone()));
@@ -424,8 +427,9 @@ impl Round {
             };
             Some(manifest.addons.iter().find(installs_it)?.name.clone())
         };
-        let releases = self.observed.releases.iter();
-        releases
+        self.observed
+            .releases
+            .iter()
             .filter(|release| !recorded.contains(release))
             .filter_map(|release| Some((owner(release)?, release.clone())))
             .collect()

@@ -343,11 +343,9 @@ fn value_contains_placeholder(value: &Value) -> bool {
     match value {
         Value::String(text) => contains_placeholder(text),
         Value::Array(items) => items.iter().any(value_contains_placeholder),
-        Value::Object(fields) => {
-            let mut fields = fields.iter();
-            fields
-                .any(|(key, value)| contains_placeholder(key) || value_contains_placeholder(value))
-        }
+        Value::Object(fields) => fields
+            .iter()
+            .any(|(key, value)| contains_placeholder(key) || value_contains_placeholder(value)),
         Value::Null | Value::Bool(_) | Value::Number(_) => false,
     }
 }

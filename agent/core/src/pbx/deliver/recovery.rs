@@ -201,8 +201,10 @@ impl Recovery {
     }
 
     fn queue<'a>(&self, durable: &'a mut Durable) -> Option<&'a mut Vec<OperationEvent>> {
-        let mut outbox = durable.outbox.iter_mut();
-        let entry = outbox.find(|it| it.operation == self.operation)?;
+        let entry = durable
+            .outbox
+            .iter_mut()
+            .find(|it| it.operation == self.operation)?;
         Some(&mut entry.events)
     }
 }

@@ -387,8 +387,10 @@ fn health_problem(health: &Health, upgrade: &Upgrade) -> Option<String> {
         return Some("etcd is not healthy".to_owned());
     }
     let is_healthy = |name: &String| {
-        let mut current = health.deployments.iter();
-        current.any(|it| it.name == *name && it.available && it.of_this_boot)
+        health
+            .deployments
+            .iter()
+            .any(|it| it.name == *name && it.available && it.of_this_boot)
     };
     let known = health.deployments.iter().map(|it| &it.name);
     let mut expected = from.deployments.iter().chain(known);

@@ -111,8 +111,10 @@ impl Host<'_> {
                 Err(_) => true,
             };
             host_state.nginx_build = self.nginx_build().await.unwrap_or_default();
-            let modules = fs::read_dir(self.path(MODULES)).into_iter().flatten();
-            let modules = modules.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
+            let modules = fs::read_dir(self.path(MODULES))
+                .into_iter()
+                .flatten()
+                .filter_map(|entry| entry.ok()?.file_name().into_string().ok());
             host_state.nginx_modules = modules.collect();
             self.inspect_nginx(query, &doubts, &mut host_state).await;
         }

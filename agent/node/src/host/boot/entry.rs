@@ -40,8 +40,10 @@ pub(in crate::host) fn esp(root: &Root) -> PathBuf {
 
 /// The file name of an entry's image.
 pub(in crate::host) fn find_image(directory: &Path, entry: &str) -> Option<String> {
-    let files = fs::read_dir(directory).ok()?.flatten();
-    let mut names = files.filter_map(|file| file.file_name().into_string().ok());
+    let mut names = fs::read_dir(directory)
+        .ok()?
+        .flatten()
+        .filter_map(|file| file.file_name().into_string().ok());
     names.find(|name| without_counter(name).eq_ignore_ascii_case(&without_counter(entry)))
 }
 

@@ -53,8 +53,11 @@ impl Cluster {
     pub(in crate::host) async fn has_initialized_node(&self) -> Result<bool> {
         let nodes: Vec<Node> = self.list(&self.all().await?, "").await?;
         Ok(nodes.into_iter().any(|node| {
-            let mut taints = node.spec.and_then(|it| it.taints).into_iter().flatten();
-            taints.all(|it| it.key != "node.cloudprovider.kubernetes.io/uninitialized")
+            node.spec
+                .and_then(|it| it.taints)
+                .into_iter()
+                .flatten()
+                .all(|it| it.key != "node.cloudprovider.kubernetes.io/uninitialized")
         }))
     }
 

@@ -56,8 +56,10 @@ impl Cluster {
                     continue;
                 }
                 // Another version can have another schema than the template's.
-                let mut versions = discovery.all_versions(PLATFORM).into_iter();
-                let version = versions.find(|it| Some(&it.resource.api_version) == applied);
+                let version = discovery
+                    .all_versions(PLATFORM)
+                    .into_iter()
+                    .find(|it| Some(&it.resource.api_version) == applied);
                 let resource = &version.unwrap_or(kind).resource;
                 let Some(id) = ObjectId::platform(&resource.api_version, &listed.name_any()) else {
                     continue;

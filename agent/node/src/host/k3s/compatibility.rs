@@ -155,8 +155,10 @@ fn normalized<T: ToString>(
     key: &str,
     parse: fn(&str) -> Option<T>,
 ) -> Option<String> {
-    let items = own.list(key).into_iter();
-    let items = items.map(|it| parse(&it).map_or(it, |it| it.to_string()));
+    let items = own
+        .list(key)
+        .into_iter()
+        .map(|it| parse(&it).map_or(it, |it| it.to_string()));
     Some(joined(items)).filter(|it| !it.is_empty())
 }
 

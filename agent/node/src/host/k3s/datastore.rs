@@ -221,8 +221,10 @@ impl Datastore {
         &self,
         name: &SnapshotName,
     ) -> Result<PathBuf, DatastoreError> {
-        let directories = self.snapshot_directories().into_iter();
-        let mut files = directories.map(|directory| directory.join(name.as_str()));
+        let mut files = self
+            .snapshot_directories()
+            .into_iter()
+            .map(|directory| directory.join(name.as_str()));
         let file = files.find(|file| file.is_file());
         file.ok_or_else(|| DatastoreError::NoSnapshot {
             name: name.clone(),

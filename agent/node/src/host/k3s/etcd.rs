@@ -163,8 +163,10 @@ impl Etcd {
     pub(super) fn of_bootstrap(data: &[u8]) -> Result<Self> {
         // The parser's message could quote a key.
         let read = |name| {
-            let file = bootstrap_file(data, name).ok().flatten();
-            file.ok_or_else(|| unusable(format!("the bootstrap data has no {name}")))
+            bootstrap_file(data, name)
+                .ok()
+                .flatten()
+                .ok_or_else(|| unusable(format!("the bootstrap data has no {name}")))
         };
         Self::new(&read("ETCDServerCA")?, &read("ETCDServerCAKey")?)
     }

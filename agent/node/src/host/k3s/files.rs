@@ -116,8 +116,9 @@ impl K3sFiles {
 
     /// The file whose value of a key is the effective one.
     fn source_of(&self, key: &str) -> Option<PathBuf> {
-        let mut files = self.files().into_iter();
-        files.rfind(|file| read_settings(file).contains_key(key))
+        self.files()
+            .into_iter()
+            .rfind(|file| read_settings(file).contains_key(key))
     }
 
     /// The value with which a drop-in overrides the main file.

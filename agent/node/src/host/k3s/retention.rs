@@ -55,8 +55,10 @@ fn surplus(
     keep: usize,
     matches: impl Fn(&str) -> bool,
 ) -> Vec<(String, PathBuf)> {
-    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
-    let mut dated: Vec<_> = entries
+    let mut dated: Vec<_> = fs::read_dir(directory)
+        .into_iter()
+        .flatten()
+        .flatten()
         .filter_map(|entry| {
             let name = entry
                 .file_name()

@@ -170,8 +170,12 @@ impl Supervisor {
 
     /// The name of a node's etcd member.
     pub(in crate::host) async fn etcd_member(&self, node: &NodeName) -> Result<Option<String>> {
-        let mut members = self.etcd_members().await?.into_iter();
-        Ok(members.find(|it| it.is_of(node)).map(|it| it.name))
+        Ok(self
+            .etcd_members()
+            .await?
+            .into_iter()
+            .find(|it| it.is_of(node))
+            .map(|it| it.name))
     }
 
     async fn get(&self, path: &str, user: &str, token: &str) -> Result<Zeroizing<Vec<u8>>> {

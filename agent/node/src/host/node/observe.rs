@@ -111,8 +111,10 @@ impl Node<'_> {
 
     /// Cleans up after earlier operations, and returns the conditions that do not depend on the state of k3s.
     async fn clean_up(&self) -> Vec<Condition> {
-        let startup_problems = self.0.startup_problems.iter();
-        let mut conditions: Vec<_> = startup_problems
+        let mut conditions: Vec<_> = self
+            .0
+            .startup_problems
+            .iter()
             .map(|it| kinds::START_PROBLEM.with(it))
             .collect();
         let ca_problem = self.0.private_ca.as_ref().and_then(|ca| ca.problem());

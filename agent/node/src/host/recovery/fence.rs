@@ -214,8 +214,12 @@ impl Fence<'_> {
         let probes = urls
             .into_iter()
             .map(|url| tokio::time::timeout(PROBE_TIMEOUT, copy_at(&etcd, url, &members)));
-        let copies = join_all(probes).await.into_iter().flatten().flatten();
-        Ok(copies.max_by_key(|copy| copy.restored_member.is_some()))
+        Ok(join_all(probes)
+            .await
+            .into_iter()
+            .flatten()
+            .flatten()
+            .max_by_key(|copy| copy.restored_member.is_some()))
     }
 }
 

@@ -188,8 +188,12 @@ impl Slots {
     }
 
     pub(super) fn supports_one_shot(&self) -> bool {
-        let features = self.variables.read(Variable::Features).ok().flatten();
-        let features = features.and_then(|bytes| bytes.try_into().ok());
+        let features = self
+            .variables
+            .read(Variable::Features)
+            .ok()
+            .flatten()
+            .and_then(|bytes| bytes.try_into().ok());
         features.is_some_and(|bytes| u64::from_le_bytes(bytes) & FEATURE_ONE_SHOT != 0)
     }
 

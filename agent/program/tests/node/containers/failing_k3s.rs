@@ -166,8 +166,10 @@ fn crashes_of_k3s_are_a_condition_and_requested_restarts_are_not() {
     node.crash_k3s();
     node.wait_for_problem(PROBLEM);
     let status = node.status();
-    let mut conditions = status["conditions"].as_array().unwrap().iter();
-    let condition = conditions
+    let condition = status["conditions"]
+        .as_array()
+        .unwrap()
+        .iter()
         .find(|it| it["code"] == "unit_restarting")
         .unwrap();
     assert_eq!(condition["subject"], "k3s.service");

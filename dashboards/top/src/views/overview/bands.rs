@@ -35,8 +35,7 @@ struct Occurrence<'a> {
 /// The bands within the charted time, in the order of their first start.
 pub(super) fn bands<'a>(scene: &Scene<'a>, time: &TimeAxis) -> Vec<Band<'a>> {
     let now = scene.now.at;
-    let faults = scene.faults.iter();
-    let faults = faults.map(|fault| Occurrence {
+    let faults = scene.faults.iter().map(|fault| Occurrence {
         label: fault.label().to_owned(),
         period: fault.window,
         fault: Some(fault),

@@ -89,11 +89,15 @@ pub(super) fn panel(scene: &Scene<'_>, width: u16) -> Panel {
     let rows_of = |(index, evaluation): &(usize, &Evaluation)| {
         let state = State::of(evaluation);
         let width = usize::from(width).saturating_sub(INDENT);
-        let text = scene.details.sentences.get(index).cloned();
-        let text = text.unwrap_or_else(|| {
-            let title = scene.outline.titles.of(*index, evaluation);
-            brief(scene.theme, evaluation, title, width)
-        });
+        let text = scene
+            .details
+            .sentences
+            .get(index)
+            .cloned()
+            .unwrap_or_else(|| {
+                let title = scene.outline.titles.of(*index, evaluation);
+                brief(scene.theme, evaluation, title, width)
+            });
         let texts = if state == State::Failed {
             wrapped(&scene.theme.text(&text), width, 0)
         } else {
@@ -152,8 +156,12 @@ pub(in crate::views) fn in_full(scene: &Scene<'_>, width: u16) -> Vec<Line<'stat
     let mut lines = vec![rule(theme, width, &heading(scene.now))];
     let width = usize::from(width).saturating_sub(INDENT);
     for (index, evaluation) in scene.now.judgements.iter().enumerate() {
-        let text = scene.details.sentences.get(&index).cloned();
-        let text = text.unwrap_or_else(|| evaluation.message());
+        let text = scene
+            .details
+            .sentences
+            .get(&index)
+            .cloned()
+            .unwrap_or_else(|| evaluation.message());
         let texts = wrapped(&theme.text(&text), width, 0);
         lines.extend(labelled(theme, State::of(evaluation), texts));
     }
@@ -174,8 +182,9 @@ fn labelled(theme: Theme, state: State, texts: Vec<String>) -> Vec<Line<'static>
 
 fn finding(scene: &Scene<'_>, text: &str, width: u16) -> Vec<Line<'static>> {
     let text = format!(" FINDING {}", scene.theme.text(text));
-    let rows = wrapped(&text, width.into(), 3).into_iter();
-    rows.map(|it| span(scene.theme, Tone::Pending, it).into())
+    wrapped(&text, width.into(), 3)
+        .into_iter()
+        .map(|it| span(scene.theme, Tone::Pending, it).into())
         .collect()
 }
 

@@ -127,8 +127,9 @@ fn draw_chart(
     let heading = rule_with_note(theme, area.width, &chart.heading(), note);
     draw_lines(theme, buffer, area, &[heading]);
     let rows = below(area, 1);
-    let legend = chart.legend(theme).into_iter();
-    let legend: Vec<_> = legend
+    let legend: Vec<_> = chart
+        .legend(theme)
+        .into_iter()
         .map(|item| Line::from(vec![Span::raw(" "), item]))
         .collect();
     let width = time.x - area.x - 1;

@@ -142,8 +142,9 @@ impl MetricsCollector {
     }
 
     pub(super) fn is_in_cohort(&self, index: usize, number: usize) -> bool {
-        let mut cohorts = self.cohorts.iter();
-        cohorts.any(|it| it.number == number && it.has(index))
+        self.cohorts
+            .iter()
+            .any(|it| it.number == number && it.has(index))
     }
 
     pub(super) fn record_in_cohorts(

@@ -118,8 +118,8 @@ impl EffectsRecorder {
 
     pub(super) fn counts(&self) -> NodeEffects {
         let by_name = |steps: &BTreeMap<Step, StepTasks>| {
-            let steps = steps.iter();
             steps
+                .iter()
                 .map(|(step, tasks)| (step.to_string(), *tasks))
                 .collect()
         };

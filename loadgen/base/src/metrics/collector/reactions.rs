@@ -79,8 +79,10 @@ impl TrackedAgent {
 
 impl ReactionTrackers {
     pub(super) fn new(scenario: &Scenario) -> Self {
-        let expectations = scenario.expect.iter().enumerate();
-        let trackers: Vec<Tracker> = expectations
+        let trackers: Vec<Tracker> = scenario
+            .expect
+            .iter()
+            .enumerate()
             .filter_map(|(index, expectation)| {
                 let rule = expectation.each_agent()?;
                 let step = scenario.timeline.iter().find(|it| rule.is_triggered_by(it));

@@ -103,8 +103,7 @@ impl MetricsCollector {
             recovery.record(|| agent.name(), at.since(recovery.after));
         }
         let applied = agent.reported_generation;
-        let documents = agent.documents.iter();
-        let generations = documents.map(|it| it.generation);
+        let generations = agent.documents.iter().map(|it| it.generation);
         let newest_applied = generations.filter(|it| *it <= applied).max();
         agent.documents.retain(|document| {
             let is_applied = document.generation <= applied;
@@ -141,7 +140,9 @@ pub(super) fn sync_windows<'a>(
     all: &'a mut Syncs,
     recorder: &'a mut Recorder,
 ) -> impl Iterator<Item = (Window, &'a mut Syncs)> {
-    let excerpts = recorder.windows_mut().iter_mut();
-    let excerpts = excerpts.map(|excerpt| (excerpt.window, &mut excerpt.syncs));
+    let excerpts = recorder
+        .windows_mut()
+        .iter_mut()
+        .map(|excerpt| (excerpt.window, &mut excerpt.syncs));
     std::iter::once((window, all)).chain(excerpts)
 }

@@ -353,8 +353,12 @@ fn lists_state_violators_longest_first() {
     }
     collector.close(seconds(100));
     let named = collector.fleet.unwanted.iter().map(|violators| {
-        let names = violators.agents.names().into_iter();
-        names.map(|name| name.node).collect::<Vec<_>>()
+        violators
+            .agents
+            .names()
+            .into_iter()
+            .map(|name| name.node)
+            .collect::<Vec<_>>()
     });
     let expected = [["n-3", "n-2", "n-1"].as_slice(), &["n-0"]];
     assert_eq!(named.collect::<Vec<_>>(), expected);

@@ -38,8 +38,8 @@ impl MetricsCollector {
     /// The number of requests that started before the end of the window and are still in flight.
     #[doc(hidden)]
     pub fn unfinished_requests(&self) -> usize {
-        let agents = self.agents.iter();
-        agents
+        self.agents
+            .iter()
             .filter(|it| it.in_flight && it.request_started < self.window.until)
             .count()
     }

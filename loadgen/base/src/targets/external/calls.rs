@@ -129,8 +129,9 @@ impl ControlClient {
                 .cloned()
                 .ok_or(ResponseError::NoLastReport)
         };
-        let results = self.send_all(calls, read).await.into_iter();
-        results
+        self.send_all(calls, read)
+            .await
+            .into_iter()
             .map(|it| match declared {
                 Some(_) => it.map(Some),
                 None => Ok(it.ok()),

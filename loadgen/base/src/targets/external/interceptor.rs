@@ -403,8 +403,12 @@ impl<S: Signer> AgentInterceptor<S> {
             return;
         }
         let address = connection.peer().map(|address| address.to_string());
-        let server_timing = response.headers.get_all("server-timing").iter();
-        let server_timing: Vec<_> = server_timing.map(HeaderValue::as_bytes).collect();
+        let server_timing: Vec<_> = response
+            .headers
+            .get_all("server-timing")
+            .iter()
+            .map(HeaderValue::as_bytes)
+            .collect();
         let source = ResponseSource {
             endpoint,
             address: address.as_deref(),

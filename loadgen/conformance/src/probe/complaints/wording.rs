@@ -185,8 +185,8 @@ fn after_phrase(before: &[Token<'_>], tokens: &[Token<'_>]) -> Vec<Complaint> {
         _ => Vec::new(),
     };
     let object = object_before(before);
-    let names = names.into_iter();
     names
+        .into_iter()
         .map(|name| complaint(*problem, object.as_ref(), name))
         .collect()
 }
@@ -237,8 +237,10 @@ fn object_before(before: &[Token<'_>]) -> Option<Location> {
 /// Reads the names that end `before`, if `tokens` begin with a predicate such as "is required".
 fn before_predicate(before: &[Token<'_>], tokens: &[Token<'_>]) -> Vec<Complaint> {
     let begins_with = |phrase: &str| {
-        let mut words = phrase.split(' ').enumerate();
-        words.all(|(index, word)| tokens.get(index).is_some_and(|it| it.is(word)))
+        phrase
+            .split(' ')
+            .enumerate()
+            .all(|(index, word)| tokens.get(index).is_some_and(|it| it.is(word)))
     };
     let Some((_, problem)) = PREDICATES.iter().find(|(phrase, _)| begins_with(phrase)) else {
         return Vec::new();
@@ -258,8 +260,11 @@ fn before_predicate(before: &[Token<'_>], tokens: &[Token<'_>]) -> Vec<Complaint
             _ => break,
         }
     }
-    let names = names.into_iter().rev();
-    names.map(|name| complaint(*problem, None, name)).collect()
+    names
+        .into_iter()
+        .rev()
+        .map(|name| complaint(*problem, None, name))
+        .collect()
 }
 
 /// Reads "Key: 'Enroll.TenantID' Error:Field validation for 'TenantID' failed on the 'required' tag".

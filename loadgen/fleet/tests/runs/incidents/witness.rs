@@ -59,8 +59,9 @@ fn number(text: &str) -> u64 {
 impl<'a> Witness<'a> {
     pub(super) fn new(incident: &'a Incident, log: &'a [Request], fleet: u64) -> Self {
         let periods = if incident.every_s.is_some() {
-            let windows = incident.windows().into_iter();
-            windows
+            incident
+                .windows()
+                .into_iter()
                 .map(|it| it.from.0 / 1_000..it.until.0 / 1_000)
                 .collect()
         } else {
@@ -118,8 +119,10 @@ impl<'a> Witness<'a> {
     }
 
     fn sent_in(&self, periods: &[Range<u64>]) -> Vec<&'a Request> {
-        let all = self.requests.iter().copied();
-        all.filter(|it| periods.iter().any(|period| period.contains(&it.sent_ms)))
+        self.requests
+            .iter()
+            .copied()
+            .filter(|it| periods.iter().any(|period| period.contains(&it.sent_ms)))
             .collect()
     }
 
@@ -135,11 +138,16 @@ impl<'a> Witness<'a> {
 
     /// By affected agent, its first normal request after its last affected one, unless the symptom came first.
     fn recoveries(&self) -> BTreeMap<&'a str, Option<&'a Request>> {
-        let affected = self.affected().into_iter();
-        let last: BTreeMap<_, _> = affected.map(|it| (it.agent.as_str(), it.sent_ms)).collect();
+        let last: BTreeMap<_, _> = self
+            .affected()
+            .into_iter()
+            .map(|it| (it.agent.as_str(), it.sent_ms))
+            .collect();
         let recovery = |(agent, at): (&'a str, u64)| {
-            let later = self.requests.iter().copied();
-            let next = later
+            let next = self
+                .requests
+                .iter()
+                .copied()
                 .filter(|it| it.sent_ms > at && it.agent == agent)
                 .find(|it| self.is_normal(it) || self.has_symptom(it));
             (agent, next.filter(|it| self.is_normal(it)))

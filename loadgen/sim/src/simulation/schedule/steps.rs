@@ -107,8 +107,10 @@ impl Schedule {
         draft.set("duration", seconds(builder.end()));
         draft.set("expect", builder.expectations().into());
         builder.steps.sort_by_key(|(at, _)| *at);
-        let steps = builder.steps.into_iter();
-        let steps = steps.map(|(at, action)| json!({"at": seconds(at), "do": action}));
+        let steps = builder
+            .steps
+            .into_iter()
+            .map(|(at, action)| json!({"at": seconds(at), "do": action}));
         draft.set("timeline", steps.collect());
         Self {
             draft,

@@ -159,8 +159,10 @@ impl Round {
 
     /// An add-on's releases that exist without a HelmChart.
     fn orphans_of(&self, shared: &Shared, name: &AddonName) -> impl Iterator<Item = Release> {
-        let records = shared.journal.addons.iter();
-        let recorded = records
+        let recorded = shared
+            .journal
+            .addons
+            .iter()
             .filter(move |record| record.name == *name)
             .flat_map(AddonRecord::releases);
         let unrecorded = self

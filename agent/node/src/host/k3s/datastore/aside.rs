@@ -71,12 +71,15 @@ impl Datastore {
 
     /// The directories that were `db` before a rejoin or its undo.
     pub(super) fn directories_aside(&self) -> impl Iterator<Item = PathBuf> {
-        let entries = fs::read_dir(self.0.path(SERVER)).into_iter().flatten();
-        entries.flatten().filter_map(|entry| {
-            let name = entry.file_name().into_string().ok()?;
-            (name.starts_with("db-before-") || name.starts_with("db-rejected-"))
-                .then(|| entry.path())
-        })
+        fs::read_dir(self.0.path(SERVER))
+            .into_iter()
+            .flatten()
+            .flatten()
+            .filter_map(|entry| {
+                let name = entry.file_name().into_string().ok()?;
+                (name.starts_with("db-before-") || name.starts_with("db-rejected-"))
+                    .then(|| entry.path())
+            })
     }
 
     pub(in crate::host) fn has_rejected_credentials(&self, operation: &OperationId) -> bool {

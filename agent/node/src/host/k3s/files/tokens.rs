@@ -103,8 +103,8 @@ impl K3sFiles {
 
     /// The file in which the operator would change the token.
     fn token_source(&self) -> PathBuf {
-        let mut files = self.files().into_iter();
-        files
+        self.files()
+            .into_iter()
             .rfind(|it| *it != self.0.path(MEMBERSHIP) && read_settings(it).contains_key("token"))
             .unwrap_or_else(|| self.0.path(CONFIG))
     }
@@ -206,8 +206,9 @@ impl K3sFiles {
             "datastore-endpoint",
             "vpn-auth",
         ];
-        let entries = self.entries().into_iter();
-        let configured = entries
+        let configured = self
+            .entries()
+            .into_iter()
             .filter(|(key, _)| SUFFIXES.iter().any(|suffix| key.ends_with(suffix)))
             .filter_map(|(_, value)| value.as_str().map(str::to_owned));
         let in_files = [self.stored_token(), self.token(), Some(self.agent_token())];

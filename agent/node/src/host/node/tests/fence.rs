@@ -10,8 +10,13 @@ impl Server {
     /// The code of the condition that the check of one cycle finds.
     async fn check_fence(&self) -> Option<&'static str> {
         let condition = Box::pin(self.node.fence().check()).await.unwrap()?;
-        let mut known = kinds::KINDS.iter();
-        Some(known.find(|kind| condition.is(kind)).unwrap().code)
+        Some(
+            kinds::KINDS
+                .iter()
+                .find(|kind| condition.is(kind))
+                .unwrap()
+                .code,
+        )
     }
 
     /// Lets k3s have run for a long time, with the quorum that `voter` has.
