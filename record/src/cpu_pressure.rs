@@ -176,40 +176,96 @@ mod tests {
 
     #[test]
     fn names_the_use_that_explains_the_lateness() {
-        for (
-            [
-                available,
-                generator,
-                other_programs,
-                hypervisor,
-                throttled_percent,
-            ],
-            start,
-        ) in [
+        let two_cores = CpuUsage {
+            available: 200,
+            limit: Some(50),
+            ..CpuUsage::default()
+        };
+        let cases = [
             (
-                [100, 97, 2, 1, 0],
+                CpuUsage {
+                    available: 100,
+                    generator: 97,
+                    other_programs: 2,
+                    hypervisor: 1,
+                    ..two_cores
+                },
                 "the generator itself used 0.97 of 1 core;",
             ),
-            ([200, 175, 20, 0, 0], "the generator itself"),
-            ([6400, 100, 2000, 20, 0], "the generator itself"),
-            ([200, 60, 135, 5, 0], "other programs used 1.35 of 2 cores"),
-            ([200, 140, 4, 50, 0], "the hypervisor took 0.5 of 2 cores"),
-            ([200, 100, 40, 60, 0], "the hypervisor"),
-            ([1600, 70, 0, 30, 0], "the hypervisor"),
             (
-                [200, 50, 150, 0, 25],
+                CpuUsage {
+                    generator: 175,
+                    other_programs: 20,
+                    ..two_cores
+                },
+                "the generator itself",
+            ),
+            (
+                CpuUsage {
+                    available: 6400,
+                    generator: 100,
+                    other_programs: 2000,
+                    hypervisor: 20,
+                    ..two_cores
+                },
+                "the generator itself",
+            ),
+            (
+                CpuUsage {
+                    generator: 60,
+                    other_programs: 135,
+                    hypervisor: 5,
+                    ..two_cores
+                },
+                "other programs used 1.35 of 2 cores",
+            ),
+            (
+                CpuUsage {
+                    generator: 140,
+                    other_programs: 4,
+                    hypervisor: 50,
+                    ..two_cores
+                },
+                "the hypervisor took 0.5 of 2 cores",
+            ),
+            (
+                CpuUsage {
+                    generator: 100,
+                    other_programs: 40,
+                    hypervisor: 60,
+                    ..two_cores
+                },
+                "the hypervisor",
+            ),
+            (
+                CpuUsage {
+                    available: 1600,
+                    generator: 70,
+                    hypervisor: 30,
+                    ..two_cores
+                },
+                "the hypervisor",
+            ),
+            (
+                CpuUsage {
+                    generator: 50,
+                    other_programs: 150,
+                    throttled_percent: 25,
+                    ..two_cores
+                },
                 "its CPU limit of 0.5 throttled it in 25 %",
             ),
-            ([200, 3, 1, 2, 0], "the generator used only 0.03"),
-        ] {
-            let usage = CpuUsage {
-                available,
-                generator,
-                other_programs,
-                hypervisor,
-                limit: Some(50),
-                throttled_percent,
-            };
+            (
+                CpuUsage {
+                    generator: 3,
+                    other_programs: 1,
+                    hypervisor: 2,
+                    ..two_cores
+                },
+                "the generator used only 0.03",
+            ),
+        ];
+        for (usage, start) in cases {
             let text = CpuPressure::new(None, 1, usage).to_string();
             assert!(text.starts_with(start), "{usage:?}: {text}");
         }

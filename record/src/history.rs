@@ -320,7 +320,8 @@ mod tests {
     fn line_shows_time_marker_and_repeats() {
         let mut event = HistoryEvent::new(Micros(62_590_000), Problem, "sync: reset".to_owned());
         assert_eq!(event.line(), "       62.5 s ! sync: reset");
-        (event.count, event.until) = (1_200, Micros::from_seconds(3_605));
+        event.count = 1_200;
+        event.until = Micros::from_seconds(3_605);
         event.longest = Some(Micros::from_ms(40));
         assert_eq!(
             event.to_string(),

@@ -44,7 +44,8 @@ impl Scenario {
         self.add_real_pace(result, decision)
     }
 
-    /// Like [`Self::evaluate`], without the trends and the real pace of a live run. Also returns the clauses that qualify the verdict, with which its reason ends.
+    /// Like [`Self::evaluate`], without the trends and the real pace of a live run. Also returns the clauses that qualify the verdict,
+    /// with which its reason ends.
     pub fn evaluate_with_caveats(
         &self,
         result: &mut record::internal::RunResult,
@@ -414,26 +415,26 @@ impl Scenario {
         result: &mut RunResult,
         counts_at_repeats: &BTreeMap<String, Vec<u64>>,
     ) -> Vec<String> {
-        // The steps so far, and those among them that triggered.
-        let mut repetitions = BTreeMap::<&str, (usize, usize)>::new();
+        let mut repetitions = BTreeMap::<&str, Repetitions>::new();
         for (entry, step) in self.timeline.iter().zip(&mut result.timeline) {
             if let (Action::Inject(injection), StepStatus::Done(outcome)) =
                 (&entry.action, &mut step.became)
                 && let (Some(counts), Some(total @ 1..)) =
                     (counts_at_repeats.get(&injection.rule.name), outcome.struck)
             {
-                let (number, triggered) = repetitions.entry(&injection.rule.name).or_default();
+                let earlier = repetitions.entry(&injection.rule.name).or_default();
                 let after = |repetition: usize| counts.get(repetition).copied().unwrap_or(total);
-                let count = after(*number).saturating_sub(number.checked_sub(1).map_or(0, after));
+                let before = earlier.all.checked_sub(1).map_or(0, after);
+                let count = after(earlier.all).saturating_sub(before);
                 outcome.struck = Some(count);
-                (*number, *triggered) = (*number + 1, *triggered + usize::from(count > 0));
+                earlier.all += 1;
+                earlier.triggered += usize::from(count > 0);
             }
         }
-        let partial = repetitions
+        repetitions
             .into_iter()
-            .filter(|(_, (all, triggered))| triggered < all);
-        partial
-            .map(|(name, (all, triggered))| {
+            .filter(|(_, it)| it.triggered < it.all)
+            .map(|(name, Repetitions { all, triggered })| {
                 format!("fault `{name}` triggered in only {triggered} of its {all} repetitions")
             })
             .collect()
@@ -664,6 +665,14 @@ fn count(evaluation: &Evaluation, allow_empty: bool, findings: &mut Findings) {
             findings.not_held.push(evaluation.message());
         }
     }
+}
+
+/// The steps that inject one repeated fault.
+#[derive(Default)]
+struct Repetitions {
+    all: usize,
+    /// Those whose fault affected something.
+    triggered: usize,
 }
 
 /// Advice for an overloaded generator whose result has no measurement of the cause.

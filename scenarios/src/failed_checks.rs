@@ -150,7 +150,9 @@ impl<'a> Outcomes<'a> {
         let value = evaluation.formatted_value().unwrap_or_default();
         evaluation.place = format!("{value}, an expected failure: {reason}");
         evaluation.verdict = Verdict::Skipped;
-        (evaluation.figure, evaluation.of, evaluation.broke) = (None, None, None);
+        evaluation.figure = None;
+        evaluation.of = None;
+        evaluation.broke = None;
         true
     }
 

@@ -489,12 +489,46 @@ pub(crate) fn read_choice_key<'a, 'k>(
     }
 }
 
+/// One key of a table, for its JSON Schema.
+pub(crate) struct FieldSchema<'a> {
+    pub(crate) key: &'a str,
+    pub(crate) schema: Value,
+    pub(crate) help: &'a str,
+    pub(crate) is_required: bool,
+}
+
+impl<'a> FieldSchema<'a> {
+    pub(crate) fn required(key: &'a str, schema: Value, help: &'a str) -> Self {
+        Self {
+            key,
+            schema,
+            help,
+            is_required: true,
+        }
+    }
+
+    pub(crate) fn optional(key: &'a str, schema: Value, help: &'a str) -> Self {
+        Self {
+            key,
+            schema,
+            help,
+            is_required: false,
+        }
+    }
+}
+
 /// The schema of a table.
-pub(crate) fn table_schema(about: &str, fields: Vec<(&str, Value, &str, bool)>) -> Value {
+pub(crate) fn table_schema(about: &str, fields: Vec<FieldSchema<'_>>) -> Value {
     let mut properties = Map::new();
     let mut short_forms = Map::new();
     let mut required = Vec::new();
-    for (key, mut schema, help, is_required) in fields {
+    for FieldSchema {
+        key,
+        mut schema,
+        help,
+        is_required,
+    } in fields
+    {
         schema["description"] = help.into();
         if let Some(short) = without_unit(key).filter(|_| !is_required) {
             short_forms.insert(format!("^{short}$"), schema.clone());
@@ -542,12 +576,12 @@ macro_rules! form {
             fn schema() -> serde_json::Value {
                 $crate::form::table_schema(
                     concat!($($about, "\n"),+).trim(),
-                    vec![$((
-                        stringify!($key),
-                        <$Type as $crate::form::FromToml>::schema(),
-                        concat!($($help, "\n"),+).trim(),
-                        stringify!($need) == "required",
-                    )),*],
+                    vec![$($crate::form::FieldSchema {
+                        key: stringify!($key),
+                        schema: <$Type as $crate::form::FromToml>::schema(),
+                        help: concat!($($help, "\n"),+).trim(),
+                        is_required: stringify!($need) == "required",
+                    }),*],
                 )
             }
         }
@@ -587,12 +621,12 @@ macro_rules! table {
             fn schema() -> serde_json::Value {
                 $crate::form::table_schema(
                     concat!($($about, "\n"),+).trim(),
-                    vec![$((
-                        stringify!($key),
-                        <$Form as $crate::form::FromToml>::schema(),
-                        concat!($($help, "\n"),+).trim(),
-                        stringify!($need) == "required",
-                    )),*],
+                    vec![$($crate::form::FieldSchema {
+                        key: stringify!($key),
+                        schema: <$Form as $crate::form::FromToml>::schema(),
+                        help: concat!($($help, "\n"),+).trim(),
+                        is_required: stringify!($need) == "required",
+                    }),*],
                 )
             }
         }
@@ -662,11 +696,10 @@ macro_rules! choice {
                     }),)*
                     $($crate::form::table_schema(
                         concat!($($help, "\n"),+).trim(),
-                        vec![(
+                        vec![$crate::form::FieldSchema::required(
                             $key,
                             <$crate::form::choice!(@form $Type $(, $Form)?) as $crate::form::FromToml>::schema(),
                             concat!($($help, "\n"),+).trim(),
-                            true,
                         )],
                     ),)*
                 ];

@@ -14,7 +14,7 @@ use toml::de::DeValue;
 use protocol::pbx::operation::Step;
 
 use crate::form::leaf::{Count, DURATION_MAX, Offset, Span, duration_text};
-use crate::form::{FromToml, Located, Node, Reader, Table, table_schema};
+use crate::form::{FieldSchema, FromToml, Located, Node, Reader, Table, table_schema};
 use crate::raw;
 use crate::share::Share;
 use crate::validation::Suggestion;
@@ -318,11 +318,10 @@ impl<T: FromToml + Into<i64>> FromToml for WrittenSpread<T> {
     }
 
     fn schema() -> Value {
-        let bounds = (
+        let bounds = FieldSchema::required(
             "uniform",
             Pair::<T>::schema(),
             "The lowest and the highest value. Each node gets a random value between them.",
-            true,
         );
         let uniform = table_schema("A uniformly distributed number.", vec![bounds]);
         json!({ "oneOf": [T::schema(), uniform] })

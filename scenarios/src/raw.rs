@@ -22,7 +22,7 @@ use crate::form::leaf::{
     ByKeyword, ByName, Count, JsonTable, Name, Percentile, Positive, Rate, Ratio, Span,
 };
 use crate::form::time::{EndTime, StartTime};
-use crate::form::{Located, choice, form};
+use crate::form::{FieldSchema, Located, choice, form};
 use crate::node::{Cost, DriftSpread, OffsetSpread};
 use crate::portal::ClearText;
 use crate::share::Share;
@@ -817,33 +817,29 @@ impl crate::form::FromToml for Entry {
         crate::form::table_schema(
             "A time or condition, and the action that it triggers.",
             vec![
-                (
+                FieldSchema::optional(
                     "at",
                     StartTime::schema(),
                     "When the step runs: a time since the start of the run, or a time relative to a named step or fault, such as \
                      \"outage.end + 30s\". With `once`, this is the earliest time, and the default is 0s.",
-                    false,
                 ),
-                (
+                FieldSchema::optional(
                     "name",
                     Name::schema(),
                     "The step's name, by which other steps and expectations refer to its time, as in \"NAME.start\". A step that \
                      injects a fault can also be referred to by the fault's name.",
-                    false,
                 ),
-                (
+                FieldSchema::optional(
                     "repeat",
                     Repeat::schema(),
                     "Repeats the step, starting at `at`.",
-                    false,
                 ),
-                (
+                FieldSchema::optional(
                     "once",
                     Condition::schema(),
                     "The step waits until this condition is true. The condition is checked every second.",
-                    false,
                 ),
-                ("do", Action::schema(), "The action to perform.", true),
+                FieldSchema::required("do", Action::schema(), "The action to perform."),
             ],
         )
     }

@@ -192,7 +192,8 @@ impl<R: Runner> Shrinker<'_, R> {
             };
             self.runner.progress(&case.draft);
             self.rejected.clear();
-            (self.best, has_shrunk) = (case, true);
+            self.best = case;
+            has_shrunk = true;
             position += index;
         }
     }

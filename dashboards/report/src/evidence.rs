@@ -15,6 +15,7 @@ pub(crate) fn by_check(details: &Details) -> Vec<Value> {
         let problems = || check.exchanges.iter().map(|it| it.problem.as_deref());
         let cited = problems()
             .position(|problem| problem.is_some_and(|text| check.message.ends_with(text)));
+        // The report opens one exchange: the one that the first check's message cites, or else its first offending one.
         let first = cited.or_else(|| problems().position(|problem| problem.is_some()));
         let exchanges: Vec<_> = check
             .exchanges
@@ -32,18 +33,27 @@ pub(crate) fn by_check(details: &Details) -> Vec<Value> {
     entries
 }
 
-pub(crate) fn exchange(it: &RecordedExchange, is_open: bool) -> Value {
-    let status = it.status.map(|status| format!("HTTP {status}"));
+pub(crate) fn exchange(recorded: &RecordedExchange, is_open: bool) -> Value {
+    let status = recorded.status.map(|status| format!("HTTP {status}"));
+    let status_line = status
+        .as_deref()
+        .or(recorded.error.as_deref())
+        .unwrap_or_default();
     json!({
-        "open": is_open, "at": it.at, "sender": it.sender, "problem": it.problem,
-        "title": format!("{} {}", it.method, path(&it.url)),
-        "outcome": format!("{}, {}", status.as_deref().unwrap_or("no response"), it.duration_us),
-        "request_id": it.request_id, "portal_request_id": it.portal_request_id,
-        "request": message(&format!("{} {}", it.method, it.url), &it.request),
-        "response": message(status.as_ref().or(it.error.as_ref()).map_or("", |it| it), &it.response),
+        "open": is_open,
+        "at": recorded.at,
+        "sender": recorded.sender,
+        "problem": recorded.problem,
+        "title": format!("{} {}", recorded.method, path(&recorded.url)),
+        "outcome": format!("{}, {}", status.as_deref().unwrap_or("no response"), recorded.duration_us),
+        "request_id": recorded.request_id,
+        "portal_request_id": recorded.portal_request_id,
+        "request": message(&format!("{} {}", recorded.method, recorded.url), &recorded.request),
+        "response": message(status_line, &recorded.response),
     })
 }
 
+/// The URL without its scheme and host.
 fn path(url: &str) -> &str {
     url.match_indices('/')
         .nth(2)

@@ -68,11 +68,11 @@ pub fn csv_with_details(result: &RunResult, details: &Details) -> String {
             row("endpoint", name, field, &time);
         }
     }
-    for it in requests::whole_run(result) {
-        let name = it.endpoint.label();
-        row("whole_run", name, "requests", &it.requests);
-        row("whole_run", name, "successes", &it.successes);
-        for (field, time) in it.response.into_iter().flat_map(percentiles) {
+    for totals in requests::whole_run(result) {
+        let name = totals.endpoint.label();
+        row("whole_run", name, "requests", &totals.requests);
+        row("whole_run", name, "successes", &totals.successes);
+        for (field, time) in totals.response.into_iter().flat_map(percentiles) {
             row("whole_run", name, field, &time);
         }
     }
@@ -89,11 +89,11 @@ pub fn csv_with_details(result: &RunResult, details: &Details) -> String {
         .into_owned()
 }
 
-fn percentiles(it: Distribution) -> [(&'static str, u64); 4] {
+fn percentiles(times: Distribution) -> [(&'static str, u64); 4] {
     [
-        ("p50_us", it.p50.0),
-        ("p95_us", it.p95.0),
-        ("p99_us", it.p99.0),
-        ("max_us", it.max.0),
+        ("p50_us", times.p50.0),
+        ("p95_us", times.p95.0),
+        ("p99_us", times.p99.0),
+        ("max_us", times.max.0),
     ]
 }

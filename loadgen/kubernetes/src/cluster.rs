@@ -27,7 +27,7 @@ const CREATOR: &str = "loadgen/creator";
 const OWNER: &str = "/metadata/ownerReferences/0/uid";
 /// For creating a run. A denial most likely means a missing permission.
 const CREATING: Tolerance = Tolerance {
-    denied: Tolerance::SHORT.denied,
+    denied_seconds: Tolerance::SHORT.denied_seconds,
     ..Tolerance::LONG
 };
 

@@ -69,20 +69,20 @@ impl From<Status> for ApiError {
 /// For how many seconds requests may fail in a row.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Tolerance {
-    pub(crate) unavailable: u64,
-    pub(crate) denied: u64,
+    pub(crate) unavailable_seconds: u64,
+    pub(crate) denied_seconds: u64,
 }
 
 impl Tolerance {
-    /// While little is at stake, and the likely cause is a wrong kubeconfig or a missing permission.
-    pub(crate) const SHORT: Self = Self::of(10);
-    /// While a run is at stake.
-    pub(crate) const LONG: Self = Self::of(600);
+    /// For a failure whose likely cause is a wrong kubeconfig or a missing permission.
+    pub(crate) const SHORT: Self = Self::from_seconds(10);
+    /// For a failure that would end a run in progress.
+    pub(crate) const LONG: Self = Self::from_seconds(600);
 
-    pub(crate) const fn of(seconds: u64) -> Self {
+    pub(crate) const fn from_seconds(seconds: u64) -> Self {
         Self {
-            unavailable: seconds,
-            denied: seconds,
+            unavailable_seconds: seconds,
+            denied_seconds: seconds,
         }
     }
 }
@@ -103,9 +103,11 @@ impl Outage {
         match error.cause {
             Cause::Unavailable => {
                 self.denied_since = None;
-                is_within(since, limits.unavailable)
+                is_within(since, limits.unavailable_seconds)
             }
-            Cause::Denied => is_within(*self.denied_since.get_or_insert(now), limits.denied),
+            Cause::Denied => {
+                is_within(*self.denied_since.get_or_insert(now), limits.denied_seconds)
+            }
             Cause::Gone | Cause::Exists | Cause::Invalid => false,
         }
     }
@@ -176,7 +178,7 @@ mod tests {
         let mut outage = Outage::default();
         let start = Instant::now();
         let limits = Tolerance {
-            denied: 10,
+            denied_seconds: 10,
             ..Tolerance::LONG
         };
         let mut tolerates = |cause, second| {

@@ -35,10 +35,10 @@ const HEARTBEAT: Duration = Duration::from_secs(5);
 /// A start time that is closer than this is not written any more.
 const START_LEAD_MS_MIN: i64 = 1_500;
 /// For the first request. It ends before the default `--start-timeout`, so that the user learns the cause.
-const FIRST_CONTACT: Tolerance = Tolerance::of(150);
+const FIRST_CONTACT: Tolerance = Tolerance::from_seconds(150);
 /// After SIGTERM. A denial then most likely means that the run was deleted with its service account.
 const TERMINATING: Tolerance = Tolerance {
-    denied: 5,
+    denied_seconds: 5,
     ..Tolerance::LONG
 };
 /// After this silence of another shard, the run is stopped. A command that follows the run does that sooner.

@@ -85,7 +85,7 @@ impl Heartbeats {
     pub(crate) fn loss(&self, shard: usize, limit: u64) -> Option<String> {
         let last = (*self.shards.get(shard)?)?;
         let silent = self.second - last.since;
-        (last.missed >= limit || silent >= Tolerance::LONG.unavailable)
+        (last.missed >= limit || silent >= Tolerance::LONG.unavailable_seconds)
             .then(|| format!("no heartbeat for {silent} s"))
     }
 }

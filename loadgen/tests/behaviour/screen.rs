@@ -199,7 +199,8 @@ fn render(text: &str) -> String {
                     Some('H') => {
                         let mut position = sequence.trim_end_matches('H').split(';');
                         let mut next = || position.next().and_then(|n| n.parse().ok()).unwrap_or(1);
-                        (row, column) = (next() - 1, next() - 1);
+                        row = next() - 1;
+                        column = next() - 1;
                     }
                     Some('J') => rows.iter_mut().for_each(Vec::clear),
                     _ => {}

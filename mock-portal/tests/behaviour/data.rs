@@ -143,7 +143,8 @@ impl AgentModel {
                 (401, code) => {
                     assert_eq!(code, "bad_signature");
                     assert!(!is_registered, "an acknowledged key was lost");
-                    (self.agent.key, self.rotation) = (old, None);
+                    self.agent.key = old;
+                    self.rotation = None;
                 }
                 other => panic!("{other:?}"),
             }

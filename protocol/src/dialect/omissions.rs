@@ -83,7 +83,7 @@ pub(super) fn check(file: &DialectFile) -> Result<(), DialectError> {
                     known.join(", ")
                 ));
             }
-            if let Some((_, purpose)) = ESSENTIAL.iter().find(|it| it.0 == path) {
+            if let Some((_, purpose)) = ESSENTIAL.iter().find(|(field, _)| *field == path) {
                 return error(format!(
                     "a portal needs {path} {purpose}; if yours has another name for it, set that in [fields.{name}]"
                 ));

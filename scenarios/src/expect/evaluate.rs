@@ -69,7 +69,7 @@ impl Expectation {
         read: impl FnOnce(&Evidence<'_>) -> T,
     ) -> T {
         // The metrics of a cohort cover only its population already.
-        let (Some(name), false) = (&self.population, self.needs_cohort()) else {
+        let Some(name) = self.population.as_ref().filter(|_| !self.needs_cohort()) else {
             return read(evidence);
         };
         let empty = PopulationMetrics::default();

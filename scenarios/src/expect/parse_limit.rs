@@ -46,8 +46,7 @@ pub(super) fn check_nonzero_share(share: &Slot<Share>, reader: &mut Reader) {
 /// Reports a limit that can never fail.
 pub(super) fn check_can_fail<T>(always_passes: bool, at: &Located<T>, reader: &mut Reader) {
     if always_passes {
-        let message = "can never fail";
-        reader.report_at(at, message, None);
+        reader.report_at(at, "can never fail", None);
     }
 }
 

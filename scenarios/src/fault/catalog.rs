@@ -372,7 +372,7 @@ impl FromToml for RetryAfter {
         let date = |form: &DateForm| {
             let help = "The next multiple of this duration after the rule became active; \
                         the same date for all agents.";
-            let field = (form.word(), Span::schema(), help, true);
+            let field = crate::form::FieldSchema::required(form.word(), Span::schema(), help);
             crate::form::table_schema(help, vec![field])
         };
         let mut alternatives = vec![

@@ -90,7 +90,8 @@ impl<'a> Lifetime<'a> {
 
     fn end(&mut self, at: Micros, ending: Ending) {
         if at <= self.window.until {
-            (self.window.until, self.ending) = (at, ending);
+            self.window.until = at;
+            self.ending = ending;
         }
     }
 }

@@ -18,7 +18,8 @@ pub(super) fn simplify(node: &mut Node) {
         Operation::Test(name) => name == "in",
         _ => false,
     };
-    if let (true, [_, container]) = (is_membership, &mut operands[..])
+    if is_membership
+        && let [_, container] = &mut operands[..]
         && is_all_header_names(container)
     {
         *container = Node::Variable("headers");

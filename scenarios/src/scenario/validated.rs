@@ -837,7 +837,7 @@ fn check_keys(raw: &raw::Scenario, reader: &mut Reader) {
     for population in raw.population.valid().map_or(&[][..], |at| &at.value) {
         let protocol = population.value.protocol.valid();
         let is_host = protocol.is_some_and(|it| it.value == Protocol::CheckIn);
-        if let (true, Some(wrong_keys)) = (is_host, population.value.wrong_keys.valid()) {
+        if is_host && let Some(wrong_keys) = population.value.wrong_keys.valid() {
             let message = "has no effect unless the Manager requires keys";
             let fix = "`portal.check_in_keys = true` as well";
             reader.report_at(wrong_keys, message, Some(Suggestion::Write(fix.to_owned())));

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use super::faults::{STATUSES, StatusFault};
 use crate::fault::catalog::Offset;
 use crate::form::leaf::Positive;
-use crate::form::{FromToml as _, table_schema};
+use crate::form::{FieldSchema, FromToml as _, table_schema};
 
 const PERCENTAGE: &str = r"^(100(\.0+)?|[0-9]{1,2}(\.[0-9]+)?) ?%$";
 const PERCENTILE_KEY: &str = r"^[pP]\(?[0-9]+(\.[0-9]+)?\)?$";
@@ -106,7 +106,10 @@ fn extend_fault(schema: &mut Value) {
         }
     }
     for (key, value, help) in aliases {
-        faults.push(table_schema(help, vec![(key, value, help, true)]));
+        faults.push(table_schema(
+            help,
+            vec![FieldSchema::required(key, value, help)],
+        ));
     }
     faults.extend([any_status, code_name]);
 }

@@ -299,7 +299,9 @@ impl Skip<'_> {
     /// Replaces the verdict of `evaluation` with `skipped`.
     pub fn apply(self, evaluation: &mut Evaluation) {
         evaluation.verdict = Verdict::Skipped;
-        (evaluation.figure, evaluation.of, evaluation.broke) = (None, None, None);
+        evaluation.figure = None;
+        evaluation.of = None;
+        evaluation.broke = None;
         self.reason.clone_into(&mut evaluation.place);
     }
 }

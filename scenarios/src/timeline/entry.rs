@@ -98,15 +98,15 @@ impl Condition {
     /// shards add up.
     pub fn progress(&self, gauges: &ByLabel<Gauge, u64>, counters: &RequestCounters) -> u64 {
         match self {
-            Self::Agents(it) => gauges[it.state],
-            Self::Requests(it) => {
-                let ended = match it.endpoint {
+            Self::Agents(agents) => gauges[agents.state],
+            Self::Requests(requests) => {
+                let ended = match requests.endpoint {
                     Some(endpoint) => counters.endpoint(endpoint).ended.clone(),
                     None => counters.total().ended,
                 };
                 let selected = ended
                     .iter()
-                    .filter(|(outcome, _)| it.outcome.matches(*outcome, None));
+                    .filter(|(outcome, _)| requests.outcome.matches(*outcome, None));
                 selected.map(|(_, count)| count).sum()
             }
         }
@@ -344,7 +344,10 @@ impl TimelineEntry {
     /// Reports steps that select no existing agents.
     pub(crate) fn check(raw: &raw::Entry, populations: &PopulationIndex<'_>, reader: &mut Reader) {
         // If there are no valid populations, that error must be fixed first.
-        let (Some(action), false) = (raw.action.valid(), populations.is_empty()) else {
+        if populations.is_empty() {
+            return;
+        }
+        let Some(action) = raw.action.valid() else {
             return;
         };
         let (protocol, name) = match &action.value {
@@ -622,13 +625,15 @@ fn check_params(kind: &OperationKind, params: &Located<Map<String, Value>>, read
         match read_params(kind, &sealed) {
             Ok(known) => break known,
             // An error about the whole object may be caused by the substitutions.
-            Err((path, _)) if path.is_empty() && !reported.is_empty() => return,
-            Err((path, message)) => {
+            Err(ParamError { path, .. }) if path.is_empty() && !reported.is_empty() => return,
+            Err(ParamError { path, message }) => {
                 report_param(params, &path, message, None, reader);
                 // Attribute a nested error to its top-level parameter.
                 let name = path.split(['.', '[']).next().unwrap_or_default().to_owned();
-                let (Some(object), true) = (sealed.as_object_mut(), reported.insert(name.clone()))
-                else {
+                if !reported.insert(name.clone()) {
+                    return;
+                }
+                let Some(object) = sealed.as_object_mut() else {
                     return;
                 };
                 match examples.get(&name) {
@@ -656,12 +661,15 @@ fn check_params(kind: &OperationKind, params: &Located<Map<String, Value>>, read
     }
 }
 
-/// Parses parameters as an agent would. The error has the path of the first invalid field and a
-/// message.
-fn read_params(
-    kind: &OperationKind,
-    params: &Value,
-) -> Result<Map<String, Value>, (String, String)> {
+/// The first invalid field of an operation's parameters.
+struct ParamError {
+    /// Empty if the error is about the whole object.
+    path: String,
+    message: String,
+}
+
+/// Parses parameters as an agent would.
+fn read_params(kind: &OperationKind, params: &Value) -> Result<Map<String, Value>, ParamError> {
     let raw = serde_json::value::to_raw_value(params).expect("a JSON value is serializable");
     let offer = OperationOffer {
         id: OperationId::new("check").expect("the literal is a valid ID"),
@@ -675,22 +683,26 @@ fn read_params(
             Ok(serde_json::from_str(parsed.to_raw().get())
                 .expect("parameters serialize to an object"))
         }
-        Err(ParamsError::UnsealedSecret { field }) => Err((
-            field,
-            "is a secret: a string, or a box as {sealed = \"…\"}".to_owned(),
-        )),
+        Err(ParamsError::UnsealedSecret { field }) => Err(ParamError {
+            path: field,
+            message: "is a secret: a string, or a box as {sealed = \"…\"}".to_owned(),
+        }),
         Err(ParamsError::Shape {
             why: JsonError::Shape { path, why: reason },
         }) => {
             let message = format!("does not fit `{kind}`: {reason}");
             // The error path of a missing field does not include the field.
             let missing = reason.strip_prefix("missing field `");
-            match missing.and_then(|rest| rest.split('`').next()) {
-                Some(field) if path.is_empty() => Err((field.to_owned(), message)),
-                _ => Err((path, message)),
-            }
+            let path = match missing.and_then(|rest| rest.split('`').next()) {
+                Some(field) if path.is_empty() => field.to_owned(),
+                _ => path,
+            };
+            Err(ParamError { path, message })
         }
-        Err(other) => Err((String::new(), other.to_string())),
+        Err(other) => Err(ParamError {
+            path: String::new(),
+            message: other.to_string(),
+        }),
     }
 }
 

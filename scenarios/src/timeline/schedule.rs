@@ -593,7 +593,8 @@ impl<'a> Schedule<'a> {
             reader.report_at(&location, message, Some(Suggestion::Write(fix.to_owned())));
             return None;
         }
-        (self.repeated_steps, self.repeated_bytes) = (steps, bytes);
+        self.repeated_steps = steps;
+        self.repeated_bytes = bytes;
         let count = u32::try_from(count).ok()?;
         let times: Vec<Duration> = (0..count).map(|number| start + every * number).collect();
         self.check_in_run(

@@ -16,16 +16,16 @@ pub fn certificate_files(domain: &str) -> (String, String) {
 /// this order, and disables TLS otherwise.
 pub(super) fn postfix_chain(certificate: &str, key: &str) -> String {
     let key = pem_blocks(key, "PRIVATE KEY-----").take(1);
-    let blocks = key.chain(pem_blocks(certificate, "CERTIFICATE-----"));
-    let block = |(body, end): (&str, &str)| format!("-----BEGIN {body}-----END {end}\n");
-    blocks.map(block).collect()
+    key.chain(pem_blocks(certificate, "CERTIFICATE-----"))
+        .collect()
 }
 
-/// The text after `BEGIN` and after `END` of each block whose last line ends with `suffix`.
-fn pem_blocks<'a>(text: &'a str, suffix: &'a str) -> impl Iterator<Item = (&'a str, &'a str)> {
+/// Each block whose last line ends with `suffix`, with a final line break.
+fn pem_blocks<'a>(text: &'a str, suffix: &'a str) -> impl Iterator<Item = String> {
     text.split("-----BEGIN ").filter_map(move |block| {
         let (body, rest) = block.split_once("-----END ")?;
         let end = rest.lines().next()?.trim_end();
-        end.ends_with(suffix).then_some((body, end))
+        end.ends_with(suffix)
+            .then(|| format!("-----BEGIN {body}-----END {end}\n"))
     })
 }

@@ -165,7 +165,8 @@ mod tests {
             assert!(next.is_delayed(content_hash, Seconds(next.at.0 - 1)));
             assert!(!next.is_delayed(content_hash, next.at));
             assert!(!next.is_delayed(Sha256Hex::of(b"that"), Seconds(now)));
-            (retry, now) = (Some(next), next.at.0);
+            retry = Some(next);
+            now = next.at.0;
         }
         assert_eq!(waits, [30, 60, 120, 240, 480, 900, 900, 900]);
         let other = Retry::after(retry, Sha256Hex::of(b"that"), Seconds(now));

@@ -231,7 +231,8 @@ impl Addons {
         let uid = match existing {
             Some(existing) => {
                 existing.addon.clone_from(&object.labels["pbx.io/addon"]);
-                (existing.fingerprint, existing.status) = (fingerprint, status);
+                existing.fingerprint = fingerprint;
+                existing.status = status;
                 existing.uid.clone()
             }
             None => {

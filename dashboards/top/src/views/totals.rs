@@ -87,7 +87,9 @@ fn buckets(times: &Histogram) -> Vec<(Micros, u64)> {
     let mut buckets = Vec::new();
     let mut below = 0;
     let total = times.count();
-    for bound in (1..13).flat_map(|power| [1, 2, 5].map(|it| Micros(it * 10_u64.pow(power)))) {
+    // From 10 µs to 58 days, which is longer than any run.
+    let bounds = (1..13).flat_map(|power| [1, 2, 5].map(|it| Micros(it * 10_u64.pow(power))));
+    for bound in bounds {
         let within = times.count_within(bound);
         if within > 0 && below < total {
             buckets.push((bound, within - below));

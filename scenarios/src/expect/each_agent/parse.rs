@@ -18,7 +18,7 @@ use crate::expect::written::read_line;
 use crate::form::leaf::{Count, Name, Positive, impl_keyword};
 use crate::form::synonyms::with_synonyms;
 use crate::form::time::{EndTime, StartTime};
-use crate::form::{FromToml, Located, Node, Reader, Slot, Table, form, table_schema};
+use crate::form::{FieldSchema, FromToml, Located, Node, Reader, Slot, Table, form, table_schema};
 use crate::population::PopulationIndex;
 use crate::raw;
 use crate::share::Share;
@@ -134,7 +134,7 @@ impl FromToml for EachAgentForm {
     fn schema() -> Value {
         let after = "The trigger: a request, a step or a fault. In place of a table, you can write an outcome, a status such as \
                      426, the name of a step or a fault, or a time such as \"outage.end\".";
-        let mut fields = vec![("after", TriggerForm::schema(), after, true)];
+        let mut fields = vec![FieldSchema::required("after", TriggerForm::schema(), after)];
         let optional = [
             (
                 "then",
@@ -183,7 +183,7 @@ impl FromToml for EachAgentForm {
                 "Evaluates only the agents of this population. Default: the whole fleet.",
             ),
         ];
-        fields.extend(optional.map(|(key, schema, help)| (key, schema, help, false)));
+        fields.extend(optional.map(|(key, schema, help)| FieldSchema::optional(key, schema, help)));
         table_schema("What each agent does after a trigger.", fields)
     }
 }
@@ -346,7 +346,7 @@ fn pattern_schema<const N: usize>(more: [(&str, Value, &str); N]) -> Value {
         ),
     ];
     let fields = keys.into_iter().chain(more);
-    let fields = fields.map(|(key, schema, help)| (key, schema, help, false));
+    let fields = fields.map(|(key, schema, help)| FieldSchema::optional(key, schema, help));
     let mut schema = table_schema("A request. All keys must match.", fields.collect());
     schema["type"] = json!(["object", "string", "integer"]);
     schema

@@ -530,7 +530,9 @@ mod tests {
                 "add_15: applications, and it is empty",
                 OFF,
                 &platform(|p| {
-                    (p.applications, p.is_empty, p.is_cleared) = (vec!["a/b".into()], true, true);
+                    p.applications = vec!["a/b".into()];
+                    p.is_empty = true;
+                    p.is_cleared = true;
                 }),
                 "failed: SaaSApplications exist: a/b; delete them first",
                 Nothing,
@@ -539,7 +541,8 @@ mod tests {
                 "add_15: not removable",
                 OFF,
                 &platform(|p| {
-                    (p.removal_blocker, p.is_empty) = (Some("a database needs it".into()), true);
+                    p.removal_blocker = Some("a database needs it".into());
+                    p.is_empty = true;
                 }),
                 "failed: a database needs it",
                 Nothing,

@@ -6,6 +6,10 @@ use agent_drive::client::{REQUEST_ID, TRACEPARENT};
 use http::{HeaderMap, HeaderName};
 use protocol::hash::Sha256Hex;
 
+/// The lengths of the IDs in a W3C `traceparent` header.
+const TRACE_ID_DIGITS: usize = 32;
+const SPAN_ID_DIGITS: usize = 16;
+
 #[derive(Debug)]
 pub struct RequestIds {
     templates: Vec<(HeaderName, String)>,
@@ -31,8 +35,8 @@ impl RequestIds {
             self.count.fetch_add(1, Ordering::Relaxed)
         );
         let hash = Sha256Hex::of(unique.as_bytes()).to_string();
-        let id = &hash[..32];
-        let span = &hash[32..48];
+        let (id, rest) = hash.split_at(TRACE_ID_DIGITS);
+        let span = &rest[..SPAN_ID_DIGITS];
         for (name, _) in &self.templates {
             headers.remove(name);
         }

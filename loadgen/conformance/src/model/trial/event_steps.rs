@@ -254,11 +254,12 @@ impl Trial<'_> {
         }))
     }
 
+    /// Sends final events for the operations of other nodes, or for an unknown one.
     pub(super) async fn misdirect(&mut self, node: usize, values: &mut Values) -> Flow {
         self.ensure_enrolled(node).await?;
         let operations = self.world.operations.iter().enumerate();
-        // Whether the target may report before it has received the operation is open.
-        // So is whether a server may report for the one that it replaced.
+        // The protocol does not say whether the target may report before it has received the operation, or whether a server may
+        // report for the one that it replaced. Neither case is tested.
         let slot = |node: usize| self.world.nodes[node].slot;
         let is_for_other = |target: Option<usize>| target.is_some_and(|it| slot(it) != slot(node));
         let foreign: Vec<_> = operations
@@ -288,16 +289,16 @@ impl Trial<'_> {
         values: &mut Values,
     ) -> Flow {
         let (subject, id, sequence) = match operation.map(|it| (it, &self.world.operations[it])) {
-            Some((index, it)) => (
+            Some((index, foreign)) => (
                 format!(
                     "{}, which is not its own",
                     self.world.operation_label(index)
                 ),
-                it.id.map(ToString::to_string),
+                foreign.id.map(ToString::to_string),
                 if values.one_in(4) {
                     1
                 } else {
-                    it.events.len() + 1
+                    foreign.events.len() + 1
                 },
             ),
             None => (

@@ -147,6 +147,7 @@ async fn generates_timer(root: &Root, scratch: &Path) -> io::Result<bool> {
         )?;
     }
     let mut generator = Command::new(root.path(GENERATOR));
+    // A generator takes three output directories: normal, early and late.
     generator
         .args([scratch; 3])
         .env("ENCRYPTED_CREDENTIALS_DIRECTORY", scratch)
