@@ -1,21 +1,14 @@
 //! Evaluates a whole run. This module collects the findings, and `record` derives the verdict from
 //! them.
-//!
-//! Lateness explains a violation of `single-leader`, which then gives OVERLOADED, if any request started later than
-//! `lateness_p99_at_most`, or later than 15 s times the smallest tempo (at least 150 ms).
 
-use std::collections::BTreeMap;
-use std::time::Duration;
+mod generator;
+mod steps;
 
-use protocol::endpoint::Endpoint;
-use protocol::limits::{LEASE_MARGIN_MS, LEASE_TIME_SCALE_MIN};
 use record::counters::EndpointCounters;
 use record::evaluation::{Evaluation, ViolationDetails, grouped};
 use record::internal::{Conclusion, CpuPressure, Details, pluralize};
 use record::invariant::{FLOOD, is_about_portal};
-use record::label::Label;
-use record::latencies::LatencyKind;
-use record::micros::{Micros, Window};
+use record::label::Label as _;
 use record::outcome::Class;
 use record::result::{InvariantReport, RunResult};
 use record::timeline::{StepStatus, Unavailable};
@@ -26,14 +19,9 @@ use crate::expect::each_agent::Stage;
 use crate::expect::expectation::Expectation;
 use crate::expect::missing_data::EarlyEnd;
 use crate::failed_checks::Outcomes;
-use crate::fault::Audit;
-use crate::fault::rule::FaultRule;
-use crate::invariants::{InvariantId, PortalKind};
-use crate::overload::SHORTAGES;
+use crate::invariants::PortalKind;
 use crate::response_checks::ResponseCheck;
 use crate::scenario::validated::Scenario;
-use crate::timeline::entry::Action;
-use crate::unused_settings::describe_empty_step;
 use crate::{diagnosis, failures, worst_failure};
 
 impl Scenario {
@@ -385,225 +373,6 @@ impl Scenario {
         )
     }
 
-    /// Writes each fault rule's injection count into its timeline step.
-    fn count_injections(&self, result: &mut RunResult, audit: &Audit) {
-        let with_refusals = self.periods_with_refusals(result);
-        let at_portal = result.portal.as_ref().map(|portal| portal.struck.clone());
-        let at_nodes = &result.fleet.struck;
-        for (entry, step) in self.timeline.iter().zip(&mut result.timeline) {
-            if let (Action::Inject(injection), StepStatus::Done(execution)) =
-                (&entry.action, &mut step.became)
-            {
-                let name = &injection.rule.name;
-                let is_never_active = audit.never_active.contains_key(name);
-                execution.struck = if !injection.rule.fault.is_counted() {
-                    let has_missed = !with_refusals.contains(name);
-                    (is_never_active || has_missed).then_some(0)
-                } else if is_never_active && audit.shared_names.contains(name) {
-                    Some(0)
-                } else {
-                    let at_portal = at_portal.as_ref().and_then(|counts| counts.get(name));
-                    Some(at_portal.unwrap_or(&0) + at_nodes.get(name).unwrap_or(&0))
-                };
-            }
-        }
-    }
-
-    /// Divides the count of each repeated fault among its steps, and warns of repetitions that never triggered.
-    fn split_repetitions(
-        &self,
-        result: &mut RunResult,
-        counts_at_repeats: &BTreeMap<String, Vec<u64>>,
-    ) -> Vec<String> {
-        let mut repetitions = BTreeMap::<&str, Repetitions>::new();
-        for (entry, step) in self.timeline.iter().zip(&mut result.timeline) {
-            if let (Action::Inject(injection), StepStatus::Done(outcome)) =
-                (&entry.action, &mut step.became)
-                && let (Some(counts), Some(total @ 1..)) =
-                    (counts_at_repeats.get(&injection.rule.name), outcome.struck)
-            {
-                let earlier = repetitions.entry(&injection.rule.name).or_default();
-                let after = |repetition: usize| counts.get(repetition).copied().unwrap_or(total);
-                let before = earlier.all.checked_sub(1).map_or(0, after);
-                let count = after(earlier.all).saturating_sub(before);
-                outcome.struck = Some(count);
-                earlier.all += 1;
-                earlier.triggered += usize::from(count > 0);
-            }
-        }
-        repetitions
-            .into_iter()
-            .filter(|(_, it)| it.triggered < it.all)
-            .map(|(name, Repetitions { all, triggered })| {
-                format!("fault `{name}` triggered in only {triggered} of its {all} repetitions")
-            })
-            .collect()
-    }
-
-    /// The most likely reason why a rule never triggered.
-    fn no_trigger_reason(&self, rule: &FaultRule, audit: &Audit, result: &RunResult) -> String {
-        if let Some(reason) = audit.never_active.get(&rule.name) {
-            format!("{reason}; start it earlier, or end it later")
-        } else if let Some(other) = audit.hidden_by.get(&rule.name) {
-            format!("fault `{other}` hides it; separate them by time, node or endpoint")
-        } else if let Some(endpoint) = self.unused_endpoint(rule, result) {
-            format!("no agent sent a request to `{endpoint}` while it was active; change its time")
-        } else if rule.may_never_trigger(self.agents()) {
-            "it is random and may have missed; try more `--agents` or another `--seed`".to_owned()
-        } else {
-            "it found nothing to change while it was active; check its time and its `when`"
-                .to_owned()
-        }
-    }
-
-    /// The only endpoint that the rule affects, if no request went there while it was active.
-    fn unused_endpoint(&self, rule: &FaultRule, result: &RunResult) -> Option<Endpoint> {
-        let endpoint = rule.only_endpoint()?;
-        let mut periods = self
-            .fault_periods(result)
-            .into_iter()
-            .filter(|period| period.name == rule.name);
-        let width = Micros::from_seconds(result.series.width_seconds());
-        let is_unused = periods.all(|period| {
-            let buckets = Window {
-                from: period.window.from.since(width),
-                until: period.window.until + width,
-            };
-            result.series.ended_during(buckets, Some(endpoint)).total() == 0
-        });
-        is_unused.then_some(endpoint)
-    }
-
-    /// Describes the timeline steps that had no effect: their condition was never met, they were
-    /// rejected or cancelled, or their fault never triggered.
-    fn ineffective_steps(
-        &self,
-        result: &RunResult,
-        details: &Details,
-        audit: &Audit,
-    ) -> Vec<String> {
-        let steps = self.timeline.iter().zip(&result.timeline).enumerate().map(
-            |(number, (entry, step))| (entry, step, details.cancelled_steps.contains(&number)),
-        );
-        let ineffective = steps.filter(|(entry, step, is_cancelled)| {
-            // Rejected control calls and agents that are not there yet leave part of the fleet untested.
-            let is_partial = (result.run.portal.is_some()
-                || matches!(entry.action, Action::Crash { .. } | Action::Revoke { .. }))
-                && matches!(&step.became, StepStatus::Done(execution) if execution.refused > 0);
-            let ended_early = result.interrupted || result.stopped.is_some();
-            let had_no_effect = step.became.had_no_effect() && !self.is_cut_off(&entry.action);
-            (had_no_effect || is_partial || *is_cancelled) && !ended_early
-        });
-        let messages = ineffective.map(|(entry, step, is_cancelled)| match &step.became {
-            _ if is_cancelled => format!(
-                "the run ended before a timeline step had finished: {}; \
-                 move it earlier, or run longer",
-                step.what
-            ),
-            StepStatus::Done(execution) if execution.refused > 0 => {
-                let remedy = match entry.action {
-                    Action::Crash { .. } | Action::Revoke { .. } if result.run.portal.is_none() => {
-                        "; move it later"
-                    }
-                    _ => "",
-                };
-                format!("timeline: {}: {execution}{remedy}", step.what)
-            }
-            StepStatus::Done(execution) if execution.meant == 0 => describe_empty_step(&step.what),
-            StepStatus::Done(_) => {
-                let reason = match &entry.action {
-                    Action::Inject(it) => {
-                        format!(": {}", self.no_trigger_reason(&it.rule, audit, result))
-                    }
-                    _ => String::new(),
-                };
-                format!("a fault never triggered: {}{reason}", step.what)
-            }
-            _ => format!(
-                "a timeline step was never reached: {}; relax its `once`, or run longer",
-                step.what
-            ),
-        });
-        messages.collect()
-    }
-
-    /// Warns that the whole run's latencies are not the portal's. Lateness in the warm-up does not affect the verdict.
-    fn late_warm_up(&self, result: &RunResult) -> Option<String> {
-        let warm_up = Window {
-            from: Micros::ZERO,
-            until: result.run.window.from,
-        };
-        let latencies = result.series.latencies();
-        let lateness = latencies.quantile(LatencyKind::Lateness, warm_up, 0.99)?;
-        (lateness > Micros::from(self.generator.lateness_p99_at_most)).then(|| {
-            format!(
-                "the generator could not keep up during the warm-up: 99 % of its requests started at most {lateness} late, and the \
-                 whole run's latencies include that; use those after the warm-up, or start the agents more slowly"
-            )
-        })
-    }
-
-    /// Describes the signs that the generator, not the portal, was the bottleneck.
-    pub(crate) fn overloaded(&self, result: &RunResult, details: &Details) -> Vec<String> {
-        let advice = CpuPressure::worst(&details.cpu_pressure)
-            .map_or_else(|| OVERLOAD_ADVICE.to_owned(), ToString::to_string);
-        self.overload_messages(result, &advice)
-    }
-
-    /// `advice` follows each sign of lateness.
-    fn overload_messages(&self, result: &RunResult, advice: &str) -> Vec<String> {
-        let mut messages = Vec::new();
-        let limit = Micros::from(self.generator.lateness_p99_at_most);
-        if let Some(lateness) = result.samples.lateness.quantile(0.99)
-            && lateness > limit
-        {
-            messages.push(format!(
-                "the generator could not keep up: 99 % of requests started at most {lateness} late, {limit} is allowed; \
-                 {advice}"
-            ));
-        }
-        let total = result.account.total();
-        let allowed = self.generator.dropped_share_at_most;
-        if total.dropped as f64 > allowed.get() * total.planned as f64 {
-            messages.push(format!(
-                "the generator could not keep up: it dropped {} of {} requests, {allowed} is allowed; {advice}",
-                grouped(total.dropped),
-                grouped(total.planned)
-            ));
-        }
-        for report in result.referees.iter().filter(|it| it.breaches > 0) {
-            if let Some(max_lateness) = self.explaining_lateness(report, result) {
-                messages.push(format!(
-                    "the generator was up to {max_lateness} late, so invariant {} could not be evaluated; {advice}",
-                    record::invariant::name(report.number)
-                ));
-            }
-        }
-        for (outcome, resource) in SHORTAGES {
-            let count = total.ended[outcome];
-            if count > 0 {
-                messages.push(format!(
-                    "the generator ran out of {resource}: {} requests were not sent",
-                    grouped(count)
-                ));
-            }
-        }
-        for population in result
-            .populations
-            .iter()
-            .filter(|population| population.agent_count() < population.count)
-        {
-            let missing = population.count - population.agent_count();
-            messages.push(format!(
-                "{} of {} agents of `{}` are missing from this result, so it cannot be evaluated",
-                grouped(missing),
-                grouped(population.count),
-                population.name
-            ));
-        }
-        messages
-    }
-
     /// Describes violations of the invariants that apply to every run.
     pub(crate) fn invariant_violations(&self, result: &RunResult) -> Vec<String> {
         let counter_errors = result.counter_errors();
@@ -633,24 +402,6 @@ impl Scenario {
         messages.extend(reports.into_iter().map(describe_violations));
         messages
     }
-
-    /// The generator's maximum lateness, if it is large enough to have caused the violations in
-    /// `report`.
-    fn explaining_lateness(&self, report: &InvariantReport, result: &RunResult) -> Option<Micros> {
-        let checks_durations =
-            InvariantId::new(report.number).is_some_and(InvariantId::checks_durations);
-        let max_lateness = result.samples.lateness.max()?;
-        // A scenario may allow more lateness than a Lease does. The change itself needs a part of the margin.
-        let tempo = self
-            .populations
-            .iter()
-            .map(|it| it.tempo)
-            .fold(1.0, f64::min);
-        let tolerated = Duration::from_millis(LEASE_MARGIN_MS / 2);
-        let tolerated = tolerated.mul_f64(tempo.max(LEASE_TIME_SCALE_MIN));
-        let limit = Micros::from(self.generator.lateness_p99_at_most.min(tolerated));
-        (checks_durations && max_lateness > limit).then_some(max_lateness)
-    }
 }
 
 fn count(evaluation: &Evaluation, allow_empty: bool, findings: &mut Findings) {
@@ -666,17 +417,6 @@ fn count(evaluation: &Evaluation, allow_empty: bool, findings: &mut Findings) {
         }
     }
 }
-
-/// The steps that inject one repeated fault.
-#[derive(Default)]
-struct Repetitions {
-    all: usize,
-    /// Those whose fault affected something.
-    triggered: usize,
-}
-
-/// Advice for an overloaded generator whose result has no measurement of the cause.
-const OVERLOAD_ADVICE: &str = "try fewer `--agents` or an idle machine";
 
 /// Whether the run used the embedded or an external portal.
 fn portal_kind_of(result: &RunResult) -> PortalKind {

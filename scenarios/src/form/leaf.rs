@@ -1,40 +1,28 @@
 //! Leaf values of the scenario format: durations, bounded numbers, keywords and names.
 
+mod duration;
+mod keyword;
+
 use std::collections::BTreeMap;
-use std::str::FromStr;
+use std::str::FromStr as _;
 use std::time::Duration;
 
 use serde_json::{Map, Value, json};
 use toml::de::DeValue;
 
-use protocol::endpoint::Endpoint;
 use protocol::id::{AddonName, AgentId, AgentVersion, ReleaseVersion};
-use protocol::internal::StringEnum;
-use protocol::pbx::operation::{OperationKind, Step};
-use protocol::pbx::sync::{IngressMode, TimeOfDay, Weekday};
-use protocol::problem::ProblemCode;
-use record::fleet::OperationEnd;
-use record::internal::HttpClient;
-use record::label::Label;
-use record::outcome::Outcome;
-use record::result::Protocol;
-use record::series::Gauge;
+use protocol::pbx::sync::TimeOfDay;
 
+use self::duration::DURATION_PATTERN;
+pub use self::duration::read_duration;
+pub(crate) use self::duration::{DURATION_MAX, Positive, Span, duration_text};
+pub(crate) use self::keyword::{
+    ByKeyword, Keyword, documented_keywords_schema, impl_keyword, keywords_schema, labels,
+    read_keyword,
+};
 use super::{FromToml, Node, Reader, describe_value, table_fields};
 use crate::portal::ClearText;
-use crate::timeline::ServerSelector;
 use crate::validation::{Suggestion, sanitize};
-
-/// The longest duration in a scenario: 31 days.
-pub(crate) const DURATION_MAX: Duration = Duration::from_secs(31 * 86_400);
-
-/// A duration that may be zero.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Span(pub(crate) Duration);
-
-/// A duration that is not zero.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Positive(pub(crate) Duration);
 
 /// An integer within an inclusive range.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -64,51 +52,9 @@ pub(crate) struct Name(pub(crate) String);
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct JsonTable(pub(crate) Map<String, Value>);
 
-/// An enum that is written as one of a fixed set of strings.
-pub(crate) trait Keyword: Sized + Clone {
-    /// The name of the set in error messages.
-    const DESCRIPTION: &'static str;
-
-    /// All keywords with their values.
-    fn keywords() -> Vec<(&'static str, Self)>;
-}
-
-/// A table whose keys are keywords.
-#[derive(Debug, Clone)]
-pub(crate) struct ByKeyword<K, V>(pub(crate) BTreeMap<K, V>);
-
 /// A table with arbitrary keys.
 #[derive(Debug, Clone)]
 pub(crate) struct ByName<V>(pub(crate) BTreeMap<String, V>);
-
-impl FromToml for Span {
-    fn read(node: &Node<'_>, reader: &mut Reader) -> Option<Self> {
-        duration(node, reader).map(Span)
-    }
-
-    fn schema() -> Value {
-        json!({ "type": "string", "pattern": DURATION_PATTERN })
-    }
-}
-
-impl FromToml for Positive {
-    fn read(node: &Node<'_>, reader: &mut Reader) -> Option<Self> {
-        // For a bare zero, report the value instead of the missing unit.
-        let duration = match number(node) {
-            Some(0.0) => Duration::ZERO,
-            _ => duration(node, reader)?,
-        };
-        if duration.is_zero() {
-            reader.report(node, "must be longer than zero", None);
-            return None;
-        }
-        Some(Positive(duration))
-    }
-
-    fn schema() -> Value {
-        Span::schema()
-    }
-}
 
 impl<const MIN: i64, const MAX: i64> FromToml for Count<MIN, MAX> {
     fn read(node: &Node<'_>, reader: &mut Reader) -> Option<Self> {
@@ -418,45 +364,6 @@ impl FromToml for JsonTable {
     }
 }
 
-impl<K: Keyword + Ord, V: FromToml> FromToml for ByKeyword<K, V> {
-    fn read(node: &Node<'_>, reader: &mut Reader) -> Option<Self> {
-        let keywords = K::keywords();
-        let DeValue::Table(table) = node.value else {
-            reader.report_type_error(node, &format!("a table keyed by {}", K::DESCRIPTION));
-            return None;
-        };
-        let mut map = Some(BTreeMap::new());
-        for (key, (span, value)) in table_fields(table) {
-            let field = node.field(key, value);
-            let Some((_, keyword)) = keywords.iter().find(|(keyword, _)| *keyword == key) else {
-                let key_node = Node { span, ..field };
-                let message = format!("unknown {}", K::DESCRIPTION);
-                let suggestion = reader.suggest(key, keywords.iter().map(|(keyword, _)| *keyword));
-                reader.report(&key_node, message, suggestion);
-                map = None;
-                continue;
-            };
-            match (V::read(&field, reader), &mut map) {
-                (Some(value), Some(map)) => {
-                    map.insert(keyword.clone(), value);
-                }
-                (None, _) => map = None,
-                (Some(_), None) => {}
-            }
-        }
-        map.map(ByKeyword)
-    }
-
-    fn schema() -> Value {
-        let keywords: Vec<&str> = K::keywords().iter().map(|(keyword, _)| *keyword).collect();
-        json!({
-            "type": "object",
-            "propertyNames": { "enum": keywords },
-            "additionalProperties": V::schema(),
-        })
-    }
-}
-
 impl<V> From<ByName<V>> for BTreeMap<String, V> {
     fn from(named: ByName<V>) -> Self {
         named.0
@@ -487,181 +394,6 @@ impl<V: FromToml> FromToml for ByName<V> {
     }
 }
 
-/// Implements [`Keyword`] and [`FromToml`] for an enum. The documentation of one of this crate's string enums becomes its help.
-macro_rules! impl_keyword {
-    ($Type:ty) => {
-        impl $Type {
-            /// The keyword in a scenario file.
-            pub const fn word(self) -> &'static str {
-                self.as_str()
-            }
-
-            /// The help text.
-            pub fn help(self) -> &'static str {
-                <Self as protocol::internal::StringEnum>::DESCRIPTIONS[self as usize]
-            }
-        }
-
-        impl_keyword!(
-            $Type,
-            <Self as protocol::internal::StringEnum>::WHAT,
-            $crate::form::leaf::labels(),
-            $crate::form::leaf::documented_keywords_schema::<Self>
-        );
-    };
-    ($Type:ty, $description:expr, $keywords:expr) => {
-        impl_keyword!(
-            $Type,
-            $description,
-            $keywords,
-            $crate::form::leaf::keywords_schema::<Self>
-        );
-    };
-    ($Type:ty, $description:expr, $keywords:expr, $schema:expr) => {
-        impl $crate::form::leaf::Keyword for $Type {
-            const DESCRIPTION: &'static str = $description;
-
-            fn keywords() -> Vec<(&'static str, Self)> {
-                $keywords
-            }
-        }
-
-        impl $crate::form::FromToml for $Type {
-            fn read(
-                node: &$crate::form::Node<'_>,
-                reader: &mut $crate::form::Reader,
-            ) -> Option<Self> {
-                $crate::form::leaf::read_keyword(node, reader)
-            }
-
-            fn schema() -> serde_json::Value {
-                $schema()
-            }
-        }
-    };
-}
-pub(crate) use impl_keyword;
-
-impl_keyword!(Endpoint, <Endpoint as Label>::WHAT, labels());
-impl_keyword!(
-    ProblemCode,
-    "problem code",
-    ProblemCode::ALL.iter().map(|c| (c.as_str(), *c)).collect()
-);
-impl_keyword!(OperationEnd, <OperationEnd as Label>::WHAT, labels());
-impl_keyword!(HttpClient, <HttpClient as Label>::WHAT, labels());
-impl_keyword!(Gauge, "state", labels());
-impl_keyword!(Protocol, <Protocol as Label>::WHAT, labels());
-impl_keyword!(ServerSelector, "server", ServerSelector::ALL.to_vec());
-impl_keyword!(
-    Step,
-    "step",
-    Step::ALL.iter().map(|s| (s.as_str(), *s)).collect()
-);
-impl_keyword!(
-    Weekday,
-    "weekday",
-    Weekday::ALL.iter().map(|d| (d.as_str(), *d)).collect()
-);
-impl_keyword!(
-    OperationKind,
-    "operation kind",
-    protocol::internal::Kind::ALL
-        .iter()
-        .map(|kind| (kind.as_str(), kind.as_str().into()))
-        .collect()
-);
-impl_keyword!(
-    IngressMode,
-    "ingress mode",
-    IngressMode::KNOWN
-        .iter()
-        .map(|m| (m.as_str(), m.clone()))
-        .collect()
-);
-
-pub(crate) fn keywords_schema<K: Keyword>() -> Value {
-    let keywords: Vec<_> = K::keywords()
-        .into_iter()
-        .map(|(keyword, _)| keyword)
-        .collect();
-    json!({ "enum": keywords })
-}
-
-pub(crate) fn documented_keywords_schema<K: StringEnum>() -> Value {
-    let keywords = K::NAMES.iter().zip(K::DESCRIPTIONS);
-    let keywords = keywords.map(|(keyword, help)| json!({"const": keyword, "description": help}));
-    json!({"description": K::ABOUT, "oneOf": keywords.collect::<Vec<_>>()})
-}
-
-pub(crate) fn labels<L: Label>() -> Vec<(&'static str, L)> {
-    L::all().iter().map(|l| (l.label(), *l)).collect()
-}
-
-pub(crate) fn read_keyword<W: Keyword>(node: &Node<'_>, reader: &mut Reader) -> Option<W> {
-    let keywords = W::keywords();
-    if let Some(status) = http_status(node)
-        && let Some(suggestion) = names_of_status(status, |name| {
-            keywords.iter().any(|(keyword, _)| *keyword == name)
-        })
-    {
-        let message = format!(
-            "{status} is an HTTP status, and not the name of the {}",
-            W::DESCRIPTION
-        );
-        reader.report(node, message, Some(suggestion));
-        return None;
-    }
-    let DeValue::String(text) = node.value else {
-        reader.report_type_error(node, &format!("a string that names the {}", W::DESCRIPTION));
-        return None;
-    };
-    let entry = keywords
-        .iter()
-        .find(|(keyword, _)| *keyword == text.as_ref());
-    if entry.is_none() {
-        let message = format!("unknown {} `{}`", W::DESCRIPTION, sanitize(text));
-        let suggestion = reader.suggest(text, keywords.iter().map(|(keyword, _)| *keyword));
-        reader.report(node, message, suggestion);
-    }
-    entry.map(|(_, value)| value.clone())
-}
-
-/// The value as an HTTP status, whether it is a number or text.
-fn http_status(node: &Node<'_>) -> Option<u16> {
-    let digits = match node.value {
-        DeValue::Integer(number) => number.as_str(),
-        DeValue::String(text) => text,
-        _ => return None,
-    };
-    digits
-        .parse()
-        .ok()
-        .filter(|status| (100..600).contains(status))
-}
-
-/// Suggests the known error codes and outcomes that have this status. `None` if the keywords are of neither kind.
-fn names_of_status(status: u16, is_known: impl Fn(&str) -> bool) -> Option<Suggestion> {
-    if !ProblemCode::ALL.iter().all(|code| is_known(code.as_str())) {
-        return None;
-    }
-    let codes = ProblemCode::ALL
-        .iter()
-        .filter(|code| code.status() == status);
-    let names = codes
-        .map(|code| code.as_str())
-        .chain([Outcome::of_status(status).label()]);
-    let names: Vec<_> = names
-        .filter(|name| is_known(name))
-        .map(|name| format!("\"{name}\""))
-        .collect();
-    Some(Suggestion::Write(if names.is_empty() {
-        format!("the fault {{ page = {status} }}, because no code has this status")
-    } else {
-        names.join(" or ")
-    }))
-}
-
 /// Implements [`FromToml`] for types that validate a string in `FromStr`.
 macro_rules! checked_text {
     ($($Type:ty),+) => {
@@ -686,18 +418,6 @@ macro_rules! checked_text {
 
 checked_text!(ReleaseVersion, AgentVersion, AddonName, TimeOfDay, AgentId);
 
-impl From<Span> for Duration {
-    fn from(span: Span) -> Self {
-        span.0
-    }
-}
-
-impl From<Positive> for Duration {
-    fn from(positive: Positive) -> Self {
-        positive.0
-    }
-}
-
 impl From<Name> for String {
     fn from(name: Name) -> Self {
         name.0
@@ -713,113 +433,6 @@ impl<const MIN: i64, const MAX: i64> From<Count<MIN, MAX>> for u64 {
 impl<const MIN: i64, const MAX: i64> From<Count<MIN, MAX>> for i64 {
     fn from(count: Count<MIN, MAX>) -> Self {
         count.0
-    }
-}
-
-/// Duration units with their length in microseconds, longest first.
-const UNITS: &[(&str, u64)] = &[
-    ("d", 86_400_000_000),
-    ("h", 3_600_000_000),
-    ("m", 60_000_000),
-    ("s", 1_000_000),
-    ("ms", 1_000),
-    ("us", 1),
-];
-
-const DURATION_PATTERN: &str = r"^([0-9]+(\.[0-9]+)?(d|h|m|s|ms|us))+$";
-
-fn duration(node: &Node<'_>, reader: &mut Reader) -> Option<Duration> {
-    const EXPECTED: &str = "a duration with its unit (us, ms, s, m, h, d)";
-    match node.value {
-        DeValue::String(text) => match read_duration(text) {
-            Ok(duration) if duration > DURATION_MAX => {
-                let message = format!("`{}` is longer than 31 days", sanitize(text));
-                reader.report(node, message, None);
-                None
-            }
-            Ok(duration) => Some(duration),
-            Err(reason) => {
-                let message = format!("`{}` is not a duration: {reason}", sanitize(text));
-                let bare_number = text.trim().parse::<f64>();
-                let suggestion = bare_number.ok().filter(|n| *n >= 0.0 && n.is_finite());
-                let suggestion =
-                    suggestion.map(|_| Suggestion::Write(format!("\"{}s\"", text.trim())));
-                reader.report(node, message, suggestion);
-                None
-            }
-        },
-        DeValue::Integer(number) => {
-            let message = format!(
-                "expected {EXPECTED}, found the number {}",
-                sanitize(&number.to_string())
-            );
-            let suggestion = Suggestion::Write(format!("\"{}s\"", number.as_str()));
-            let suggestion = (!number.as_str().starts_with('-')).then_some(suggestion);
-            reader.report(node, message, suggestion);
-            None
-        }
-        _ => {
-            reader.report_type_error(node, EXPECTED);
-            None
-        }
-    }
-}
-
-/// Parses a duration such as `90s`, `1.5h` or `1h30m`. Units must be in descending order.
-pub fn read_duration(text: &str) -> Result<Duration, &'static str> {
-    if text.is_empty() {
-        return Err("it is empty");
-    }
-    if text.starts_with('-') {
-        return Err("it is negative");
-    }
-    let mut rest = text;
-    let mut us = 0_f64;
-    let mut previous_unit = u64::MAX;
-    while !rest.is_empty() {
-        let digits = rest
-            .find(|c: char| !(c.is_ascii_digit() || c == '.'))
-            .ok_or("it has no unit (us, ms, s, m, h, d)")?;
-        let (number, tail) = rest.split_at(digits);
-        let is_number = number.starts_with(|c: char| c.is_ascii_digit())
-            && number.ends_with(|c: char| c.is_ascii_digit());
-        let number: f64 = match number.parse() {
-            Ok(number) if is_number => number,
-            _ => return Err("expected a number and a unit, such as 90s or 1h30m"),
-        };
-        let letters = tail
-            .find(|c: char| !c.is_ascii_alphabetic())
-            .unwrap_or(tail.len());
-        let (unit, tail) = tail.split_at(letters);
-        let (_, length) = UNITS
-            .iter()
-            .find(|(name, _)| *name == unit)
-            .ok_or("the unit must be one of us, ms, s, m, h, d")?;
-        if *length >= previous_unit {
-            return Err("units must go from largest to smallest");
-        }
-        previous_unit = *length;
-        us += number * *length as f64;
-        rest = tail;
-    }
-    // Saturates far above the longest duration that a scenario may have.
-    Ok(Duration::from_micros(us.round() as u64))
-}
-
-/// Formats a duration. This is the inverse of [`read_duration`].
-pub(crate) fn duration_text(duration: Duration) -> String {
-    let mut us = u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
-    let mut text = String::new();
-    for (unit, length) in UNITS {
-        if us >= *length {
-            text.push_str(&format!("{}{unit}", us / length));
-            us %= length;
-        }
-    }
-    if text.is_empty() {
-        "0s".to_owned()
-    } else {
-        text
     }
 }
 
@@ -874,46 +487,5 @@ pub(crate) fn as_json(node: &Node<'_>, reader: &mut Reader) -> Option<Value> {
             })
             .collect::<Option<Map<String, Value>>>()
             .map(Value::Object),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn parses_durations_with_descending_units() {
-        let valid = [
-            ("0s", 0),
-            ("250ms", 250_000),
-            ("7us", 7),
-            ("1.5h", 5_400_000_000),
-            ("1h30m", 5_400_000_000),
-            ("1d2h3m4s5ms6us", 93_784_005_006),
-            ("0.5s", 500_000),
-        ];
-        for (text, us) in valid {
-            assert_eq!(read_duration(text), Ok(Duration::from_micros(us)), "{text}");
-        }
-        let invalid = [
-            "", "30", "s", "-5s", "5 s", "1.s", ".5s", "1..5s", "5x", "30m1h", "1s1s", "1h30",
-            "٣s", "1e3s", "inf",
-        ];
-        for text in invalid {
-            assert!(read_duration(text).is_err(), "{text}");
-        }
-    }
-
-    #[test]
-    fn duration_text_round_trips() {
-        for us in [0, 1, 1_500, 2_500_000, 5_400_000_000, 93_784_005_006] {
-            let duration = Duration::from_micros(us);
-            assert_eq!(
-                read_duration(&duration_text(duration)),
-                Ok(duration),
-                "{us}"
-            );
-        }
-        assert_eq!(duration_text(Duration::from_secs(90)), "1m30s");
     }
 }

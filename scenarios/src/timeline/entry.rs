@@ -1,32 +1,27 @@
 //! A step of the timeline, with its condition and its action.
 
-use std::collections::BTreeSet;
+mod condition;
+mod params;
+
 use std::time::Duration;
 
 use protocol::internal::string_enum;
-use protocol::internal::{Kind, Params};
-use serde_json::{Map, Value, json};
+use serde_json::{Map, Value};
 
-use protocol::endpoint::Endpoint;
-use protocol::id::{AddonName, AgentVersion, NodeName, OperationId, ReleaseVersion};
-use protocol::json::JsonError;
-use protocol::pbx::operation::{OperationKind, OperationOffer, ParamsError};
-use protocol::seal::Sealed;
-use record::evaluation::grouped;
-use record::label::{ByLabel, Label as _};
+use protocol::id::{AddonName, AgentVersion, ReleaseVersion};
+use protocol::pbx::operation::OperationKind;
 use record::result::Protocol;
-use record::series::Gauge;
-use record::{Outcome, RequestCounters};
 
-use crate::expect::outcomes::{CountedOutcomes, Outcomes};
+pub use self::condition::{AgentsCondition, Condition, RequestsCondition};
+use self::params::check_params;
 use crate::fault::rule::Injection;
 use crate::form::leaf::{Count, Name, Span, impl_keyword};
-use crate::form::{Located, Reader, Slot, choice, table};
+use crate::form::{Located, Reader, Slot};
 use crate::population::{Population, PopulationIndex};
 use crate::portal::{DocumentSpec, SiteSpec};
 use crate::raw;
 use crate::share::{Part, Share};
-use crate::validation::{Origin, PendingError, Suggestion, describe_invisible, sanitize};
+use crate::validation::describe_invisible;
 
 /// One step of the timeline.
 #[derive(Debug, Clone, PartialEq)]
@@ -39,111 +34,6 @@ pub struct TimelineEntry {
     /// A condition to wait for.
     pub once: Option<Condition>,
     pub action: Action,
-}
-
-choice! {
-    /// The condition that a timeline step waits for.
-    #[derive(Copy, PartialEq)]
-    pub enum Condition {
-        words {}
-        tables {
-            /// A share of the agents is in a state.
-            Agents(AgentsCondition) = "agents";
-            /// A number of requests has had an outcome since the start.
-            Requests(RequestsCondition) = "requests";
-        }
-    }
-}
-
-table! {
-    /// A share of the agents is in a state.
-    #[derive(Debug, Clone, Copy, PartialEq)]
-    pub struct AgentsCondition {
-        /// The agents' state. Each agent is in one of these states: `waiting` (not started), `enrolling`, `healthy` (enrolled, and its
-        /// last request succeeded), `updating`, `backing_off` (waiting after a failure), `told_to_wait` (obeying `Retry-After`), `idle`
-        /// (revoked, or has given up) or `down`. An agent can also be `enrolled`, `operating` (running an operation), `converged` (has
-        /// applied the newest document), `connected` (has an open connection, which never happens in virtual time) or `in_flight`
-        /// (waiting for a response).
-        state: Gauge as Gauge, required;
-        /// The minimum share of all agents.
-        share: Share as Share, required;
-    }
-}
-
-table! {
-    /// A number of requests has had an outcome.
-    #[derive(Debug, Clone, Copy, PartialEq)]
-    pub struct RequestsCondition {
-        /// The endpoint. Default all.
-        endpoint: Option<Endpoint> as Endpoint, maybe;
-        /// The request outcome, a class, or the HTTP status of the portal's own error codes. Default ok.
-        outcome: Outcomes as CountedOutcomes, or(Outcome::Ok.into());
-        /// The minimum number of requests.
-        count: u64 as Count<1, { i64::MAX }>, required;
-    }
-}
-
-impl Condition {
-    /// Whether a fleet of `agents` with these gauges and counters meets the condition.
-    pub fn is_met(
-        &self,
-        agents: u64,
-        gauges: &ByLabel<Gauge, u64>,
-        counters: &RequestCounters,
-    ) -> bool {
-        self.is_reached(agents, self.progress(gauges, counters))
-    }
-
-    /// The number of agents or requests that count towards the condition. The numbers of several
-    /// shards add up.
-    pub fn progress(&self, gauges: &ByLabel<Gauge, u64>, counters: &RequestCounters) -> u64 {
-        match self {
-            Self::Agents(agents) => gauges[agents.state],
-            Self::Requests(requests) => {
-                let ended = match requests.endpoint {
-                    Some(endpoint) => counters.endpoint(endpoint).ended.clone(),
-                    None => counters.total().ended,
-                };
-                let selected = ended
-                    .iter()
-                    .filter(|(outcome, _)| requests.outcome.matches(*outcome, None));
-                selected.map(|(_, count)| count).sum()
-            }
-        }
-    }
-
-    /// Whether this [`progress`](Self::progress) of a whole fleet of `agents` meets the condition.
-    pub fn is_reached(&self, agents: u64, progress: u64) -> bool {
-        match self {
-            Self::Agents(it) => progress as f64 >= it.share.get() * agents as f64,
-            Self::Requests(it) => progress >= it.count,
-        }
-    }
-
-    /// A human-readable description, to follow the word "once".
-    pub fn text(&self) -> String {
-        match self {
-            Self::Agents(AgentsCondition { state, share }) => {
-                format!("{} are `{}`", share.describe("agents"), state.label())
-            }
-            Self::Requests(RequestsCondition {
-                endpoint,
-                outcome,
-                count,
-            }) => {
-                let destination = endpoint.map_or_else(String::new, |destination| {
-                    format!(" to {}", destination.label())
-                });
-                match *count {
-                    1 => format!("a request{destination} has ended as `{outcome}`"),
-                    count => format!(
-                        "{} requests{destination} have ended as `{outcome}`",
-                        grouped(count)
-                    ),
-                }
-            }
-        }
-    }
 }
 
 /// The action of a timeline step.
@@ -601,182 +491,4 @@ impl ReleaseSpec {
             defect: raw.defect.optional()?,
         })
     }
-}
-
-/// Validates the parameters by parsing them as an agent would. Plaintext secrets are replaced with
-/// a placeholder for the box that the portal will seal. Keys that the parser ignores are reported
-/// as unknown.
-fn check_params(kind: &OperationKind, params: &Located<Map<String, Value>>, reader: &mut Reader) {
-    let mut sealed = Value::Object(params.value.clone());
-    for segments in kind.secrets() {
-        let pointer: String = segments.iter().map(|name| format!("/{name}")).collect();
-        let dotted = format!("{}.{}", params.path, segments.join("."));
-        if let Some(value) = sealed.pointer_mut(&pointer)
-            && value.is_string()
-        {
-            reader.secrets.extend(reader.spans.get(&dotted).cloned());
-            *value = placeholder_box();
-        }
-    }
-    // Each parse reports only one error. Substitute a valid value and parse again to find the next.
-    let examples = example_params(kind);
-    let mut reported = BTreeSet::new();
-    let known = loop {
-        match read_params(kind, &sealed) {
-            Ok(known) => break known,
-            // An error about the whole object may be caused by the substitutions.
-            Err(ParamError { path, .. }) if path.is_empty() && !reported.is_empty() => return,
-            Err(ParamError { path, message }) => {
-                report_param(params, &path, message, None, reader);
-                // Attribute a nested error to its top-level parameter.
-                let name = path.split(['.', '[']).next().unwrap_or_default().to_owned();
-                if !reported.insert(name.clone()) {
-                    return;
-                }
-                let Some(object) = sealed.as_object_mut() else {
-                    return;
-                };
-                match examples.get(&name) {
-                    Some(example) => object.insert(name, example.clone()),
-                    None => object.remove(&name),
-                };
-            }
-        }
-    };
-    let unknown = params.value.keys().filter(|name| !reported.contains(*name));
-    for name in unknown.filter(|name| !known.contains_key(*name)) {
-        let message = format!("is not a parameter of `{kind}`, or has no effect with the others");
-        let message = match describe_invisible(name) {
-            Some(character) => {
-                format!("{message}; its name contains the invisible character {character}")
-            }
-            None => message,
-        };
-        let suggestion = if known.is_empty() {
-            Some(Suggestion::Write("`params = {}`: it has none".to_owned()))
-        } else {
-            reader.suggest(name, known.keys().map(String::as_str))
-        };
-        report_param(params, &sanitize(name), message, suggestion, reader);
-    }
-}
-
-/// The first invalid field of an operation's parameters.
-struct ParamError {
-    /// Empty if the error is about the whole object.
-    path: String,
-    message: String,
-}
-
-/// Parses parameters as an agent would.
-fn read_params(kind: &OperationKind, params: &Value) -> Result<Map<String, Value>, ParamError> {
-    let raw = serde_json::value::to_raw_value(params).expect("a JSON value is serializable");
-    let offer = OperationOffer {
-        id: OperationId::new("check").expect("the literal is a valid ID"),
-        kind: kind.clone(),
-        target: NodeName::new("check").expect("the literal is a valid name"),
-        params: raw.into(),
-        consent: None,
-    };
-    match Params::of(&offer) {
-        Ok(parsed) => {
-            Ok(serde_json::from_str(parsed.to_raw().get())
-                .expect("parameters serialize to an object"))
-        }
-        Err(ParamsError::UnsealedSecret { field }) => Err(ParamError {
-            path: field,
-            message: "is a secret: a string, or a box as {sealed = \"…\"}".to_owned(),
-        }),
-        Err(ParamsError::Shape {
-            why: JsonError::Shape { path, why: reason },
-        }) => {
-            let message = format!("does not fit `{kind}`: {reason}");
-            // The error path of a missing field does not include the field.
-            let missing = reason.strip_prefix("missing field `");
-            let path = match missing.and_then(|rest| rest.split('`').next()) {
-                Some(field) if path.is_empty() => field.to_owned(),
-                _ => path,
-            };
-            Err(ParamError { path, message })
-        }
-        Err(other) => Err(ParamError {
-            path: String::new(),
-            message: other.to_string(),
-        }),
-    }
-}
-
-/// Valid example values for the required parameters of `kind`.
-fn example_params(kind: &OperationKind) -> Map<String, Value> {
-    let Some(kind) = Kind::of(kind) else {
-        return Map::new();
-    };
-    let params = match kind {
-        Kind::SnapshotSave => json!({ "name": "a" }),
-        Kind::ClusterRestore => json!({ "snapshot": "a", "source": "local" }),
-        Kind::ClusterUpgrade => json!({ "release": "2026.1.1" }),
-        Kind::AccessIssue => json!({
-            "subject": "a",
-            "role": "view",
-            "recipient_key": "CQAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA=",
-            "lifetime_seconds": 60,
-        }),
-        Kind::S3Verify => json!({
-            "endpoint": "https://s3.example",
-            "region": "r",
-            "bucket": "b",
-            "folder": "f",
-            "access_key": placeholder_box(),
-            "secret_key": placeholder_box(),
-        }),
-        Kind::ServerRejoin => {
-            json!({ "server_url": "https://a", "token": placeholder_box() })
-        }
-        Kind::NodeDrain | Kind::NodeForget => json!({ "node": "a" }),
-        Kind::AccessRevoke => json!({ "subject": "a" }),
-        Kind::AgentRotateKey | Kind::DiagCollect => {
-            json!({})
-        }
-    };
-    match params {
-        Value::Object(params) => params,
-        _ => Map::new(),
-    }
-}
-
-/// A well-formed sealed box that no key opens.
-fn placeholder_box() -> Value {
-    let sealed: Sealed = Sealed::from_bytes(vec![0; 64]);
-    serde_json::to_value(&sealed).expect("a sealed box is serializable")
-}
-
-/// Reports an error at a parameter, or at its nearest ancestor that is present in the file.
-fn report_param(
-    params: &Located<Map<String, Value>>,
-    path: &str,
-    message: String,
-    suggestion: Option<Suggestion>,
-    reader: &mut Reader,
-) {
-    let key = if path.is_empty() {
-        params.path.clone()
-    } else {
-        format!("{}.{path}", params.path)
-    };
-    let mut ancestor = key.as_str();
-    let origin = loop {
-        if let Some(span) = reader.spans.get(ancestor) {
-            break Origin::File(span.clone());
-        }
-        match ancestor.rsplit_once('.') {
-            Some((outer, _)) if outer.len() >= params.path.len() => ancestor = outer,
-            _ => break params.origin.clone(),
-        }
-    };
-    reader.errors.push(PendingError {
-        origin,
-        key,
-        message,
-        suggestion,
-    });
 }

@@ -1,0 +1,479 @@
+//! Builds a scenario: parses the file, applies the command-line overrides and checks the result.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use record::internal::{Declarations, HttpClient};
+use record::result::RunInfo;
+
+use super::cross_checks::{
+    check_cleared, check_convergence, check_keys, check_measurable, deferring_overruns,
+};
+use super::overrides::{AGENTS, Adjustments, DURATION, Overrides, SEED, apply_overrides};
+use super::{GeneratorLimits, Scenario};
+use crate::expect::expectation::Expectation;
+use crate::expect::written::WrittenExpectation;
+use crate::fault::rule::Injection;
+use crate::form::leaf::{Count, Positive, Span, duration_text};
+use crate::form::{FromToml as _, Located, Reader, Slot, syntax};
+use crate::internal::Processes;
+use crate::invariants::InvariantSet;
+use crate::population::{AGENTS_MAX, AgentCounts, Population, PopulationIndex, check_arrival};
+use crate::portal::PortalSpec;
+use crate::raw;
+use crate::response_checks::parse_checks;
+use crate::scenario::client::{CLIENT, ClientSettings};
+use crate::scenario::ramp::{InvalidRamp, RAMP, RampChange};
+use crate::scenario::real_pace::{REAL_PACE, RealPace};
+use crate::short_forms::LongForm;
+use crate::skip::overruns::{Overrun, Part};
+use crate::timeline::entry::TimelineEntry;
+use crate::timeline::schedule::Schedule;
+use crate::validation::{Origin, PendingError, Suggestion, ValidationErrors};
+
+/// The maximum size of [`Scenario::text`]. Redaction can make it longer than the file: `a="",` grows from 5 bytes to 13.
+const REDACTED_BYTES_MAX: usize = 3 * syntax::BYTES_MAX;
+
+impl Scenario {
+    /// The scenario that produced a result, with its secrets redacted.
+    ///
+    /// # Errors
+    /// If this version cannot parse the result's copy of it.
+    pub fn of_run(run: &RunInfo) -> Result<Self, ValidationErrors> {
+        let number = |option| run.overrides.get(option).and_then(|it| it.parse().ok());
+        let overrides = Overrides {
+            agents: number(AGENTS),
+            duration: run.overrides.get(DURATION).cloned(),
+            seed: number(SEED),
+        };
+        let ramp = run.overrides.get(RAMP).map(|text| text.parse()).transpose();
+        let ramp = ramp.map_err(|error: InvalidRamp| {
+            ValidationErrors::of_file(&run.scenario, format!("{RAMP}: {error}"))
+        })?;
+        let client = run
+            .overrides
+            .get(CLIENT)
+            .map(|text| text.parse::<HttpClient>());
+        let client = client.transpose().map_err(|error| {
+            ValidationErrors::of_file(&run.scenario, format!("{CLIENT}: {error}"))
+        })?;
+        let mut scenario = Self::parse_redacted(
+            &run.scenario,
+            &run.scenario_toml,
+            Adjustments::new(overrides, ramp)
+                .with_real_pace(run.overrides.contains_key(REAL_PACE))
+                .with_client(client),
+        )?;
+        let adapted = scenario.adapt_as_stored(&run.overrides);
+        adapted.map_err(|error| ValidationErrors::of_file(&run.scenario, error))?;
+        Ok(scenario)
+    }
+
+    /// Parses and validates a scenario, and reports all errors at once. `file` is the name used in
+    /// errors.
+    pub fn parse(file: &str, text: &str) -> Result<Self, ValidationErrors> {
+        Self::parse_with(file, text, Overrides::default())
+    }
+
+    /// Like [`Self::parse`], and applies command-line overrides, which are validated too.
+    pub fn parse_with(
+        file: &str,
+        text: &str,
+        overrides: impl Into<Adjustments>,
+    ) -> Result<Self, ValidationErrors> {
+        Self::parse_within(syntax::BYTES_MAX, file, text, overrides, Reader::default())
+    }
+
+    /// Like [`Self::parse_with`], and also rejects the expectations that no step can make true. A run accepts those, because its
+    /// target may do by itself what the steps do not.
+    pub fn parse_strictly(
+        file: &str,
+        text: &str,
+        overrides: impl Into<Adjustments>,
+    ) -> Result<Self, ValidationErrors> {
+        let reader = Reader {
+            rejects_impossible: true,
+            ..Reader::default()
+        };
+        Self::parse_within(syntax::BYTES_MAX, file, text, overrides, reader)
+    }
+
+    /// Like [`Self::parse_with`], for an external target. Steps and expectations that do not fit into `--duration` are accepted,
+    /// because the run may skip them. Call [`Skips::check_duration`](crate::internal::Skips::check_duration) before it starts.
+    pub fn parse_for_target(
+        file: &str,
+        text: &str,
+        overrides: impl Into<Adjustments>,
+    ) -> Result<Self, ValidationErrors> {
+        Self::parse_within(syntax::BYTES_MAX, file, text, overrides, deferring_reader())
+    }
+
+    /// Parses the [`text`](Self::text) of a scenario, as stored in a result or sent to a worker.
+    pub fn parse_redacted(
+        name: &str,
+        text: &str,
+        overrides: impl Into<Adjustments>,
+    ) -> Result<Self, ValidationErrors> {
+        Self::parse_within(
+            REDACTED_BYTES_MAX,
+            name,
+            text,
+            overrides,
+            Reader {
+                is_stored: true,
+                ..deferring_reader()
+            },
+        )
+    }
+
+    fn parse_within(
+        bytes_max: usize,
+        file: &str,
+        text: &str,
+        adjustments: impl Into<Adjustments>,
+        mut reader: Reader,
+    ) -> Result<Self, ValidationErrors> {
+        let Adjustments {
+            overrides,
+            ramp,
+            real_pace,
+            client,
+        } = adjustments.into();
+        let long = LongForm::of_scenario(text, bytes_max);
+        let scenario = syntax::with_tree(long.text(), bytes_max, &mut reader, |node, reader| {
+            let mut raw = raw::Scenario::read(node, reader)?;
+            let counts = counts_of(&raw);
+            let pace = real_pace.then(|| RealPace::of(&raw)).flatten();
+            let as_written = |time| pace.map_or(time, |pace| pace.as_written(time));
+            reader.ramp_change =
+                ramp.map(|ramp| RampChange::apply(as_written(ramp.length()), &mut raw));
+            apply_overrides(&mut raw, &overrides, as_written, reader);
+            let expectations = raw.expect.valid().into_iter().flat_map(|list| &list.value);
+            let locations: Vec<_> = expectations.map(Located::location).collect();
+            let earlier_errors = reader.errors.len();
+            let mut scenario = Scenario::from_raw(raw, &counts, reader);
+            if let Some(pace) = pace {
+                pace.explain_times(&mut reader.errors[earlier_errors..]);
+                pace.apply(scenario.as_mut()?, reader);
+            }
+            let scenario = scenario?;
+            for (expectation, location) in scenario.expect.iter().zip(&locations) {
+                if let Some(error) = scenario.reaction_error(expectation) {
+                    reader.report_at(location, error, None);
+                } else if reader.rejects_impossible
+                    && let Some(reason) = scenario.impossibility(expectation)
+                {
+                    reader.report_at(location, format!("cannot pass: {reason}"), None);
+                }
+            }
+            Some(scenario)
+        });
+        match scenario {
+            Some(mut scenario) if reader.errors.is_empty() => {
+                scenario.text = redact_secrets(long.text(), reader.secrets);
+                scenario.overrides = overrides;
+                scenario.ramp = ramp;
+                scenario.clients.option = client;
+                Ok(scenario)
+            }
+            _ => {
+                if reader.errors.is_empty() {
+                    reader.errors.push(PendingError {
+                        origin: Origin::File(0..0),
+                        key: String::new(),
+                        message: "is invalid for an unknown reason; please report this as a bug"
+                            .to_owned(),
+                        suggestion: None,
+                    });
+                }
+                Err(long.errors(file, reader.errors))
+            }
+        }
+    }
+
+    /// Validates a parsed scenario. `counts` has the population sizes before `--agents` was
+    /// applied.
+    fn from_raw(raw: raw::Scenario, counts: &AgentCounts, reader: &mut Reader) -> Option<Self> {
+        let duration = raw.duration.valid().map(|at| Located {
+            value: at.value.0,
+            path: at.path.clone(),
+            origin: at.origin.clone(),
+        });
+        check_keys(&raw, reader);
+        let clients = ClientSettings::of(&raw);
+        let schedule = Schedule::new(&raw.timeline, duration.as_ref(), reader);
+        let warm_up = schedule.start_time(raw.warm_up, reader);
+        if let (Some(warm_up), Some(duration)) = (warm_up.valid(), raw.duration.valid())
+            && warm_up.value.0 >= duration.value.0
+        {
+            // Point to `--duration` if it overrode the file.
+            let location = match duration.origin {
+                Origin::Option(_) => duration.location(),
+                Origin::File(_) | Origin::Syntax(_) => warm_up.location(),
+            };
+            let message = format!(
+                "leaves nothing to evaluate: the warm-up is {}, the run {}",
+                duration_text(warm_up.value.0),
+                duration_text(duration.value.0)
+            );
+            reader.report_at(&location, message, None);
+        }
+
+        let populations = parse_populations(raw.population, duration.as_ref(), reader);
+        let index = PopulationIndex::new(populations.as_deref().unwrap_or_default());
+        let portal = match raw.portal.optional() {
+            Some(None) => Some(PortalSpec::default()),
+            Some(Some(portal)) => PortalSpec::from_raw(portal),
+            None => None,
+        };
+        let timeline = match raw.timeline.clone().optional() {
+            Some(entries) => {
+                let entries = entries.unwrap_or_default();
+                let profile = portal.as_ref().map(|portal| portal.profile);
+                let initial_rules =
+                    profile.map_or_else(Vec::new, |profile| profile.initial_rules(true));
+                parse_timeline(entries, &schedule, &index, &initial_rules, reader)
+            }
+            None => None,
+        };
+        if let (Some(duration), Some(timeline)) = (&duration, &timeline) {
+            check_convergence(&raw.expect, timeline, duration, reader);
+        }
+        if populations.is_some() {
+            check_measurable(&raw.expect, &index, reader);
+        }
+        let expect = parse_expectations(raw.expect, &schedule, counts, reader);
+        let checks = parse_checks(raw.check, reader);
+        let listed = match (raw.invariants, raw.referees) {
+            (listed, Slot::Absent) | (Slot::Absent, listed) => listed,
+            (_, Slot::Valid(alias)) => {
+                let message = "is another name for `invariants`; keep only one of the two";
+                reader.report_at(&alias, message, None);
+                Slot::Invalid
+            }
+            (_, Slot::Invalid) => Slot::Invalid,
+        };
+        let invariants = match listed.optional() {
+            Some(None) => Some(InvariantSet::Default),
+            Some(Some(numbers)) => Some(InvariantSet::Named(
+                numbers.into_iter().map(|at| at.value).collect(),
+            )),
+            None => None,
+        };
+        let generator = match raw.generator.optional() {
+            Some(None) => Some(GeneratorLimits::default()),
+            Some(Some(limits)) => parse_generator(limits),
+            None => None,
+        };
+
+        Some(Scenario {
+            name: raw.name.value()?.0,
+            about: raw.about.or(String::new())?,
+            seed: raw.seed.or(Count(1))?.get(),
+            duration: duration?.value,
+            warm_up: warm_up.or(Span(Duration::ZERO))?.0,
+            populations: populations?,
+            portal: portal?,
+            timeline: timeline?,
+            expect: expect?,
+            checks: checks?,
+            declarations: Declarations::default(),
+            referees: invariants?,
+            processes: Processes::default(),
+            resolved_times: std::mem::take(&mut reader.resolved_times),
+            optional: raw
+                .optional
+                .or(Vec::new())?
+                .into_iter()
+                .map(|at| at.value)
+                .collect(),
+            generator: generator?,
+            text: String::new(),
+            overrides: Overrides::default(),
+            tempo_override: None,
+            slowed_from: None,
+            real_pace: false,
+            skips_memory_check: false,
+            ramp: None,
+            overruns: std::mem::take(&mut reader.overruns),
+            clients,
+        })
+    }
+}
+
+fn deferring_reader() -> Reader {
+    Reader {
+        defers_overruns: true,
+        ..Reader::default()
+    }
+}
+
+/// The name and size of each population in the file, before `--agents` scales it.
+fn counts_of(raw: &raw::Scenario) -> AgentCounts {
+    let populations = raw.population.valid().map_or(&[][..], |at| &at.value);
+    let by_population: BTreeMap<String, u64> = populations
+        .iter()
+        .filter_map(|at| {
+            let count = at.value.count.valid().map_or(0, |count| count.value.get());
+            Some((at.value.name.valid()?.value.0.clone(), count))
+        })
+        .collect();
+    AgentCounts {
+        total: by_population.values().sum(),
+        by_population,
+    }
+}
+
+fn parse_populations(
+    raw: Slot<Vec<Located<raw::Population>>>,
+    duration: Option<&Located<Duration>>,
+    reader: &mut Reader,
+) -> Option<Vec<Population>> {
+    let Slot::Valid(raw) = raw else {
+        return None;
+    };
+    if raw.value.is_empty() {
+        reader.report_at(&raw.location(), "is empty: a scenario needs agents", None);
+        return None;
+    }
+    let mut names = BTreeSet::new();
+    let mut total = 0;
+    let mut populations = Some(Vec::new());
+    for at in raw.value {
+        let location = at.location();
+        let arrival = at
+            .value
+            .arrival
+            .valid()
+            .map_or_else(|| location.clone(), Located::location);
+        if let Some(name) = at.value.name.valid()
+            && !names.insert(name.value.clone())
+        {
+            let message = format!("there are two populations `{}`", name.value.0);
+            reader.report_at(name, message, None);
+        }
+        match (
+            Population::from_raw(at.value, &location, reader),
+            &mut populations,
+        ) {
+            (Some(population), Some(populations)) => {
+                if let Some(duration) = duration {
+                    check_arrival(&population, duration, &arrival, reader);
+                }
+                let before = total;
+                total += population.count;
+                if total > AGENTS_MAX && before <= AGENTS_MAX {
+                    let message =
+                        format!("brings the total to {total} agents, more than {AGENTS_MAX}");
+                    reader.report_at(&location, message, None);
+                }
+                populations.push(population);
+            }
+            (None, _) => populations = None,
+            (Some(_), None) => {}
+        }
+    }
+    populations
+}
+
+fn parse_timeline(
+    raw: Vec<Located<raw::Entry>>,
+    schedule: &Schedule<'_>,
+    populations: &PopulationIndex<'_>,
+    initial_rules: &[Injection],
+    reader: &mut Reader,
+) -> Option<Vec<TimelineEntry>> {
+    check_cleared(&raw, initial_rules, reader);
+    let mut entries = Some(Vec::new());
+    let mut faults = BTreeSet::new();
+    for (index, at) in raw.into_iter().enumerate() {
+        TimelineEntry::check(&at.value, populations, reader);
+        if let Some(action) = at.value.action.valid()
+            && let raw::Action::Inject(inject) = &action.value
+            && !faults.insert(inject.injection.rule.name.clone())
+        {
+            let message = format!("there are two faults `{}`", inject.injection.rule.name);
+            let fix = "a unique name; injections are counted by name";
+            reader.report_at(action, message, Some(Suggestion::Write(fix.to_owned())));
+        }
+        match (
+            TimelineEntry::from_raw(at.value, schedule.times(index), populations, reader),
+            &mut entries,
+        ) {
+            (Some(steps), Some(entries)) => {
+                let overrun = steps.first().zip(schedule.overrun(index));
+                reader.overruns.extend(overrun.map(|(step, error)| Overrun {
+                    part: Part::Step(Box::new(step.action.clone())),
+                    error: error.clone(),
+                }));
+                entries.extend(steps);
+            }
+            (None, _) => entries = None,
+            (Some(_), None) => {}
+        }
+    }
+    let mut entries = entries?;
+    // The sort is stable, so steps with the same time keep their file order.
+    entries.sort_by_key(|entry| entry.at);
+    crate::fault::lifetime::extend_until_cleared(&mut entries);
+    Some(entries)
+}
+
+fn parse_expectations(
+    raw: Slot<Vec<Located<WrittenExpectation>>>,
+    schedule: &Schedule<'_>,
+    counts: &AgentCounts,
+    reader: &mut Reader,
+) -> Option<Vec<Expectation>> {
+    let Slot::Valid(raw) = raw else {
+        return None;
+    };
+    if raw.value.is_empty() {
+        let message = "is empty: at least one expectation is required";
+        reader.report_at(&raw.location(), message, None);
+        return None;
+    }
+    let mut expectations = Some(Vec::new());
+    for (index, at) in raw.value.into_iter().enumerate() {
+        let location = at.location();
+        let expectation = deferring_overruns(index, reader, |reader| {
+            Expectation::from_raw(at.value, &location, schedule, counts, reader)
+        });
+        match (expectation, &mut expectations) {
+            (Some(expectation), Some(expectations)) => expectations.push(expectation),
+            (None, _) => expectations = None,
+            (Some(_), None) => {}
+        }
+    }
+    expectations
+}
+
+fn parse_generator(raw: raw::Generator) -> Option<GeneratorLimits> {
+    let defaults = GeneratorLimits::default();
+    Some(GeneratorLimits {
+        lateness_p99_at_most: raw
+            .lateness_p99_at_most
+            .or(Positive(defaults.lateness_p99_at_most))?
+            .0,
+        dropped_share_at_most: raw
+            .dropped_share_at_most
+            .or(defaults.dropped_share_at_most)?,
+    })
+}
+
+/// Replaces every secret with a placeholder string, so that the text still parses.
+fn redact_secrets(text: &str, mut secrets: Vec<std::ops::Range<usize>>) -> String {
+    secrets.sort_by_key(|span| span.start);
+    let mut copy = String::with_capacity(text.len());
+    let mut offset = 0;
+    for span in secrets {
+        if span.start < offset {
+            continue;
+        }
+        copy.push_str(&text[offset..span.start]);
+        copy.push_str("\"redacted\"");
+        offset = span.end;
+    }
+    copy.push_str(&text[offset..]);
+    copy
+}
