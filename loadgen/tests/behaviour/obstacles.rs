@@ -62,3 +62,17 @@ fn a_clock_must_jump_while_agents_run() {
         assert_eq!(is_premature, code == 5);
     }
 }
+
+#[test]
+fn crash_before_the_agents_start_has_one_remedy() {
+    let dir = TestDir::with_scenario(&format!(
+        "name = 'early'\nduration = '1m'\npopulation = [{{ name = 'nodes', count = 4, arrival.ramp.over = '30s' }}]\n\
+         [[timeline]]\nat = '1s'\ndo.crash.share = 1.0\n[[expect]]\n{ENROLLED}\n"
+    ));
+    let output = dir.call(&["sim", "s.toml", "--out", "out"]);
+    let verdict = output.assert_verdict(5, "NO_DATA");
+    assert!(
+        verdict.ends_with("had not started yet; move the step to a later time"),
+        "{verdict}"
+    );
+}

@@ -131,13 +131,7 @@ impl Scenario {
                 step.what
             ),
             StepStatus::Done(execution) if execution.refused > 0 => {
-                let remedy = match entry.action {
-                    Action::Crash { .. } | Action::Revoke { .. } if result.run.portal.is_none() => {
-                        "; move it later"
-                    }
-                    _ => "",
-                };
-                format!("timeline: {}: {execution}{remedy}", step.what)
+                format!("timeline: {}: {execution}", step.what)
             }
             StepStatus::Done(execution) if execution.meant == 0 => describe_empty_step(&step.what),
             StepStatus::Done(_) => {
