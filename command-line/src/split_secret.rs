@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn other_mistakes_keep_their_own_error() {
+    fn other_usage_errors_keep_their_message() {
         for line in [
             "doer run 1 --header Key:secret --nmae n",
             "doer run 1 --header Key:secret --name two words",

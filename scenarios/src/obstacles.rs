@@ -369,7 +369,7 @@ mod tests {
     }
 
     #[test]
-    fn possible_and_optional_expectations_are_no_obstacle() {
+    fn possible_and_optional_expectations_are_not_obstacles() {
         let own = [
             text(
                 &format!("{RELEASE}, {DEMAND}"),

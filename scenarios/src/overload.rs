@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn lateness_that_the_rest_of_the_run_can_offset_is_no_overload() {
+    fn lateness_that_the_rest_of_the_run_can_offset_is_not_an_overload() {
         assert_eq!(overload(10, 190, |_| {}), None);
         assert_eq!(overload(10, 0, |requests| requests.dropped = 19), None);
     }

@@ -401,7 +401,7 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_are_reported_before_the_run() {
+    fn invalid_checks_are_reported_before_the_run() {
         for (check, expected) in [
             ("that = 'status = 200'", "not a valid expression"),
             ("that = ''", "not a valid expression"),

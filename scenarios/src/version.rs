@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_get_a_remedy() {
+    fn invalid_versions_get_a_remedy() {
         for (written, expected) in [
             ("'<1.5.0'", "{ below = \"1.5.0\" }"),
             ("1.5", "neither a version nor a range"),

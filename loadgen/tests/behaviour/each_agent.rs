@@ -146,7 +146,7 @@ fn steps_trigger_the_agents_that_they_reach() {
 }
 
 #[test]
-fn report_of_an_earlier_document_is_no_reaction_to_a_new_one() {
+fn report_of_an_earlier_document_does_not_count_for_a_new_one() {
     let document = "do.set_document = { release = '2026.11.1', agent_version = '1.4.0' }";
     let first = format!("at = '1m', {document}");
     let second = format!("name = 'second', at = '5m', {document}");

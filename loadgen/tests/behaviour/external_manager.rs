@@ -323,7 +323,7 @@ fn capacity_search_stops_when_sites_are_missing() {
 
 /// Each run lasts longer than it takes to confirm a missing site.
 #[test]
-fn run_goes_on_unless_a_needed_site_is_missing() {
+fn run_continues_unless_a_needed_site_is_missing() {
     let run = |url: &str, expectations: &str, code: i32, verdict: &str| {
         let dir = four_hosts("12s", expectations);
         dir.run(&["--manager", url]).assert_verdict(code, verdict);

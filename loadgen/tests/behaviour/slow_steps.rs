@@ -80,7 +80,7 @@ fn queued(result: &RunResult) -> u64 {
 }
 
 #[test]
-fn progress_goes_on_during_a_slow_step_and_later_steps_wait_0() {
+fn progress_continues_during_a_slow_step_and_later_steps_wait_0() {
     let mut run = SlowRun::start("12s", ENROLLED, &["--shards", "2"]);
     run.process.wait_for_line(" of 12 s: 20/20 enrolled");
     run.released.set(()).unwrap();

@@ -118,7 +118,7 @@ fn titled_expectation_has_its_formula_only_in_the_details() {
 }
 
 #[test]
-fn qualified_pass_says_that_it_is_one() {
+fn qualified_pass_is_marked_as_qualified() {
     let lines = screen(
         &with_fault("pbx", "fault.page = 502", ENROLLED),
         "sim s.toml",
@@ -216,7 +216,7 @@ fn indirect_effects_of_the_scenario_are_labelled() {
 }
 
 #[test]
-fn fault_that_outlasts_the_run_is_no_failure_to_recover() {
+fn fault_that_outlasts_the_run_is_not_a_failure_to_recover() {
     for probability in [0.05, 1.0] {
         let dir = TestDir::with_scenario(&format!(
             "name = 's'\nduration = '8m'\npopulation = [{{ name = 'nodes', count = 30 }}]\n\

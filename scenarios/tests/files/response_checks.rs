@@ -103,7 +103,7 @@ fn wrong_types_and_missing_values_do_not_pass() {
 }
 
 #[test]
-fn mistakes_are_rejected_in_any_branch() {
+fn errors_are_found_in_any_branch() {
     assert_all(
         "rejected",
         "headers['content-length'] > 1000000 => `| int`

@@ -184,7 +184,7 @@ fn population_limits_faults_crashes_and_revocations() {
 }
 
 #[test]
-fn each_mistake_gets_one_error() {
+fn each_invalid_time_gets_one_error() {
     let at = r#"at = "1m""#;
     let once = r#"once.agents = { state = "healthy", share = 1 }"#;
     let after_a = crash(r#"at = "a.end""#);

@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn median_is_compared_with_limit_and_one_run_is_no_median() {
+    fn median_is_compared_with_limit_and_one_run_is_not_called_a_median() {
         for (values, row) in [
             (
                 &[70.0, 51.26, 49.0][..],

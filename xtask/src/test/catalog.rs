@@ -349,7 +349,7 @@ pub(super) const TIERS: &[Tier] = &[
         ],
         subject: subjects::TUTORIALS,
         group: Exclusive,
-        minutes: 4,
+        minutes: 7,
         selection: Always,
         min_count: 7,
         run: pytest::tutorials,

@@ -207,7 +207,7 @@ fn task_that_hangs_is_shown_by_the_portal_and_status() {
 
 // rule FAIL-8: only operations have destructive tasks.
 #[test]
-fn task_that_fails_once_is_no_problem_and_delays_the_desired_state_only() {
+fn task_that_fails_once_only_delays_the_desired_state() {
     for_each_case(is_recurring, |task, work| {
         let fault = TaskFault {
             remaining: 1,

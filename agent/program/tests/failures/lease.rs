@@ -87,7 +87,7 @@ fn lease_that_mostly_fails_is_one_lasting_condition() {
 
 // rule FAIL-8
 #[test]
-fn followers_single_failures_and_an_api_that_is_down_are_no_failing_duty() {
+fn followers_single_failures_and_an_api_outage_do_not_raise_duty_failing() {
     let mut lab = Lab::new(3);
     lab.converge();
     lab.reject_lease_writes(|number| number % 10 == 0);

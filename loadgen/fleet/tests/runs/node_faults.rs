@@ -288,7 +288,7 @@ fn hidden_node_rule_still_counts_events() {
 }
 
 #[test]
-fn fault_without_effect_is_no_pass() {
+fn fault_without_effect_prevents_a_pass() {
     let late_refuse = r#"fault = "refuse", when.after = "5m""#;
     let first = |fault: &str| ("1m", inject("first", &format!("{fault}, lasts = \"5m\"")));
     let second = |fault: &str| ("2m", inject("a", &format!("{fault}, lasts = \"1m\"")));

@@ -223,7 +223,7 @@ fn errors_are_rare_on_quiet_and_busy_machines() {
 }
 
 #[test]
-fn a_start_that_varies_is_no_jitter() {
+fn a_start_that_varies_does_not_count_as_jitter() {
     let agent: Agent = |_, _, _| 0.0;
     let rng = &mut Rng::with_seed(1);
     for (start_up, delay) in [(10.0, 0.05), (10.0, 8.0), (40.0, 0.05), (40.0, 8.0)] {
@@ -234,7 +234,7 @@ fn a_start_that_varies_is_no_jitter() {
 }
 
 #[test]
-fn a_few_unmeasured_stalls_are_no_jitter() {
+fn a_few_unmeasured_stalls_do_not_count_as_jitter() {
     let waits = (0..18).map(|it| Wait::new(10.0 + f64::from(it % 3 / 2 * it), 0.0));
     assert_eq!(has_jitter(&waits.collect::<Vec<_>>(), 1.0), Some(false));
 }
