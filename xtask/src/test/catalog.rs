@@ -389,7 +389,7 @@ pub(super) const TIERS: &[Tier] = &[
         ],
         subject: subjects::OWN_AGENT,
         group: Exclusive,
-        minutes: 14,
+        minutes: 26,
         selection: WhenDue,
         min_count: 110,
         run: pytest::own_agent,

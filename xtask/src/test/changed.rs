@@ -124,7 +124,7 @@ mod tests {
             "scenarios/src/skip/processes.rs",
             "docs/scenario.md",
         ];
-        assert_eq!(minutes(&expectation), 30);
+        assert_eq!(minutes(&expectation), 33);
         let fault = [
             "scenarios/src/fault/catalog.rs",
             "scenarios/src/periods.rs",
@@ -133,7 +133,7 @@ mod tests {
             "loadgen/conformance/src/agent/catalog.rs",
             "docs/faults.md",
         ];
-        assert_eq!(minutes(&fault), 53);
+        assert_eq!(minutes(&fault), 68);
     }
 
     #[test]

@@ -21,6 +21,8 @@ const RELEASE: &str = "e2e/release";
 
 const FINDINGS: &str = "tests/test_findings.py";
 const INCIDENTS: &str = "tests/test_incidents.py";
+/// The test that runs every case against `pbx-agent`. It starts over 300 agents at once, which keeps two cores busy.
+const ALL_CASES: &str = "test_pbx_agent_passes";
 
 pub(super) fn lint(project: &Project) -> Result<Outcome> {
     let packages = [
@@ -121,7 +123,7 @@ fn with_reference_portal(project: &Project, name: &str, arguments: &[&str]) -> R
     )
 }
 
-/// These tests mostly wait, so many run at once.
+/// Most of these tests wait, so many run at once. [`ALL_CASES`] runs after them, on its own.
 pub(super) fn own_agent(project: &Project) -> Result<Outcome> {
     Build::Plain.binary(project, "pbx-agent")?;
     Build::Plain.binary(project, "opensource-agent")?;
@@ -129,18 +131,33 @@ pub(super) fn own_agent(project: &Project) -> Result<Outcome> {
         "--lab-agent={}",
         Build::Lab.binary(project, "pbx-agent")?.display()
     );
-    with_loadgen(
-        project,
-        "own-agent",
-        &["setsid"],
-        &tools::REFERENCE_PORTAL,
-        &[
-            "--numprocesses=12",
-            "--dist=worksteal",
-            &agent,
-            REFERENCE_AGENT,
-        ],
-    )
+    let run_tests = |log: &str, arguments: &[&str]| {
+        let arguments = [&[agent.as_str()], arguments].concat();
+        with_loadgen(
+            project,
+            log,
+            &["setsid"],
+            &tools::REFERENCE_PORTAL,
+            &arguments,
+        )
+    };
+    let small_tests = [
+        "--numprocesses=12",
+        "--dist=worksteal",
+        "-k",
+        &format!("not {ALL_CASES}"),
+        REFERENCE_AGENT,
+    ];
+    let outcome = run_tests("own-agent", &small_tests)?;
+    let Outcome::Ran(mut count) = outcome else {
+        return Ok(outcome);
+    };
+    if let Outcome::Ran(added) =
+        run_tests("own-agent all cases", &["-k", ALL_CASES, REFERENCE_AGENT])?
+    {
+        count.passed += added.passed;
+    }
+    Ok(Outcome::Ran(count))
 }
 
 pub(super) fn shipped_scenarios(project: &Project) -> Result<Outcome> {
