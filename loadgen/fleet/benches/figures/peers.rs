@@ -348,7 +348,9 @@ impl Peer<'_> {
             };
             // k6 uses HTTP/2 whenever the server offers it.
             if matches!(self, Peer::Oha(_)) && version == HttpVersion::Http2 {
-                command.arg("--http2");
+                // oha then opens all connections at once, and by default gives up on each after 5 s.
+                let connect_timeout = format!("{}s", OPEN_TIMEOUT.as_secs());
+                command.args(["--http2", "--connect-timeout", &connect_timeout]);
             }
         }
         Ok(command)
