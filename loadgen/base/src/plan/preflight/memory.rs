@@ -41,7 +41,7 @@ const AGENTS: Side = Side {
 };
 
 /// What an agent with Go's client adds if the target speaks HTTP/2: mostly the buffers and header tables of `h2`.
-const HTTP2_BYTES_PER_AGENT: u64 = 30 * KIB;
+const HTTP2_BYTES_PER_AGENT: u64 = 42 * KIB;
 
 /// The embedded portal's connections and records.
 const PORTAL: Side = Side {
@@ -232,6 +232,21 @@ mod tests {
         // The measured peak is 80 MiB.
         let estimate = MemoryCheck::default().estimate(external, 0, 2) / MIB;
         assert!((62..=104).contains(&estimate), "{estimate}");
+    }
+
+    #[test]
+    fn estimate_is_near_the_measured_peak_over_http2() {
+        let external = Requirements {
+            embedded: false,
+            ..fleet(12_000)
+        };
+        let check = MemoryCheck {
+            http2_bytes: external.agents * HTTP2_BYTES_PER_AGENT,
+            ..MemoryCheck::default()
+        };
+        // The measured peak is 980 MiB.
+        let estimate = check.estimate(external, 0, 2) / MIB;
+        assert!((930..=1_030).contains(&estimate), "{estimate}");
     }
 
     #[test]
