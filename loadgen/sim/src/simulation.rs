@@ -17,7 +17,7 @@
 //!
 //! - Setup: `settings`, `node_spec` and `nodes`. `lifecycle` has the state of each node.
 //! - `events` dispatches each event. `driver` feeds the resulting input to the agent and executes
-//!   its actions.
+//!   its actions. `pool` has the boxes of the messages in flight.
 //! - `calls`, `lease`, `writes` and `tasks` model the actions that take time, and schedule their
 //!   results as new events. `calls` uses `link`, `wire` and `delivery`.
 //! - `check_in` drives the hosts of the check-in protocol, and `manager` responds to them.
@@ -40,6 +40,7 @@ mod manager;
 mod node_spec;
 mod nodes;
 pub(crate) mod observer;
+mod pool;
 mod random_faults;
 mod restarts;
 mod rng;
@@ -96,6 +97,7 @@ pub struct Simulation<O> {
     settings: Settings,
     fault_table: FaultTable,
     clock: VirtualClock<Scheduled>,
+    pools: pool::Pools,
     portal: Portal,
     manager: Manager,
     manager_counters: PortalCounters,
@@ -141,6 +143,7 @@ impl<O> Simulation<O> {
             fault_table: FaultTable::new(&settings.troubles),
             settings,
             clock: VirtualClock::default(),
+            pools: pool::Pools::default(),
             manager: manager::new_manager(ManagerSettings::of(Profile::default()), &portal),
             manager_counters: PortalCounters::default(),
             portal,
@@ -269,12 +272,14 @@ impl<O: Observer> Simulation<O> {
         while let Some(Scheduled { agent, boot, kind }) = self.clock.next_by(until) {
             let is_alive = self.boot_of(agent) == boot;
             match kind {
-                EventKind::Arrives(request) => self.arrive(agent, boot, *request),
+                EventKind::Arrives(request) => self.arrive(agent, boot, request),
                 EventKind::Replied(ticket, result) if is_alive && self.is_host(agent) => {
-                    self.wind_down_check_in(agent, ticket, *result);
+                    let result = self.pools.results.take(result);
+                    self.wind_down_check_in(agent, ticket, result);
                 }
                 EventKind::Replied(ticket, result) if is_alive => {
-                    if let Some(input) = self.finish_call(agent, ticket, *result) {
+                    let result = self.pools.results.take(result);
+                    if let Some(input) = self.finish_call(agent, ticket, result) {
                         let now = self.nodes[agent].now_at(self.clock.now());
                         let host = &mut self.nodes[agent].host;
                         notify_input(&mut self.observer, agent, now, &input, host);

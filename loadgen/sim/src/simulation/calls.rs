@@ -18,6 +18,7 @@ use scenario::internal::Fault;
 use super::events::{EventKind, Scheduled};
 use super::link::HeldRequest;
 use super::manager::{CheckInRequest, read_response};
+use super::pool::Pooled;
 use super::wire::{RequestHash, WireRequest, WireResponse};
 use super::{
     CrashTiming, Delivery, Observer, RandomFault, Simulation, Site, millis, random_faults,
@@ -119,8 +120,7 @@ impl<O: Observer> Simulation<O> {
             Ok(payload) => payload,
             Err(error) => {
                 self.observer.call_dropped(agent, endpoint, intended);
-                let result = Box::new(CallResult::Unsigned(error));
-                return self.schedule_after(agent, 0, EventKind::Replied(ticket, result));
+                return self.schedule_result(agent, ticket, 0, CallResult::Unsigned(error));
             }
         };
         let now = self.clock.now();
@@ -166,8 +166,8 @@ impl<O: Observer> Simulation<O> {
                     random_faults::error_response(code, endpoint, time, &mut node.fault_rng);
                 let response = WireResponse::injected(rejection, wire, dialect);
                 let reply = response.into_reply(dialect, endpoint, &mut node.replies);
-                let kind = EventKind::Replied(ticket, Box::new(CallResult::Reply(reply)));
-                return self.schedule_after(agent, request_ms + response_ms, kind);
+                let result = CallResult::Reply(reply);
+                return self.schedule_result(agent, ticket, request_ms + response_ms, result);
             }
             Some(RandomFault::AnswerLost) => ResponseFate::Lost {
                 after_ms: node
@@ -243,7 +243,7 @@ impl<O: Observer> Simulation<O> {
         payload: Payload,
         response_fate: ResponseFate,
     ) {
-        let request = Box::new(InFlightRequest {
+        let request = self.pools.requests.wrap(InFlightRequest {
             ticket: call.ticket,
             endpoint,
             payload,
@@ -258,7 +258,8 @@ impl<O: Observer> Simulation<O> {
     }
 
     /// Handles a request that reaches the portal. A fault may delay it first.
-    pub(super) fn arrive(&mut self, agent: usize, boot: u32, mut request: InFlightRequest) {
+    pub(super) fn arrive(&mut self, agent: usize, boot: u32, request: Pooled<InFlightRequest>) {
+        let mut request = self.pools.requests.take(request);
         let now = self.clock.now();
         let portal_now = self.portal_now();
         if request.faults.is_none() {
@@ -302,7 +303,7 @@ impl<O: Observer> Simulation<O> {
                 hang_faults: None,
             });
         }
-        let kind = EventKind::Arrives(Box::new(request));
+        let kind = EventKind::Arrives(self.pools.requests.wrap(request));
         self.clock
             .schedule(now.plus_ms(wait_ms), Scheduled { agent, boot, kind });
     }
@@ -383,8 +384,8 @@ impl<O: Observer> Simulation<O> {
         }
         let dialect = &self.portal.settings().dialect;
         if self.is_host(agent) {
-            let result = Box::new(read_response(response.into_bytes(dialect)));
-            return self.schedule_after(agent, response_ms, EventKind::Replied(ticket, result));
+            let result = read_response(response.into_bytes(dialect));
+            return self.schedule_result(agent, ticket, response_ms, result);
         }
         let node = &mut self.nodes[agent];
         let call_result = match response_fate {
@@ -408,15 +409,15 @@ impl<O: Observer> Simulation<O> {
             ResponseFate::CrashAfter => CallResult::CrashBefore,
             ResponseFate::CrashAs(interruption) => CallResult::CrashAs(interruption),
         };
-        self.schedule_after(
-            agent,
-            response_ms,
-            EventKind::Replied(ticket, Box::new(call_result)),
-        );
+        self.schedule_result(agent, ticket, response_ms, call_result);
     }
 
     fn fail_call(&mut self, agent: usize, ticket: Ticket, after_ms: u64, outcome: Outcome) {
-        let result = Box::new(CallResult::NoResponse(outcome));
+        self.schedule_result(agent, ticket, after_ms, CallResult::NoResponse(outcome));
+    }
+
+    fn schedule_result(&mut self, agent: usize, ticket: Ticket, after_ms: u64, result: CallResult) {
+        let result = self.pools.results.wrap(result);
         self.schedule_after(agent, after_ms, EventKind::Replied(ticket, result));
     }
 

@@ -138,7 +138,7 @@ impl<O: Observer> Simulation<O> {
         let Scheduled { agent, boot, kind } = scheduled;
         let input = match kind {
             EventKind::Arrives(request) => {
-                self.arrive(agent, boot, *request);
+                self.arrive(agent, boot, request);
                 return Ok(());
             }
             EventKind::PowerCut(cut) => {
@@ -147,7 +147,10 @@ impl<O: Observer> Simulation<O> {
             }
             _ if boot != self.boot_of(agent) => return Ok(()),
             EventKind::AgentStart => self.start_run(agent),
-            EventKind::Replied(ticket, result) => self.finish_check_in(agent, ticket, *result),
+            EventKind::Replied(ticket, result) => {
+                let result = self.pools.results.take(result);
+                self.finish_check_in(agent, ticket, result)
+            }
             EventKind::HostTaskEnds(ticket) => Some(self.finish_host_task(agent, ticket)),
             _ => None,
         };

@@ -5,6 +5,7 @@ use agent_core::pbx::lease::LeaseReply;
 
 use super::calls::{CallResult, InFlightRequest};
 use super::lease::InFlightLease;
+use super::pool::Pooled;
 use super::tasks::TaskEnd;
 use super::writes::WriteResult;
 use super::{Observer, PowerCut, Simulation, TightLoop};
@@ -28,14 +29,14 @@ pub(super) enum EventKind {
     /// The agent's process starts.
     AgentStart,
     Tick(u32),
-    Arrives(Box<InFlightRequest>),
-    Replied(Ticket, Box<CallResult>),
+    Arrives(Pooled<InFlightRequest>),
+    Replied(Ticket, Pooled<CallResult>),
     Stored(Ticket, Box<WriteResult>),
     Performed(Ticket, TaskEnd),
     /// The task of a check-in host completes or reaches its deadline.
     HostTaskEnds(Ticket),
-    LeaseArrives(Box<InFlightLease>),
-    Leased(Ticket, Box<Result<LeaseReply, LeaseFailure>>),
+    LeaseArrives(Pooled<InFlightLease>),
+    Leased(Ticket, Pooled<Result<LeaseReply, LeaseFailure>>),
     Crash,
     PowerCut(Box<PowerCut>),
     /// The rollback timer of an image upgrade. Ignored if it was disarmed.
@@ -53,10 +54,11 @@ impl<O: Observer> Simulation<O> {
         let is_alive = self.nodes[agent].boot == boot;
         // A request in flight arrives even if its sender has crashed.
         if let EventKind::Arrives(request) = kind {
-            self.arrive(agent, boot, *request);
+            self.arrive(agent, boot, request);
             return Ok(());
         }
         if let EventKind::LeaseArrives(request) = kind {
+            let request = self.pools.lease_requests.take(request);
             self.deliver_lease_request(agent, is_alive, &request);
             return Ok(());
         }
@@ -88,7 +90,8 @@ impl<O: Observer> Simulation<O> {
                 }
             }
             EventKind::Replied(ticket, result) => {
-                if let Some(input) = self.finish_call(agent, ticket, *result) {
+                let result = self.pools.results.take(result);
+                if let Some(input) = self.finish_call(agent, ticket, result) {
                     return self.feed_input(agent, input);
                 }
             }
@@ -124,7 +127,8 @@ impl<O: Observer> Simulation<O> {
                 }
             }
             EventKind::Leased(ticket, reply) => {
-                return self.feed_input(agent, Input::Leased(ticket, *reply));
+                let reply = self.pools.lease_replies.take(reply);
+                return self.feed_input(agent, Input::Leased(ticket, reply));
             }
             EventKind::Arrives(_)
             | EventKind::HostTaskEnds(_)

@@ -48,16 +48,12 @@ impl<O: Observer> Simulation<O> {
             let crash_ms = node.fault_rng.below(2 * request_ms);
             self.schedule_after(agent, crash_ms, EventKind::Crash);
         }
-        let request = InFlightLease {
+        let request = self.pools.lease_requests.wrap(InFlightLease {
             ticket,
             call,
             response_fate,
-        };
-        self.schedule_after(
-            agent,
-            request_ms,
-            EventKind::LeaseArrives(Box::new(request)),
-        );
+        });
+        self.schedule_after(agent, request_ms, EventKind::LeaseArrives(request));
     }
 
     /// Handles a Lease request that reaches the API, even if its sender has crashed.
@@ -99,7 +95,8 @@ impl<O: Observer> Simulation<O> {
         after_ms: u64,
         reply: Result<LeaseReply, LeaseFailure>,
     ) {
-        self.schedule_after(agent, after_ms, EventKind::Leased(ticket, Box::new(reply)));
+        let reply = self.pools.lease_replies.wrap(reply);
+        self.schedule_after(agent, after_ms, EventKind::Leased(ticket, reply));
     }
 }
 
