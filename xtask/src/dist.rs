@@ -209,6 +209,10 @@ fn build_agent(project: &Project, name: &str, target: &str) -> Result<PathBuf> {
         if supports_packed_relocations(&glibc.text) {
             flags.push_str(" -C link-arg=-Wl,-z,pack-relative-relocs");
         }
+        // Merging identical functions saves `pbx-agent` 0.2 MB. GNU ld does not have the option.
+        if links_with_lld(project)? {
+            flags.push_str(" -C link-arg=-Wl,--icf=all");
+        }
     }
     let names = [PBX_AGENT.name, OPENSOURCE_AGENT.name];
     let mut build = Command::new("cargo");
@@ -240,6 +244,18 @@ fn ensure_static(project: &Project, binary: &Path) -> Result<()> {
         binary.display()
     );
     Ok(())
+}
+
+/// Whether a native build uses the toolchain's own LLD. It is the default only on amd64, and some distributions omit it.
+fn links_with_lld(project: &Project) -> Result<bool> {
+    let sysroot = project
+        .run(
+            "sysroot",
+            Command::new("rustc").args(["--print", "sysroot"]),
+        )?
+        .ensure_success("cannot run rustc")?;
+    let lld = Path::new(sysroot.text.trim()).join(format!("lib/rustlib/{AMD64}/bin/gcc-ld/ld.lld"));
+    Ok(TARGET == AMD64 && lld.is_file())
 }
 
 /// Whether this C library, such as `glibc 2.36`, can start a static binary with packed relocations.
