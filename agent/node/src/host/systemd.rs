@@ -83,6 +83,17 @@ pub enum UnitError {
     Noted { unit: String, error: io::Error },
 }
 
+impl UnitError {
+    /// Whether systemd may never have queued the job, although the unit exists and is not masked.
+    pub(super) fn is_failed_request(&self) -> bool {
+        match self {
+            Self::Bus(error) => !is_missing(error),
+            Self::File { .. } | Self::Noted { .. } => true,
+            Self::Job { .. } => false,
+        }
+    }
+}
+
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum JobKind {
     Start,
@@ -500,6 +511,28 @@ mod tests {
     use super::*;
 
     // rule FILE-14
+    #[test]
+    fn failed_request_differs_from_failed_job_and_masked_unit() {
+        let reply = |name: &str| {
+            let call = zbus::Message::method_call("/", "StartUnit");
+            let name = name.try_into().unwrap();
+            UnitError::Bus(zbus::Error::MethodError(
+                name,
+                None,
+                call.build(&()).unwrap(),
+            ))
+        };
+        let exited = UnitError::Job {
+            unit: "k3s.service".to_owned(),
+            verb: "start",
+            result: "failed".to_owned(),
+        };
+        assert!(reply("org.freedesktop.DBus.Error.NoReply").is_failed_request());
+        assert!(!reply("org.freedesktop.systemd1.UnitMasked").is_failed_request());
+        assert!(!reply("org.freedesktop.systemd1.NoSuchUnit").is_failed_request());
+        assert!(!exited.is_failed_request());
+    }
+
     #[tokio::test]
     async fn simulates_units_under_alternative_root() {
         let temp_dir = tempfile::tempdir().unwrap();

@@ -58,6 +58,20 @@ impl Service<'_> {
         Ok(())
     }
 
+    /// Asks systemd to start k3s. A k3s that exits is only logged, because systemd keeps trying. A failed request is an error,
+    /// because nothing else would start k3s.
+    pub(in crate::host) async fn request_start(&self, log: LogSink<'_>) -> Result<(), TaskError> {
+        let job = tokio::time::timeout(RESTART_WAIT, self.units.start(files::UNIT));
+        let result = match job.await.unwrap_or(Ok(())) {
+            Err(error) if error.is_failed_request() => return Err(error.into()),
+            result => result,
+        };
+        if let Err(TaskError(cause)) = self.with_exit_reason(async { result }).await {
+            log(&cause);
+        }
+        Ok(())
+    }
+
     /// Runs a job that starts k3s, and leaves it to systemd after [`RESTART_WAIT`].
     pub(in crate::host) async fn briefly(
         &self,

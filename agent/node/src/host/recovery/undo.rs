@@ -223,13 +223,9 @@ impl Undo<'_> {
             } else if plan.removed_data.is_some() {
                 self.units.enable(k3s::UNIT).await?;
             }
-            // systemd keeps trying, and the engine follows the start.
-            if checkpoint.was_running
-                && !stays_out
-                && let Err(TaskError(cause)) =
-                    self.service.briefly(self.units.start(k3s::UNIT)).await
-            {
-                log(&cause);
+            // The engine follows the start.
+            if checkpoint.was_running && !stays_out {
+                self.service.request_start(log).await?;
             }
             progress.is_complete = true;
             store(&mut checkpoint, &progress)?;
