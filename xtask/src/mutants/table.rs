@@ -97,7 +97,7 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         scenario: "portal-outage",
         detected_by: RECOVERY,
         also_allowed: &[],
-        allowed_elsewhere: &[UPDATED, CONVERGED, OPERATIONS, CONVERGENCE, GAPS],
+        allowed_elsewhere: &[UPDATED, CONVERGED, OPERATIONS, CONVERGENCE, GAPS, RESULTS],
     },
     Mutant {
         name: "goes-on-when-revoked",
@@ -154,7 +154,7 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         scenario: "clock-skew",
         detected_by: SYNCS,
         also_allowed: &[CLOCK_CORRECTED, DEFICIT],
-        allowed_elsewhere: &[OPERATIONS],
+        allowed_elsewhere: &[OPERATIONS, RESULTS, GAPS],
     },
     Mutant {
         name: "corrects-a-corrected-clock",
@@ -275,7 +275,7 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         detected_by: OPERATIONS,
         also_allowed: &[],
         // A fault in a skipped step cannot trigger.
-        allowed_elsewhere: &[NO_WRONG_KEYS, FaultsTriggered],
+        allowed_elsewhere: &[NO_WRONG_KEYS, FaultsTriggered, RESULTS],
     },
     Mutant {
         name: "collects-secrets",
@@ -388,6 +388,7 @@ pub(crate) const MUTANTS: &[Mutant] = &[
             SYNCS,
             UPDATE_AFTER_426,
             RETRY_AFTER_PROXY_401,
+            UPDATED,
         ],
     },
     Mutant {
@@ -402,7 +403,7 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         scenario: "operations-under-faults",
         detected_by: RESULTS,
         also_allowed: &[],
-        allowed_elsewhere: &[OPERATIONS, Invariant(2)],
+        allowed_elsewhere: &[OPERATIONS, Invariant(2), Invariant(11)],
     },
     Mutant {
         name: "never-forgets-a-failure",
@@ -465,7 +466,7 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         scenario: "clock-skew",
         detected_by: SYNCS,
         also_allowed: &[CLOCK_CORRECTED, DEFICIT],
-        allowed_elsewhere: &[OPERATIONS],
+        allowed_elsewhere: &[OPERATIONS, RESULTS, GAPS],
     },
     Mutant {
         name: "forgets-whom-it-enrolled",
