@@ -527,7 +527,7 @@ pub(super) const TIERS: &[Tier] = &[
         group: Clusters,
         minutes: 25,
         selection: WhenDue,
-        min_count: 45,
+        min_count: 47,
         run: pytest::k3s,
     },
     Tier {

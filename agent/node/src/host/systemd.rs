@@ -510,7 +510,6 @@ fn simulate_job(directory: &PathBuf, verb: JobKind, unit: &str) -> io::Result<()
 mod tests {
     use super::*;
 
-    // rule FILE-14
     #[test]
     fn failed_request_differs_from_failed_job_and_masked_unit() {
         let reply = |name: &str| {
@@ -533,6 +532,7 @@ mod tests {
         assert!(!exited.is_failed_request());
     }
 
+    // rule FILE-14
     #[tokio::test]
     async fn simulates_units_under_alternative_root() {
         let temp_dir = tempfile::tempdir().unwrap();

@@ -6,7 +6,7 @@ import pytest
 from node import BROKEN_API
 
 from kube import NODES
-from processes import run, until
+from processes import run, until, write
 
 pytestmark = pytest.mark.chained
 
@@ -77,6 +77,38 @@ def test_failed_restore_of_a_working_server_is_undone(server, snapshot):
         message = server.outcome(restore(server, snapshot), "failed")
     assert "apiserver exited" in message and "k3s has its previous data again; it is running" in message
     assert (server.marks(), server.k3s.members()) == ({"saved", "later"}, members)
+
+
+def failing_restore(server, snapshot):
+    """Returns after k3s has exited once. The undo begins after the second exit."""
+    seen = len(server.k3s_log())
+    server.configure(BROKEN_API)
+    operation = restore(server, snapshot)
+    until(lambda: "apiserver exited" in server.k3s_log()[seen:], 400, 0.5)
+    return operation
+
+
+def test_undo_repeats_a_start_that_systemd_rejects(server, snapshot):
+    operation = failing_restore(server, snapshot)
+    drop_in = write(server.root / "etc/systemd/system/k3s.service.d/refuse.conf", "[Unit]\nRefuseManualStart=yes\n")
+    server.systemctl("daemon-reload")
+    message = server.outcome(operation, "failed")
+    assert "cannot undo the operation" in message and "may be requested by dependency only" in message
+    drop_in.unlink()
+    server.systemctl("daemon-reload")
+    assert server.marks() == {"saved", "later"}
+
+
+def test_undo_gives_up_the_start_of_a_masked_k3s(server, snapshot):
+    until(lambda: server.report()["k3s"]["api"] == "up")
+    operation = failing_restore(server, snapshot)
+    server.systemctl("mask", "k3s")
+    assert "k3s has its previous data again; it does not work" in server.outcome(operation, "failed")
+    server.systemctl("unmask", "k3s")
+    server.wait_for_syncs(3)
+    assert server.unit_property("ActiveState") in ("inactive", "failed")
+    server.start_k3s()
+    assert server.marks() == {"saved", "later"}
 
 
 def test_failed_restore_of_a_stopped_server_is_undone(server, snapshot):

@@ -61,8 +61,7 @@ impl Service<'_> {
     /// Asks systemd to start k3s. A k3s that exits is only logged, because systemd keeps trying. A failed request is an error,
     /// because nothing else would start k3s.
     pub(in crate::host) async fn request_start(&self, log: LogSink<'_>) -> Result<(), TaskError> {
-        let job = tokio::time::timeout(RESTART_WAIT, self.units.start(files::UNIT));
-        let result = match job.await.unwrap_or(Ok(())) {
+        let result = match briefly(self.units.start(files::UNIT)).await {
             Err(error) if error.is_failed_request() => return Err(error.into()),
             result => result,
         };
@@ -70,19 +69,6 @@ impl Service<'_> {
             log(&cause);
         }
         Ok(())
-    }
-
-    /// Runs a job that starts k3s, and leaves it to systemd after [`RESTART_WAIT`].
-    pub(in crate::host) async fn briefly(
-        &self,
-        job: impl Future<Output = Result<(), UnitError>>,
-    ) -> Result<(), TaskError> {
-        let job = async {
-            tokio::time::timeout(RESTART_WAIT, job)
-                .await
-                .unwrap_or(Ok(()))
-        };
-        self.with_exit_reason(job).await
     }
 
     /// Runs a job that starts k3s. If it fails, systemd knows only that, so the reason is taken from k3s's log.
@@ -168,7 +154,8 @@ impl Service<'_> {
                 .set(&kinds::RESTART_WAITING, RESTART_DEFERRED, obstacle);
             return Ok(TaskOutput::RestartDeferred);
         }
-        self.briefly(self.units.restart(files::UNIT)).await?;
+        let restart = briefly(self.units.restart(files::UNIT));
+        self.with_exit_reason(restart).await?;
         crash_point!("k3s.restarted");
         Ok(TaskOutput::Plain)
     }
@@ -282,4 +269,11 @@ impl Service<'_> {
                 || self.k3s.is_etcd_only()
                 || self.k3s_log.recent_exit_reason().await.is_some()))
     }
+}
+
+/// Waits for a job that starts k3s, and leaves it to systemd after [`RESTART_WAIT`].
+async fn briefly(job: impl Future<Output = Result<(), UnitError>>) -> Result<(), UnitError> {
+    tokio::time::timeout(RESTART_WAIT, job)
+        .await
+        .unwrap_or(Ok(()))
 }

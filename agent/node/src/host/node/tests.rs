@@ -32,6 +32,7 @@ use crate::host::support::{random_bytes, secure_rng};
 const TOKEN: &str = "own-token";
 const CONFIG: &str = "/etc/rancher/k3s/config.yaml";
 const DATABASE: &str = "db/etcd/member/snap/db";
+const UNITS: &str = "/run/pbx-agent/units";
 const RUNNING: &str = "/run/pbx-agent/units/k3s.service";
 const STOPPED: &str = "/run/pbx-agent/units/k3s.service.stopped";
 const ETCD_ONLY: &str = "/etc/rancher/k3s/config.yaml.d/zz-pbx-etcd-only.yaml";
@@ -252,6 +253,17 @@ impl Server {
             TaskOutput::Undone(undone) => *undone,
             other => panic!("{other:?}"),
         }
+    }
+
+    /// One attempt at the undo, during which k3s is down and every request to start it fails.
+    async fn undo_with_failing_start(&self) -> Result<TaskOutput, TaskError> {
+        let units = self.path(UNITS);
+        fs::remove_dir_all(&units).unwrap();
+        fs::write(&units, "not a directory").unwrap();
+        let log = &mut |_: &str| {};
+        let result = Box::pin(self.node.undo().run(&self.operation, "it exits", log)).await;
+        fs::remove_file(&units).unwrap();
+        result
     }
 
     async fn problem(&self) -> Option<String> {

@@ -78,11 +78,7 @@ impl MemberRemoval<'_> {
     async fn start_etcd_alone(&self, log: LogSink<'_>) -> Result<(), TaskError> {
         self.k3s.set_etcd_only(true)?;
         self.datastore.discard_passwords()?;
-        // systemd keeps trying.
-        if let Err(TaskError(cause)) = self.service.briefly(self.units.start(k3s::UNIT)).await {
-            log(&cause);
-        }
-        Ok(())
+        self.service.request_start(log).await
     }
 
     /// One attempt to remove the member of the current datastore.

@@ -59,6 +59,29 @@ async fn voter_leaves_before_it_gets_its_data_back() {
 
 // rule OP-14
 #[tokio::test]
+async fn voter_leaves_after_a_failed_request_to_start_etcd() {
+    for was_running in [false, true] {
+        let server = Server::new().await;
+        let other = K3sServer::start("other").await;
+        if !was_running {
+            server.stop_as_operator();
+        }
+        server.rejoin(&other, "other").await.unwrap();
+        server.join(&other, "n-1-new");
+        server.keep_exiting();
+
+        let failed = server.undo_with_failing_start().await;
+        assert_fails(failed, "cannot record the state of k3s.service");
+        server.assert_state("n-1-new", false);
+
+        assert_eq!(server.problem().await, None);
+        assert_eq!(names(&other), ["n-2-0a"]);
+        server.assert_state("n-1-old", was_running);
+    }
+}
+
+// rule OP-14
+#[tokio::test]
 async fn voter_that_cannot_leave_keeps_voting_until_it_can() {
     for other_returns in [true, false] {
         let (server, other) = failed_joiner().await;

@@ -245,3 +245,18 @@ async fn commit_reports_the_parts_that_do_not_work_until_they_do() {
     server.node.verification().watch_cluster().await;
     assert!(server.node.0.problems.current().is_empty());
 }
+
+// rule OP-14
+#[tokio::test]
+async fn undo_is_complete_only_after_a_successful_request_to_start_k3s() {
+    let server = Server::new().await;
+    server.restore().await.unwrap();
+    server.keep_exiting();
+
+    let failed = server.undo_with_failing_start().await;
+    assert_fails(failed, "cannot record the state of k3s.service");
+    server.assert_state("n-1-old", false);
+
+    assert_eq!(server.undo().await.datastore, Reversal::Restored);
+    server.assert_state("n-1-old", true);
+}
