@@ -1,6 +1,7 @@
 """Restores of a single real server: one for each row of the rule that decides whether to keep or undo."""
 
 import shutil
+from contextlib import contextmanager
 
 import pytest
 from node import BROKEN_API
@@ -79,19 +80,23 @@ def test_failed_restore_of_a_working_server_is_undone(server, snapshot):
     assert (server.marks(), server.k3s.members()) == ({"saved", "later"}, members)
 
 
+@contextmanager
 def failing_restore(server, snapshot):
-    """Returns after k3s has exited once. The undo begins after the second exit."""
+    """The block runs between the failure of k3s and the undo, while the agent is paused."""
     seen = len(server.k3s_log())
     server.configure(BROKEN_API)
     operation = restore(server, snapshot)
-    until(lambda: "apiserver exited" in server.k3s_log()[seen:], 400, 0.5)
-    return operation
+    until(lambda: "Starting k3s v1." in server.k3s_log()[seen:], 400)
+    server.systemctl("kill", "--signal=STOP", "pbx-agent")
+    until(lambda: "apiserver exited" in server.k3s_log()[seen:], pause=1)
+    yield operation
+    server.systemctl("kill", "--signal=CONT", "pbx-agent")
 
 
 def test_undo_repeats_a_start_that_systemd_rejects(server, snapshot):
-    operation = failing_restore(server, snapshot)
-    drop_in = write(server.root / "etc/systemd/system/k3s.service.d/refuse.conf", "[Unit]\nRefuseManualStart=yes\n")
-    server.systemctl("daemon-reload")
+    with failing_restore(server, snapshot) as operation:
+        drop_in = write(server.root / "etc/systemd/system/k3s.service.d/refuse.conf", "[Unit]\nRefuseManualStart=yes\n")
+        server.systemctl("daemon-reload")
     message = server.outcome(operation, "failed")
     assert "cannot undo the operation" in message and "may be requested by dependency only" in message
     drop_in.unlink()
@@ -101,8 +106,8 @@ def test_undo_repeats_a_start_that_systemd_rejects(server, snapshot):
 
 def test_undo_gives_up_the_start_of_a_masked_k3s(server, snapshot):
     until(lambda: server.report()["k3s"]["api"] == "up")
-    operation = failing_restore(server, snapshot)
-    server.systemctl("mask", "k3s")
+    with failing_restore(server, snapshot) as operation:
+        server.systemctl("mask", "k3s")
     assert "k3s has its previous data again; it does not work" in server.outcome(operation, "failed")
     server.systemctl("unmask", "k3s")
     server.wait_for_syncs(3)
