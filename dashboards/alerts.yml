@@ -47,7 +47,7 @@ groups:
           or ALERTS{alertname="PbxAgentRestarting", code="unit_restarting"})
         labels: { code: unit_restarting, severity: critical }
         annotations:
-          summary: "systemd restarted k3s three times within an hour, most recently in the last 30 minutes"
+          summary: "k3s crashed three times within an hour, most recently in the last 30 minutes, or keeps exiting at its start"
           description: "See `journalctl -u k3s`. `pbx-agent status` has the message."
           subjects: >-
             {{ range printf "count_over_time(pbx_agent_condition{code=%q, instance=%q, severity!='info'}[35m:30s]) > 4" $labels.code $labels.instance | query | sortByLabel "subject" -}}

@@ -133,6 +133,7 @@ async fn drive<'a>(
         root, state_dir, records, problems, &config, version, downloads,
     )
     .await?;
+    Restarts::record_working(root);
     node.rehearse_updates(check::rehearsal(root, dialect.file));
     let config = config.base;
     node.review_enrollment(&mut durable, &config, dialect.headers.dialect());

@@ -94,7 +94,7 @@ pub(crate) const UNIT_RESTARTING: Kind = Kind {
     severity: Severity::Critical,
     has_subjects: true,
     alert: Alert::After("PbxAgentRestarting", 5),
-    meaning: "systemd restarted k3s three times within an hour, most recently in the last 30 minutes",
+    meaning: "k3s crashed three times within an hour, most recently in the last 30 minutes, or keeps exiting at its start",
     remedy: "See `journalctl -u k3s`",
     ..Kind::DEFAULT
 };

@@ -15,6 +15,7 @@ pub struct Restarts {
     /// A process has started, and has not ended in an orderly way.
     is_running: bool,
     /// The starts that followed a crash.
+    #[serde(flatten)]
     crashes: Crashes,
 }
 
@@ -31,6 +32,14 @@ impl Restarts {
         restarts.write(root);
     }
 
+    /// Records that the agent has come up, so that its next crash is a new outage.
+    #[doc(hidden)]
+    pub fn record_working(root: &Root) {
+        let mut restarts = Self::read(root);
+        restarts.crashes.record_working();
+        restarts.write(root);
+    }
+
     /// For an exit after a signal or for an update.
     pub fn record_orderly_exit(root: &Root) {
         let mut restarts = Self::read(root);
@@ -40,12 +49,12 @@ impl Restarts {
 
     fn start(&mut self, now: Duration) {
         if std::mem::replace(&mut self.is_running, true) {
-            self.crashes.add(1, now);
+            self.crashes.record_restart(now);
         }
     }
 
     pub(super) fn are_frequent(&self, now: Duration) -> bool {
-        self.crashes.are_frequent(now)
+        self.crashes.pattern(now).is_some()
     }
 
     /// Best effort. A file that cannot be updated is removed, because it would mislead.

@@ -58,8 +58,7 @@ impl Node<'_> {
             Task::CheckK3s => return self.verification().check_k3s(operation(task)?).await,
             Task::StartK3sAgain => return self.verification().start_k3s_again(log_line).await,
             Task::CommitDatastore => {
-                // The restarts so far belong to the operation, which no observation may have seen.
-                self.restart_counter().check().await;
+                self.restart_counter().clear().await;
                 return self
                     .verification()
                     .commit_and_report(operation(task)?)
