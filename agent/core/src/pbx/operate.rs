@@ -380,7 +380,10 @@ impl OperationRunner {
         let progress = match result {
             result if self.is_testing_k3s(shared) => self.record_replacement_result(shared, result),
             Ok(output) => self.record_output(shared, output, time),
-            Err(failure) => Err(failure.message.into()),
+            Err(failure) => {
+                let limits = Arc::clone(&shared.facts.limits);
+                steps::handle_failure(&mut shared.journal, failure.message, &limits)
+            }
         };
         match progress {
             Ok(Progress::Complete) => self.complete_step(shared),

@@ -228,6 +228,41 @@ fn op_6_rollback_fails_upgrade_permanently() {
     );
 }
 
+// rule OP-6
+#[test]
+fn op_6_health_check_that_times_out_does_not_end_the_upgrade() {
+    let after_timeouts = |count| {
+        let mut world = rebooted(new_image());
+        let timeout = || {
+            (
+                "CheckHealth",
+                failure("the task timed out and was cancelled"),
+            )
+        };
+        world.node.failures.extend((0..count).map(|_| timeout()));
+        world
+    };
+
+    let mut world = after_timeouts(1);
+    let events = world.run_operation();
+    assert_eq!(outcome(&events).state, EventState::Succeeded);
+    assert!(world.node.failures.is_empty());
+
+    let mut world = after_timeouts(1_000);
+    for _ in 0..5 {
+        world.call();
+        world.respond_ok();
+    }
+    assert!(world.tasks().iter().all(|task| *task == "CheckHealth"));
+    world.node.failures.clear();
+    world.node.booted = old_image();
+    world.crash();
+    let events = world.run_operation();
+    assert_eq!(outcome(&events).reason, Some(Reason::Returned));
+    let message = events.last().unwrap().message.clone().unwrap();
+    assert!(message.contains("health: the task timed out"), "{message}");
+}
+
 /// Fails every request for this long.
 fn outage(world: &mut World, minutes: u64) {
     let end = world.now.monotonic.plus_ms(minutes * 60_000);

@@ -23,7 +23,7 @@ mod snapshot;
 pub(super) mod upgrade;
 
 use protocol::internal::{OperationResult, Params};
-use protocol::pbx::operation::OperationOffer;
+use protocol::pbx::operation::{OperationOffer, Step};
 use protocol::time::Timestamp;
 
 use self::common::{Progress, StepAction, StepFailure};
@@ -32,6 +32,7 @@ use super::events::OperationOutcome;
 use super::facts::BootFacts;
 use super::host_task::TaskOutput;
 use super::rotate;
+use crate::journal::Journal;
 use crate::limits::Limits;
 
 /// Returns an operation's initial data, or the outcome to report instead of starting it.
@@ -130,6 +131,22 @@ pub(super) fn handle_output(
     };
     durable.operation = Some(running);
     progress
+}
+
+/// Records a task's failure. It ends the operation, unless the task was a health check.
+pub(super) fn handle_failure(
+    journal: &mut Journal<Durable>,
+    message: String,
+    limits: &Limits,
+) -> Result<Progress, StepFailure> {
+    let step = journal.operation.as_deref().map(|running| running.step);
+    if step == Some(Step::HealthGate)
+        && let Some(running) = &mut journal.change().operation
+        && let StepData::ClusterUpgrade(data) = &mut running.data
+    {
+        return upgrade::record_incomplete_check(&message, data, limits);
+    }
+    Err(message.into())
 }
 
 /// The result of an operation whose steps have all completed.

@@ -234,10 +234,31 @@ fn wait_for_entry(
     upgrade
         .unwell
         .get_or_insert_with(|| UNIDENTIFIED.to_owned());
-    if u64::from(upgrade.looks) * limits.health_look_ms > limits.return_after_ms * 2 {
+    if has_outlasted_trial(upgrade, limits) {
         check_new_entry(booted, upgrade)?;
     }
     Ok(Progress::ContinueAfter(limits.health_look_ms))
+}
+
+/// Counts a health check that timed out or gave an error as failed. If none passes, the node's timer ends the trial (OP-6).
+pub(super) fn record_incomplete_check(
+    cause: &str,
+    upgrade: &mut Upgrade,
+    limits: &Limits,
+) -> Result<Progress, StepFailure> {
+    let problem = format!("cannot check the node's health: {cause}");
+    upgrade.passes = 0;
+    upgrade.looks += 1;
+    if has_outlasted_trial(upgrade, limits) {
+        return Err(problem.into());
+    }
+    upgrade.unwell = Some(problem);
+    Ok(Progress::ContinueAfter(limits.health_look_ms))
+}
+
+/// Whether the checks that did not show the running image have taken longer than a trial and the boot after it.
+fn has_outlasted_trial(upgrade: &Upgrade, limits: &Limits) -> bool {
+    u64::from(upgrade.looks) * limits.health_look_ms > limits.return_after_ms * 2
 }
 
 /// Fails unless the new entry is running. Only the entry from before the upgrade counts as a
@@ -636,6 +657,39 @@ mod tests {
             assert_eq!(check(&mut upgrade, health()), retry);
             assert_eq!(check(&mut upgrade, health()), Progress::Complete);
         }
+    }
+
+    // rule OP-6
+    #[test]
+    fn check_that_times_out_is_a_failed_check() {
+        let retry = || Ok(Progress::ContinueAfter(10_000));
+        let time_out =
+            |upgrade: &mut Upgrade| record_incomplete_check("timed out", upgrade, &Limits::REAL);
+        let check = |upgrade: &mut Upgrade, health: Health| {
+            let output = TaskOutput::Health(Box::new(health));
+            handle_output(Step::HealthGate, upgrade, output, &Limits::REAL)
+        };
+
+        let mut slow = upgrade();
+        for _ in 0..2 {
+            assert_eq!(check(&mut slow, health()), retry());
+            assert_eq!(check(&mut slow, health()), retry());
+            assert_eq!(time_out(&mut slow), retry());
+        }
+        assert_eq!(check(&mut slow, health()), retry());
+        assert_eq!(check(&mut slow, health()), retry());
+        assert_eq!(check(&mut slow, health()), Ok(Progress::Complete));
+
+        let mut hung = upgrade();
+        for _ in 0..240 {
+            assert_eq!(time_out(&mut hung), retry());
+        }
+        assert!(
+            time_out(&mut hung)
+                .unwrap_err()
+                .message
+                .contains("timed out")
+        );
     }
 
     // rule OP-6

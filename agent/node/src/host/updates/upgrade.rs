@@ -1,13 +1,16 @@
 //! The tasks of `cluster.upgrade` that combine the boot slots and the Kubernetes API (OP-5, OP-6).
 
 use std::fs;
+use std::time::Duration;
 
 use agent_core::internal::pbx::{Task, TaskOutput};
 use agent_core::journal::Recorded;
+use agent_core::limits::Limits;
 use agent_core::pbx::boot::{Health, Image, NodeFacts};
 use agent_drive::files::Root;
 use jiff::Timestamp;
 use protocol::id::{EntryName, NodeName};
+use tokio::time::timeout;
 
 use super::slots::Slots;
 use crate::host::cluster::Cluster;
@@ -17,6 +20,7 @@ use crate::state::StateDir;
 
 /// Contains the boot time.
 const PROC_STAT: &str = "/proc/stat";
+const HEALTH_TIMEOUT: Duration = Duration::from_millis(Limits::REAL.task_ms_max / 2);
 
 pub(in crate::host) struct Upgrade<'a> {
     pub(in crate::host) root: &'a Root,
@@ -54,18 +58,24 @@ impl Upgrade<'_> {
     /// error.
     pub(in crate::host) async fn health(&self) -> Result<TaskOutput, TaskError> {
         let cluster = self.cluster;
-        let status = cluster.status_of(self.name).await.ok();
+        let booted_at = self.booted_at()?;
+        // The requests run together, and end before the task's deadline. Otherwise an API that hangs would hide a rollback.
+        let (status, version, etcd_healthy, deployments) = tokio::join!(
+            timeout(HEALTH_TIMEOUT, cluster.status_of(self.name)),
+            timeout(HEALTH_TIMEOUT, cluster.version()),
+            timeout(HEALTH_TIMEOUT, cluster.has_healthy_etcd()),
+            timeout(HEALTH_TIMEOUT, cluster.rollouts(self.name, booted_at)),
+        );
+
+        let status = status.ok().and_then(Result::ok);
         Ok(TaskOutput::Health(Box::new(Health {
             booted: self.slots.booted()?,
-            api_ready: cluster.version().await.is_ok(),
+            api_ready: matches!(version, Ok(Ok(_))),
             node_ready: status.as_ref().is_some_and(|it| it.is_ready),
             node_boot_id: status.as_ref().and_then(|it| it.boot_id.clone()),
             kubelet_version: status.and_then(|it| it.kubelet_version),
-            etcd_healthy: cluster.has_healthy_etcd().await,
-            deployments: cluster
-                .rollouts(self.name, self.booted_at()?)
-                .await
-                .unwrap_or_default(),
+            etcd_healthy: etcd_healthy == Ok(true),
+            deployments: deployments.ok().and_then(Result::ok).unwrap_or_default(),
         })))
     }
 
