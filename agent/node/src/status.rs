@@ -234,9 +234,12 @@ impl Health {
         let missing_version = wanted.as_ref().filter(|wanted| *wanted != running);
         let update_failure = progress.update_failure.clone();
         let update_failure = update_failure.or_else(|| describe_ban(&durable, missing_version?));
+        let preparation = describe_preparation(&durable);
         let trial = binaries::describe_trial(root, |version| {
             is_rollback_current(&durable, version, missing_version)
         });
+        // The trial is recorded before its timer is armed, which can fail.
+        let trial = trial.filter(|_| preparation.is_none());
         let conditions = Evidence {
             durable: &durable,
             state_problems,
@@ -272,7 +275,9 @@ impl Health {
             last_sync: last_sync.as_ref().map(|last_sync| last_sync.portal_time),
             document,
             operation: durable.operation_report(),
-            update: trial.or_else(|| update_failure.as_deref().map(mask_urls)),
+            update: trial
+                .or_else(|| update_failure.as_deref().map(mask_urls))
+                .or(preparation),
             clock_offset_ms: report.map(|report| report.clock_offset_ms),
             keys_created_at: identity.map(|identity| identity.active.created_at),
             undelivered_events: durable
@@ -310,6 +315,19 @@ fn is_rollback_current(
         update.program.version == *version && update.step >= UpdateStep::Swap
     });
     is_unnoticed || (is_banned && missing == Some(version))
+}
+
+/// Describes an update that has not replaced the binary yet.
+fn describe_preparation(durable: &Durable) -> Option<String> {
+    let update = durable.update.as_deref()?;
+    let version = &update.program.version;
+    match update.step {
+        UpdateStep::Fetch => Some(format!("downloading {version}")),
+        UpdateStep::Check | UpdateStep::Keep | UpdateStep::Arm => {
+            Some(format!("preparing to install {version}"))
+        }
+        UpdateStep::Swap | UpdateStep::Trial | UpdateStep::Commit => None,
+    }
 }
 
 fn describe_ban(durable: &Durable, wanted: &AgentVersion) -> Option<String> {

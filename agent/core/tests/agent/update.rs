@@ -846,3 +846,35 @@ fn upd_8_unfinished_download_yields_to_an_operation() {
     );
     assert_eq!(tasks[3..], SWAP);
 }
+
+// rules UPD-8, FAIL-8
+#[test]
+fn upd_8_slow_download_is_no_problem_until_it_stalls() {
+    let mut world = World::enrolled();
+    world.node.block_on = Some("FetchProgram");
+    world.offer_1_5_0();
+    let mut problems_after = |result: Result<TaskOutput, TaskFailure>| {
+        while world.node.blocked.is_none() {
+            world.sync();
+            world.respond_to_sync(None, None);
+        }
+        world.unblock_and_block(Some("FetchProgram"), result);
+        let problems = world.sync().report().problems.clone();
+        world.respond_to_sync(None, None);
+        problems
+    };
+
+    // An hour of syncs.
+    for _ in 0..120 {
+        assert_eq!(problems_after(Ok(TaskOutput::Downloading)), [""; 0]);
+    }
+    let mut problems = Vec::new();
+    for _ in 0..3 {
+        problems_after(Ok(TaskOutput::Downloading));
+        problems = problems_after(Err(failure("operation timed out")));
+    }
+    assert!(
+        problems.concat().contains("operation timed out"),
+        "{problems:?}"
+    );
+}

@@ -694,7 +694,7 @@ impl World {
         self.unblock_and_block(None, result);
     }
 
-    fn unblock_and_block(
+    pub(crate) fn unblock_and_block(
         &mut self,
         next: Option<&'static str>,
         result: Result<TaskOutput, TaskFailure>,

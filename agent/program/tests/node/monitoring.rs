@@ -204,6 +204,36 @@ fn failed_add_on_is_the_only_alert_until_it_is_corrected() {
     lab.wait_for_alerts(&[]);
 }
 
+// rule UPD-8
+#[test]
+fn status_names_the_version_that_is_being_downloaded() {
+    let lab = Lab::new();
+    let _agent = lab.start_installed(&lab.script("1.4.0"));
+    // It accepts the connection, and sends nothing.
+    let server = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("http://{}/agent", server.local_addr().unwrap());
+    lab.publish_at(
+        "2026.12.1",
+        "1.5.0",
+        &url,
+        &lab.script("1.5.0"),
+        VERSION,
+        &[],
+    );
+    lab.set_document("2026.12.1", "1.5.0");
+    lab.until("the download", |lab| {
+        lab.status()["update"] == "downloading 1.5.0"
+    });
+    // At this tempo, a duty counts as hanging after six seconds.
+    let reports = || lab.portal_record()["reports"].as_u64().unwrap();
+    let before = reports();
+    lab.until("30 syncs", |_| reports() > before + 30);
+    lab.wait_for_alerts(&["document_not_applied"]);
+
+    drop(server);
+    lab.wait_for_metric("pbx_agent_update_failed 1");
+}
+
 // rule CMD-13
 #[test]
 fn crashes_raise_an_alert_and_orderly_restarts_do_not() {

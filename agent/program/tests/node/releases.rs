@@ -88,6 +88,20 @@ impl Lab {
         k3s: &str,
         images: &[Value],
     ) {
+        let url = self.serve_file(version, script.clone());
+        self.publish_at(release, version, &url, &script, k3s, images);
+    }
+
+    /// Publishes a release whose agent is expected at `url`.
+    pub(crate) fn publish_at(
+        &self,
+        release: &str,
+        version: &str,
+        url: &str,
+        script: &str,
+        k3s: &str,
+        images: &[Value],
+    ) {
         let manifest = json!({
             "version": release,
             "created_at": "2026-12-01T00:00:00Z",
@@ -97,7 +111,7 @@ impl Lab {
                 "arch": ARCH,
                 "sha256": Sha256Hex::of(script.as_bytes()),
                 "size": script.len(),
-                "url": self.serve_file(version, script),
+                "url": url,
             }]},
             "image": {"k3s_version": k3s, "artifacts": images},
             "addons": [{

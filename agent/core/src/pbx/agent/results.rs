@@ -116,7 +116,6 @@ impl Agent {
         if running_task.work.interrupts_k3s() {
             self.election.restart_expiry_wait(shared.now.monotonic);
         }
-        let continues = result == Ok(TaskOutput::Downloading);
         match running_task.owner {
             TaskOwner::Enrollment => {
                 if let Some(enroll) = self.enroll.as_deref_mut() {
@@ -160,11 +159,7 @@ impl Agent {
             }
         }
         if let Some(duty) = Duty::of(&running_task.work) {
-            if continues {
-                shared.duties.keep_running(duty, running_task.started_at);
-            } else {
-                shared.duties.stop_running(duty);
-            }
+            shared.duties.stop_running(duty);
         }
     }
 

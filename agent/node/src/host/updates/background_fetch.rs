@@ -1,15 +1,13 @@
 //! Downloads the agent's next binary beside the host's tasks, so that a slow server delays neither an operation nor a corrected
 //! release (UPD-8).
 //!
-//! A download delays an operation by at most five seconds.
+//! A download delays an operation by at most five seconds. It may take any time, and fails if it stalls (WIRE-7).
 
 use std::time::Duration;
 
 use agent_core::internal::pbx::TaskOutput;
-use agent_core::limits::Limits;
 use agent_core::pbx::task::Program;
 use agent_drive::files::Root;
-use protocol::text::mask_urls;
 use tokio::sync::Mutex;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
@@ -20,7 +18,6 @@ use crate::host::task::TaskError;
 
 /// The longest time for which a download occupies the host.
 const WAIT_MAX: Duration = Duration::from_secs(5);
-const DOWNLOAD_TIME_MAX: Duration = Duration::from_millis(Limits::REAL.long_task_ms_max);
 
 #[derive(Default)]
 pub(in crate::host) struct BackgroundFetch(Mutex<Option<Download>>);
@@ -41,16 +38,7 @@ impl Download {
         let binaries = AgentBinaries::of(root);
         let downloads = downloads.clone();
         let wanted = program.clone();
-        let task = tokio::spawn(async move {
-            match timeout(DOWNLOAD_TIME_MAX, binaries.fetch(&wanted, &downloads)).await {
-                Ok(result) => Ok(result?),
-                Err(_) => Err(TaskError(format!(
-                    "{}: the download took more than {} minutes",
-                    mask_urls(&wanted.url),
-                    DOWNLOAD_TIME_MAX.as_secs() / 60
-                ))),
-            }
-        });
+        let task = tokio::spawn(async move { Ok(binaries.fetch(&wanted, &downloads).await?) });
         Self {
             program: program.clone(),
             task,
