@@ -362,7 +362,7 @@ groups:
           or ALERTS{alertname="PbxAgentProblems", code="housekeeping_failed"})
         labels: { code: housekeeping_failed, severity: warning }
         annotations:
-          summary: "The agent cannot clean up after an operation, or cannot save data that a later operation needs"
+          summary: "The agent cannot reach systemd, clean up after an operation, or save data that a later operation needs"
           description: "Follow the message. `pbx-agent status` has the message."
       - alert: PbxAgentProblems
         expr: >-

@@ -352,7 +352,7 @@ pub(crate) const SERVER_ID_UNVERIFIED: Kind = Kind {
 pub(crate) const HOUSEKEEPING_FAILED: Kind = Kind {
     code: "housekeeping_failed",
     alert: Alert::After("PbxAgentProblems", 45),
-    meaning: "The agent cannot clean up after an operation, or cannot save data that a later operation needs",
+    meaning: "The agent cannot reach systemd, clean up after an operation, or save data that a later operation needs",
     remedy: "Follow the message",
     ..Kind::DEFAULT
 };

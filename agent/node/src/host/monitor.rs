@@ -21,7 +21,6 @@ use serde_json::{Map, Value};
 use super::bucket::{Buckets, current_bucket};
 use super::k3s::datastore::DATA;
 use super::k3s::encryption::{KEY_FILE, KEY_STATE, Keys, stale_key_state};
-use super::k3s::service::Service;
 use super::k3s::supervisor::Supervisor;
 use super::k3s::{DROP_INS, ENCRYPTION, K3sFiles, OUTDATED_TOKEN};
 use super::problems::{HostDuty, Problems};
@@ -75,12 +74,12 @@ pub(super) struct Monitor<'a> {
     pub(super) k3s: &'a K3sFiles,
     pub(super) state: &'a MonitorState,
     pub(super) buckets: Buckets<'a>,
-    pub(super) service: Service<'a>,
 }
 
 impl Monitor<'_> {
-    /// Updates the node's problems. While a restart is pending, k3s may still follow an earlier schedule.
-    pub(super) async fn update_problems(&self, restart_pending: bool, api_is_up: bool) {
+    /// Updates the node's problems. While a restart is pending, k3s may still follow an earlier schedule. `invocation` is the
+    /// invocation ID of k3s.
+    pub(super) async fn update_problems(&self, invocation: Option<&str>, api_is_up: bool) {
         let cycle = self.state.cycles.fetch_add(1, Relaxed);
         if !cycle.is_multiple_of(CYCLES) {
             return;
@@ -105,7 +104,7 @@ impl Monitor<'_> {
                 .then(|| OUTDATED_TOKEN.to_owned()),
         );
         // While k3s does not respond, the last finding stands.
-        match self.has_unstored_key(&settings).await {
+        match self.has_unstored_key(&settings, invocation).await {
             Ok(is_unstored) => {
                 self.problems.record(HostDuty::EncryptionKeys, Ok(()));
                 self.problems.set(
@@ -120,6 +119,7 @@ impl Monitor<'_> {
             Err(TaskError(cause)) => tracing::debug!("cannot check the encryption keys: {cause}"),
         }
         let snapshots = scheduled_snapshots(root, &settings);
+        let restart_pending = self.k3s.needs_restart(invocation);
         let overdue = overdue(root, &settings, snapshots.last()).filter(|_| !restart_pending);
         self.problems.set(
             &kinds::SNAPSHOTS_OVERDUE,
@@ -139,7 +139,11 @@ impl Monitor<'_> {
     }
 
     /// Whether k3s encrypts Secrets with a key that is not in its datastore.
-    async fn has_unstored_key(&self, settings: &Map<String, Value>) -> Result<bool, TaskError> {
+    async fn has_unstored_key(
+        &self,
+        settings: &Map<String, Value>,
+        invocation: Option<&str>,
+    ) -> Result<bool, TaskError> {
         let is_on = |value: &Value| *value == true || *value == "true";
         if !settings.get(ENCRYPTION).is_some_and(is_on) {
             return Ok(false);
@@ -147,14 +151,13 @@ impl Monitor<'_> {
         let checked = &self.state.keys_stored_by;
         let checked = || checked.lock().unwrap_or_else(PoisonError::into_inner);
         let own = Keys::of_node(self.root)?;
-        let invocation = self.service.k3s_invocation().await?;
-        if own.is_empty() || (invocation.is_some() && *checked() == invocation) {
+        if own.is_empty() || (invocation.is_some() && checked().as_deref() == invocation) {
             return Ok(false);
         }
         let k3s = Supervisor::local(self.root)?;
         let (stored, _) = tokio::time::timeout(REQUEST_TIMEOUT, k3s.bootstrap()).await??;
         let is_stored = stored.is_some_and(|stored| stored.contains_all(&own));
-        *checked() = invocation.filter(|_| is_stored);
+        *checked() = invocation.filter(|_| is_stored).map(str::to_owned);
         Ok(!is_stored)
     }
 

@@ -6,7 +6,7 @@ mod parts;
 mod tasks;
 
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use agent_core::internal::pbx::{Agent, Task, TaskOutput};
 use agent_core::internal::{TaskRunner, probe_released};
@@ -26,6 +26,7 @@ use protocol::seal::Sealed;
 use protocol::sign::Signature;
 use tokio::time::Instant;
 
+use self::observe::K3sFindings;
 use super::cluster::Cluster;
 use super::credentials::Credentials;
 use super::download::{DownloadError, Downloads};
@@ -78,6 +79,7 @@ struct NodeInner<'a> {
     manifests_rescanned: AtomicBool,
     private_ca: Option<backups::PrivateCa>,
     monitor_state: monitor::MonitorState,
+    last_findings: Mutex<K3sFindings>,
     /// When this process began the first start of k3s.
     first_start_at: OnceLock<Instant>,
 }
@@ -138,6 +140,7 @@ impl<'a> Node<'a> {
         let server_id = config.server_id;
         let config = &config.base;
         let units = Units::of(root).await?;
+        let findings = K3sFindings::of_unit(&units).await?;
         let binaries = AgentBinaries::of(root);
         let abandoned = binaries.disarm_if_abandoned(state_dir, &units).await.err();
         let abandoned = abandoned.map(|error| format!("cannot end an abandoned update: {error}"));
@@ -167,6 +170,7 @@ impl<'a> Node<'a> {
             manifests_rescanned: AtomicBool::new(false),
             private_ca: backups::PrivateCa::of(root, config),
             monitor_state: monitor::MonitorState::default(),
+            last_findings: Mutex::new(findings),
             first_start_at: OnceLock::new(),
         })))
     }

@@ -4,7 +4,9 @@
 //! alternative root there is no systemd. Unit states are then simulated with files, so that a whole
 //! agent can run in a directory without touching anything else (FILE-14).
 
+mod bus;
 mod history;
+mod jobs;
 mod proxies;
 
 use std::collections::BTreeSet;
@@ -16,13 +18,16 @@ use std::time::{Duration, SystemTime};
 
 use agent_drive::crash_point;
 use agent_drive::files::{Durability, Root, replace};
-use futures_util::StreamExt as _;
 use protocol::pbx::sync::UnitState;
 use rustix::time::{ClockId, clock_gettime};
 use tokio::process::Command;
-use zbus::proxy::CacheProperties;
+use tokio::time::timeout;
 
-use self::proxies::{ManagerProxy, UnitProxy, list_unit, service};
+pub(super) use self::bus::is_reply;
+use self::bus::{with_reconnect, with_reconnect_for};
+use self::jobs::Job;
+pub(crate) use self::jobs::JobKind;
+use self::proxies::{list_unit, manager, service, unit_at};
 use crate::child;
 pub use crate::deprecated::in_host_systemd::*;
 
@@ -31,6 +36,8 @@ pub const UNITS: &str = "/etc/systemd/system";
 
 /// The directory for simulated unit states.
 const SIMULATED_UNITS: &str = "/run/pbx-agent/units";
+
+const PING_TIMEOUT: Duration = Duration::from_secs(5);
 
 const REBOOT: &str = "reboot.target";
 /// With the mode `replace`, any unit that starts during the shutdown would cancel the reboot and leave the node half stopped.
@@ -94,25 +101,6 @@ impl UnitError {
     }
 }
 
-#[derive(Debug, Clone, Copy)]
-pub(crate) enum JobKind {
-    Start,
-    Stop,
-    Restart,
-    Reload,
-}
-
-impl JobKind {
-    fn name(self) -> &'static str {
-        match self {
-            Self::Start => "start",
-            Self::Stop => "stop",
-            Self::Restart => "restart",
-            Self::Reload => "reload",
-        }
-    }
-}
-
 impl Units {
     /// Connects to systemd, or simulates units under an alternative root.
     pub async fn of(root: &Root) -> Result<Self, UnitError> {
@@ -120,6 +108,22 @@ impl Units {
             return Ok(Self::Noted(root.path(SIMULATED_UNITS)));
         }
         Ok(Self::Systemd(zbus::Connection::system().await?))
+    }
+
+    /// Fails unless systemd responds within a few seconds. The other methods wait much longer for an outage to end.
+    pub(super) async fn ping(&self) -> Result<(), UnitError> {
+        let Self::Systemd(bus) = self else {
+            return Ok(());
+        };
+        let read = |bus| async move { manager(&bus).await?.userspace_timestamp_monotonic().await };
+        // The outer limit is for a bus that hangs.
+        let reply = timeout(
+            2 * PING_TIMEOUT,
+            with_reconnect_for(PING_TIMEOUT, bus, read),
+        )
+        .await;
+        reply.map_err(|_| zbus::Error::Failure("no response over D-Bus".to_owned()))??;
+        Ok(())
     }
 
     /// Starts a unit and waits until it is up. Does nothing if it is already running.
@@ -149,9 +153,11 @@ impl Units {
     pub async fn hang_up(&self, unit: &str) -> Result<(), UnitError> {
         match self {
             Self::Systemd(bus) => {
-                let manager = ManagerProxy::new(bus).await?;
                 let signal = rustix::process::Signal::HUP.as_raw();
-                Ok(manager.kill_unit(unit, "main", signal).await?)
+                let send =
+                    |bus| async move { manager(&bus).await?.kill_unit(unit, "main", signal).await };
+                // A daemon that gets the signal twice only reads its files twice.
+                Ok(with_reconnect(bus, send).await?)
             }
             Self::Noted(_) => self.job(JobKind::Restart, unit).await,
         }
@@ -161,8 +167,8 @@ impl Units {
     pub async fn processes(&self, unit: &str) -> Result<BTreeSet<u32>, UnitError> {
         match self {
             Self::Systemd(bus) => {
-                let manager = ManagerProxy::new(bus).await?;
-                let processes = manager.get_unit_processes(unit).await?;
+                let read = |bus| async move { manager(&bus).await?.get_unit_processes(unit).await };
+                let processes = with_reconnect(bus, read).await?;
                 Ok(processes.into_iter().map(|(_, pid, _)| pid).collect())
             }
             Self::Noted(directory) => {
@@ -177,12 +183,16 @@ impl Units {
     /// Enables a unit at boot. Fails if it does not exist.
     pub async fn enable(&self, unit: &str) -> Result<(), UnitError> {
         if let Self::Systemd(bus) = self {
-            let manager = ManagerProxy::new(bus).await?;
-            manager.enable_unit_files(&[unit], false, false).await?;
-            // Like `systemctl enable`, reload so that the new links take effect.
-            manager.reload().await?;
+            with_reconnect(bus, |bus| async move {
+                manager(&bus)
+                    .await?
+                    .enable_unit_files(&[unit], false, false)
+                    .await
+            })
+            .await?;
         }
-        Ok(())
+        // Like `systemctl enable`, reload so that the new links take effect.
+        self.reload().await
     }
 
     /// Disables a unit at boot. A missing unit is not an error.
@@ -193,8 +203,13 @@ impl Units {
 
     async fn remove_links(&self, unit: &str) -> Result<(), UnitError> {
         if let Self::Systemd(bus) = self {
-            let manager = ManagerProxy::new(bus).await?;
-            unless_missing(manager.disable_unit_files(&[unit], false).await)?;
+            let disable = |bus| async move {
+                manager(&bus)
+                    .await?
+                    .disable_unit_files(&[unit], false)
+                    .await
+            };
+            unless_missing(with_reconnect(bus, disable).await)?;
         }
         Ok(())
     }
@@ -202,7 +217,8 @@ impl Units {
     /// Clears a unit's failed state. systemd lists a failed unit even after its file is removed.
     pub(crate) async fn reset_failed(&self, unit: &str) -> Result<(), UnitError> {
         if let Self::Systemd(bus) = self {
-            unless_missing(ManagerProxy::new(bus).await?.reset_failed_unit(unit).await)?;
+            let reset = |bus| async move { manager(&bus).await?.reset_failed_unit(unit).await };
+            unless_missing(with_reconnect(bus, reset).await)?;
         }
         Ok(())
     }
@@ -224,10 +240,14 @@ impl Units {
 
     /// Reloads all unit files, like `systemctl daemon-reload`.
     pub async fn reload(&self) -> Result<(), UnitError> {
-        match self {
-            Self::Systemd(bus) => Ok(ManagerProxy::new(bus).await?.reload().await?),
-            Self::Noted(_) => Ok(()),
+        if let Self::Systemd(bus) = self {
+            with_reconnect(
+                bus,
+                |bus| async move { manager(&bus).await?.reload().await },
+            )
+            .await?;
         }
+        Ok(())
     }
 
     /// Writes a unit file to `directory` and reloads systemd.
@@ -267,8 +287,8 @@ impl Units {
     pub async fn state(&self, unit: &str) -> Result<UnitState, UnitError> {
         match self {
             Self::Systemd(bus) => {
-                let manager = ManagerProxy::new(bus).await?;
-                let listing = list_unit(&manager, unit).await?;
+                let read = |bus| async move { list_unit(&bus, unit).await };
+                let listing = with_reconnect(bus, read).await?;
                 let state = listing.and_then(|listing| listing.active_state.parse().ok());
                 Ok(state.unwrap_or(UnitState::Inactive))
             }
@@ -284,11 +304,11 @@ impl Units {
     pub async fn invocation_id(&self, unit: &str) -> Result<Option<String>, UnitError> {
         match self {
             Self::Systemd(bus) => {
-                let path = ManagerProxy::new(bus).await?.load_unit(unit).await?;
-                // Caching would subscribe to property changes, which costs six more requests.
-                let unit = UnitProxy::builder(bus).path(path);
-                let unit = unit.cache_properties(CacheProperties::No).build().await?;
-                let id = unit.invocation_id().await?;
+                let read = |bus| async move {
+                    let path = manager(&bus).await?.load_unit(unit).await?;
+                    unit_at(&bus, path).await?.invocation_id().await
+                };
+                let id = with_reconnect(bus, read).await?;
                 let hex = id.iter().map(|byte| format!("{byte:02x}"));
                 Ok(Some(hex.collect::<String>()).filter(|id| !id.is_empty()))
             }
@@ -311,24 +331,29 @@ impl Units {
         let Self::Systemd(bus) = self else {
             return Ok(Launch::default());
         };
-        let service = service(bus, unit).await?;
-        let commands = service.exec_start().await?;
-        Ok(Launch {
-            command_line: commands
-                .into_iter()
-                .flat_map(|(_program, arguments, ..)| arguments)
-                .collect(),
-            environment: service.environment().await?,
-            environment_files: service.environment_files().await?,
-        })
+        let read = |bus| async move {
+            let service = service(&bus, unit).await?;
+            let commands = service.exec_start().await?;
+            Ok(Launch {
+                command_line: commands
+                    .into_iter()
+                    .flat_map(|(_program, arguments, ..)| arguments)
+                    .collect(),
+                environment: service.environment().await?,
+                environment_files: service.environment_files().await?,
+            })
+        };
+        Ok(with_reconnect(bus, read).await?)
     }
 
     /// When a running service's process started.
     pub(super) async fn started_at(&self, unit: &str) -> Result<SystemTime, UnitError> {
         match self {
             Self::Systemd(bus) => {
-                let service = service(bus, unit).await?;
-                let micros = service.exec_main_start_timestamp().await?;
+                let read = |bus| async move {
+                    service(&bus, unit).await?.exec_main_start_timestamp().await
+                };
+                let micros = with_reconnect(bus, read).await?;
                 Ok(SystemTime::UNIX_EPOCH + Duration::from_micros(micros))
             }
             Self::Noted(directory) => {
@@ -344,16 +369,18 @@ impl Units {
         let (Self::Systemd(bus), UnitState::Failed) = (self, self.state(unit).await?) else {
             return Ok(None);
         };
-        let micros = service(bus, unit).await?.exec_main_exit_timestamp().await?;
+        let read = |bus| async move { service(&bus, unit).await?.exec_main_exit_timestamp().await };
+        let micros = with_reconnect(bus, read).await?;
         Ok((micros > 0).then(|| SystemTime::UNIX_EPOCH + Duration::from_micros(micros)))
     }
 
     /// How often systemd has restarted a service by itself. A requested start or restart is not counted, and resets the number.
     pub(crate) async fn automatic_restarts(&self, unit: &str) -> Result<u32, UnitError> {
-        match self {
-            Self::Systemd(bus) => Ok(service(bus, unit).await?.automatic_restarts().await?),
-            Self::Noted(_) => Ok(0),
-        }
+        let Self::Systemd(bus) = self else {
+            return Ok(0);
+        };
+        let read = |bus| async move { service(&bus, unit).await?.automatic_restarts().await };
+        Ok(with_reconnect(bus, read).await?)
     }
 
     /// Whether systemd also ran in the initrd of this boot.
@@ -361,8 +388,8 @@ impl Units {
         let Self::Systemd(bus) = self else {
             return Ok(false);
         };
-        let manager = ManagerProxy::builder(bus).cache_properties(CacheProperties::No);
-        Ok(manager.build().await?.initrd_timestamp_monotonic().await? > 0)
+        let read = |bus| async move { manager(&bus).await?.initrd_timestamp_monotonic().await };
+        Ok(with_reconnect(bus, read).await? > 0)
     }
 
     /// The time since systemd started, from which `OnStartupSec` counts.
@@ -370,12 +397,8 @@ impl Units {
         let Self::Systemd(bus) = self else {
             return Ok(Duration::ZERO);
         };
-        let manager = ManagerProxy::builder(bus).cache_properties(CacheProperties::No);
-        let started = manager
-            .build()
-            .await?
-            .userspace_timestamp_monotonic()
-            .await?;
+        let read = |bus| async move { manager(&bus).await?.userspace_timestamp_monotonic().await };
+        let started = with_reconnect(bus, read).await?;
         let now = Duration::try_from(clock_gettime(ClockId::Monotonic)).unwrap_or_default();
         Ok(now.saturating_sub(Duration::from_micros(started)))
     }
@@ -391,7 +414,15 @@ impl Units {
 
     async fn job_in_mode(&self, verb: JobKind, unit: &str, mode: &str) -> Result<(), UnitError> {
         match self {
-            Self::Systemd(bus) => job(bus, verb, unit, mode).await,
+            Self::Systemd(bus) => {
+                let job = Job {
+                    bus,
+                    kind: verb,
+                    unit,
+                    mode,
+                };
+                Box::pin(job.run()).await
+            }
             Self::Noted(directory) => {
                 simulate_job(directory, verb, unit).map_err(|error| UnitError::Noted {
                     unit: unit.to_owned(),
@@ -437,7 +468,7 @@ fn is_missing(error: &zbus::Error) -> bool {
         "org.freedesktop.systemd1.UnitMasked",
         "org.freedesktop.DBus.Error.FileNotFound",
     ];
-    matches!(error, zbus::Error::MethodError(name, ..) if NAMES.contains(&name.as_str()))
+    is_reply(error, &NAMES)
 }
 
 fn unless_missing<T>(result: zbus::Result<T>) -> zbus::Result<()> {
@@ -445,43 +476,6 @@ fn unless_missing<T>(result: zbus::Result<T>) -> zbus::Result<()> {
         Err(error) if !is_missing(&error) => Err(error),
         _ => Ok(()),
     }
-}
-
-async fn job(
-    bus: &zbus::Connection,
-    verb: JobKind,
-    unit: &str,
-    mode: &str,
-) -> Result<(), UnitError> {
-    let manager = ManagerProxy::new(bus).await?;
-    // Only subscribers receive signals. Subscribing twice fails, but is harmless.
-    let _ = manager.subscribe().await;
-    // Listen before queuing the job, or its completion could be missed.
-    let mut finished_jobs = manager.receive_job_removed().await?;
-    let job = match verb {
-        JobKind::Start => manager.start_unit(unit, mode).await?,
-        JobKind::Stop => manager.stop_unit(unit, mode).await?,
-        JobKind::Restart => manager.restart_unit(unit, mode).await?,
-        JobKind::Reload => manager.reload_or_restart_unit(unit, mode).await?,
-    };
-    while let Some(signal) = finished_jobs.next().await {
-        let finished = signal.args()?;
-        if finished.job().as_str() == job.as_str() {
-            return match finished.result() {
-                &"done" => Ok(()),
-                result => Err(UnitError::Job {
-                    unit: unit.to_owned(),
-                    verb: verb.name(),
-                    result: (*result).to_owned(),
-                }),
-            };
-        }
-    }
-    Err(UnitError::Job {
-        unit: unit.to_owned(),
-        verb: verb.name(),
-        result: "unknown: systemd has closed the connection".to_owned(),
-    })
 }
 
 /// Simulates a job. The unit's file holds a counter that each start increments.
@@ -512,15 +506,7 @@ mod tests {
 
     #[test]
     fn failed_request_differs_from_failed_job_and_masked_unit() {
-        let reply = |name: &str| {
-            let call = zbus::Message::method_call("/", "StartUnit");
-            let name = name.try_into().unwrap();
-            UnitError::Bus(zbus::Error::MethodError(
-                name,
-                None,
-                call.build(&()).unwrap(),
-            ))
-        };
+        let reply = |name| UnitError::Bus(bus::reply(name));
         let exited = UnitError::Job {
             unit: "k3s.service".to_owned(),
             verb: "start",
@@ -529,6 +515,7 @@ mod tests {
         assert!(reply("org.freedesktop.DBus.Error.NoReply").is_failed_request());
         assert!(!reply("org.freedesktop.systemd1.UnitMasked").is_failed_request());
         assert!(!reply("org.freedesktop.systemd1.NoSuchUnit").is_failed_request());
+        assert!(!reply("org.freedesktop.DBus.Error.FileNotFound").is_failed_request());
         assert!(!exited.is_failed_request());
     }
 

@@ -4,6 +4,7 @@
 //! The test process serves the portal and the other APIs at the container's gateway address.
 
 mod failing_k3s;
+mod harmless_events;
 mod watchdog;
 
 use std::collections::BTreeSet;

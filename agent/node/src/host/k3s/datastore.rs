@@ -14,6 +14,7 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
+use std::time::Duration;
 
 use agent_core::internal::pbx::TaskOutput;
 use agent_core::limits::OPERATION_LOG_BYTES_MAX;
@@ -36,7 +37,7 @@ use crate::child;
 use crate::host::bucket::BucketError;
 use crate::host::download::FileDigest;
 use crate::host::scratch::ScratchError;
-use crate::host::support::{file_contains, hash_file};
+use crate::host::support::{file_contains, hash_file, wait};
 use crate::host::systemd::{Launch, UNITS, UnitError, Units};
 use crate::host::task::LogSink;
 use crate::uninstall::{Leftover, leftovers};
@@ -52,6 +53,7 @@ const RESTORES: &str = "/var/lib/pbx-agent/restore";
 /// Holds a downloaded or unpacked snapshot until it is restored.
 const FETCHED: &str = "/var/lib/pbx-agent/restore/snapshot";
 const RESET_UNIT_PREFIX: &str = "pbx-restore-";
+const RESET_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// k3s prints this only after a completed reset. Its exit code alone is not reliable.
 const RESET_COMPLETE_MESSAGE: &str = "restart without --cluster-reset flag";
 /// k3s needs space for the new data, for the copy that it reads at each start, and for defragmentation.
@@ -375,9 +377,9 @@ StandardOutput=append:{}
         units: &Units,
     ) -> Evidence<TaskOutput> {
         let reset = self.reset_files(operation);
-        if matches!(units.state(&reset.unit).await, Ok(UnitState::Activating)) {
-            // Starting the unit joins the running job. The files checked below show the outcome.
-            let _ = units.start(&reset.unit).await;
+        // While the unit's state cannot be read, the reset may still run. The files checked below show its outcome.
+        while !matches!(units.state(&reset.unit).await, Ok(state) if !is_busy(state)) {
+            wait(RESET_POLL_INTERVAL).await;
         }
         if !reset.log.exists() {
             return Evidence::NotStarted;

@@ -252,11 +252,11 @@ impl Service<'_> {
         Ok(!matches!(state, UnitState::Inactive | UnitState::Failed))
     }
 
-    pub(in crate::host) async fn is_k3s_ready(&self) -> bool {
+    pub(in crate::host) async fn is_k3s_ready(&self) -> Result<bool, TaskError> {
         // The kubeconfig of a server with only etcd leads to the API of another.
-        !self.k3s.is_etcd_only()
-            && matches!(self.is_k3s_running().await, Ok(true))
-            && self.cluster.version().await.is_ok()
+        Ok(!self.k3s.is_etcd_only()
+            && self.is_k3s_running().await?
+            && self.cluster.version().await.is_ok())
     }
 
     /// Whether a k3s that is not ready is failing, rather than only starting or slow to respond.

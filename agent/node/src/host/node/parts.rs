@@ -248,7 +248,6 @@ impl Node<'_> {
             k3s: &self.0.k3s,
             state: &self.0.monitor_state,
             buckets: self.buckets(),
-            service: self.service(),
         }
     }
 

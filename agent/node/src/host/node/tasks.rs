@@ -334,6 +334,10 @@ impl Node<'_> {
     }
 
     pub(super) async fn restart_k3s(&self) -> Result<TaskOutput, TaskError> {
+        // The operator may have restarted k3s since its state was last read.
+        if self.last_findings().is_outdated {
+            return Ok(TaskOutput::RestartDeferred);
+        }
         self.service()
             .restart_k3s(|| self.checkpoints().stays_out())
             .await

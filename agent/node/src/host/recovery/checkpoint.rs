@@ -155,7 +155,7 @@ impl Checkpoints<'_> {
             }
             earlier => {
                 self.note_restored_data()?;
-                let was_ready = self.service.is_k3s_ready().await;
+                let was_ready = self.service.is_k3s_ready().await?;
                 // If this operation fails too, the server must stay out of its cluster again.
                 let stays_out = !was_ready
                     && earlier

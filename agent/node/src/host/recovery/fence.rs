@@ -115,7 +115,7 @@ impl Fence<'_> {
                 Decision::Report => {}
             }
         }
-        if !self.service.is_k3s_ready().await {
+        if !self.service.is_k3s_ready().await? {
             return Ok(None);
         }
         let message = format!(

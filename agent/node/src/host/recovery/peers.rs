@@ -187,7 +187,7 @@ impl Peers<'_> {
                 responder.map(|it| it.node().to_owned())
             }
             // These cannot serve while etcd is down.
-            None if self.service.is_k3s_ready().await => {
+            None if self.service.is_k3s_ready().await? => {
                 self.cluster.servers_without_etcd(self.name).await?.pop()
             }
             None => None,

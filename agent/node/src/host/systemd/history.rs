@@ -9,7 +9,8 @@ use agent_core::internal::checkin::{Activity, Enablement};
 use protocol::pbx::sync::UnitState;
 use zbus::proxy::CacheProperties;
 
-use super::proxies::{ManagerProxy, list_unit, service};
+use super::bus::with_reconnect;
+use super::proxies::{list_unit, manager, service};
 use super::{UnitError, Units};
 
 /// The `si_code` (waitid(2)) of a process that exited, and of one that a signal killed.
@@ -101,6 +102,73 @@ impl RestartPolicy<'_> {
     }
 }
 
+async fn never_gives_up(bus: zbus::Connection, unit: &str) -> zbus::Result<bool> {
+    let path = manager(&bus).await?.load_unit(unit).await?;
+    let history = history(&bus, path).await?;
+    let service = service(&bus, unit).await?;
+    let policy = RestartPolicy {
+        restart: &service.restart().await?,
+        delay_micros: service.restart_usec().await?,
+        burst: history.start_limit_burst().await?,
+        interval_micros: history.start_limit_interval_usec().await?,
+    };
+    Ok(policy.never_gives_up())
+}
+
+async fn activity(bus: zbus::Connection, unit: &str) -> zbus::Result<(Activity, Enablement)> {
+    let Some(listing) = list_unit(&bus, unit).await? else {
+        return Ok((Activity::NeverStarted, Enablement::Enabled));
+    };
+    let history = history(&bus, listing.path).await?;
+
+    let enablement = match (&*listing.load_state, &*history.unit_file_state().await?) {
+        ("masked", _) | (_, "masked" | "masked-runtime") => Enablement::Masked,
+        (_, "disabled") => Enablement::Disabled,
+        _ => Enablement::Enabled,
+    };
+    let activity = match (&*listing.active_state, &*listing.job_type) {
+        (_, "stop") => Activity::Stopped,
+        (_, "start" | "restart") => Activity::Running,
+        ("inactive", _) => match history.inactive_exit_timestamp_monotonic().await? {
+            0 => Activity::NeverStarted,
+            // `ExecCondition=` skipped the start.
+            _ if service(&bus, unit).await?.result().await? == "exec-condition" => Activity::Failed,
+            _ => Activity::Stopped,
+        },
+        // Without a job, a unit deactivates because its process has exited.
+        ("deactivating", _) => Activity::Failed,
+        ("failed", _) if was_stopped(&bus, unit, &history).await? => Activity::Stopped,
+        ("failed", _) => Activity::Failed,
+        _ => Activity::Running,
+    };
+    Ok((activity, enablement))
+}
+
+async fn file_state(bus: zbus::Connection, unit: &str) -> zbus::Result<Option<String>> {
+    let Some(listing) = list_unit(&bus, unit).await? else {
+        return Ok(None);
+    };
+    let history = history(&bus, listing.path).await?;
+    history.unit_file_state().await.map(Some)
+}
+
+async fn dependents(bus: zbus::Connection, unit: &str) -> zbus::Result<BTreeSet<String>> {
+    let manager = manager(&bus).await?;
+    let mut found = BTreeSet::new();
+    let mut pending = vec![unit.to_owned()];
+    while let Some(unit) = pending.pop() {
+        let unit = history(&bus, manager.load_unit(&unit).await?).await?;
+        let direct = [
+            unit.wanted_by().await?,
+            unit.required_by().await?,
+            unit.bound_by().await?,
+        ];
+        let direct = direct.into_iter().flatten();
+        pending.extend(direct.filter(|it| found.insert(it.clone())));
+    }
+    Ok(found)
+}
+
 impl Units {
     /// Whether a service stays failed although systemd would have started it again, which takes a stop request.
     /// [`Self::activity`] cannot tell that from a failed start if the request came while the service was starting.
@@ -108,16 +176,8 @@ impl Units {
         let Self::Systemd(bus) = self else {
             return Ok(false);
         };
-        let path = ManagerProxy::new(bus).await?.load_unit(unit).await?;
-        let history = history(bus, path).await?;
-        let service = service(bus, unit).await?;
-        let policy = RestartPolicy {
-            restart: &service.restart().await?,
-            delay_micros: service.restart_usec().await?,
-            burst: history.start_limit_burst().await?,
-            interval_micros: history.start_limit_interval_usec().await?,
-        };
-        Ok(policy.never_gives_up() && self.state(unit).await? == UnitState::Failed)
+        let would_restart = with_reconnect(bus, |bus| never_gives_up(bus, unit)).await?;
+        Ok(would_restart && self.state(unit).await? == UnitState::Failed)
     }
 
     /// A unit that does not exist counts as enabled and never started, so that starting it reports the error.
@@ -129,34 +189,7 @@ impl Units {
             };
             return Ok((activity, Enablement::Enabled));
         };
-        let manager = ManagerProxy::new(bus).await?;
-        let Some(listing) = list_unit(&manager, unit).await? else {
-            return Ok((Activity::NeverStarted, Enablement::Enabled));
-        };
-        let history = history(bus, listing.path).await?;
-        let enablement = match (&*listing.load_state, &*history.unit_file_state().await?) {
-            ("masked", _) | (_, "masked" | "masked-runtime") => Enablement::Masked,
-            (_, "disabled") => Enablement::Disabled,
-            _ => Enablement::Enabled,
-        };
-        let activity = match (&*listing.active_state, &*listing.job_type) {
-            (_, "stop") => Activity::Stopped,
-            (_, "start" | "restart") => Activity::Running,
-            ("inactive", _) => match history.inactive_exit_timestamp_monotonic().await? {
-                0 => Activity::NeverStarted,
-                // `ExecCondition=` skipped the start.
-                _ if service(bus, unit).await?.result().await? == "exec-condition" => {
-                    Activity::Failed
-                }
-                _ => Activity::Stopped,
-            },
-            // Without a job, a unit deactivates because its process has exited.
-            ("deactivating", _) => Activity::Failed,
-            ("failed", _) if was_stopped(bus, unit, &history).await? => Activity::Stopped,
-            ("failed", _) => Activity::Failed,
-            _ => Activity::Running,
-        };
-        Ok((activity, enablement))
+        Ok(with_reconnect(bus, |bus| activity(bus, unit)).await?)
     }
 
     /// The state that `systemctl is-enabled` prints. `None` without systemd.
@@ -164,13 +197,7 @@ impl Units {
         let Self::Systemd(bus) = self else {
             return Ok(None);
         };
-        let manager = ManagerProxy::new(bus).await?;
-        let Some(listing) = list_unit(&manager, unit).await? else {
-            return Ok(None);
-        };
-        Ok(Some(
-            history(bus, listing.path).await?.unit_file_state().await?,
-        ))
+        Ok(with_reconnect(bus, |bus| file_state(bus, unit)).await?)
     }
 
     /// Whether a start, stop or reload of the unit is queued or running.
@@ -178,30 +205,17 @@ impl Units {
         let Self::Systemd(bus) = self else {
             return Ok(false);
         };
-        let manager = ManagerProxy::new(bus).await?;
-        let listing = list_unit(&manager, unit).await?;
-        Ok(listing.is_some_and(|listing| listing.job_id != 0))
+        let read = |bus| async move { list_unit(&bus, unit).await };
+        let listing = with_reconnect(bus, read).await?;
+        Ok(listing.is_some_and(|listing| listing.job.is_some()))
     }
 
     /// The units whose start also starts `unit`, directly or through others.
     pub(crate) async fn dependents(&self, unit: &str) -> Result<BTreeSet<String>, UnitError> {
-        let mut found = BTreeSet::new();
-        let mut pending = vec![unit.to_owned()];
         let Self::Systemd(bus) = self else {
-            return Ok(found);
+            return Ok(BTreeSet::new());
         };
-        let manager = ManagerProxy::new(bus).await?;
-        while let Some(unit) = pending.pop() {
-            let unit = history(bus, manager.load_unit(&unit).await?).await?;
-            let direct = [
-                unit.wanted_by().await?,
-                unit.required_by().await?,
-                unit.bound_by().await?,
-            ];
-            let direct = direct.into_iter().flatten();
-            pending.extend(direct.filter(|it| found.insert(it.clone())));
-        }
-        Ok(found)
+        Ok(with_reconnect(bus, |bus| dependents(bus, unit)).await?)
     }
 }
 

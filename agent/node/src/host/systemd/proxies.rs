@@ -71,6 +71,17 @@ pub(super) trait Manager {
 pub(super) trait Unit {
     #[zbus(property(emits_changed_signal = "false"), name = "InvocationID")]
     fn invocation_id(&self) -> zbus::Result<Vec<u8>>;
+    #[zbus(property(emits_changed_signal = "false"))]
+    fn state_change_timestamp_monotonic(&self) -> zbus::Result<u64>;
+}
+
+pub(super) async fn unit_at<'a>(
+    bus: &zbus::Connection,
+    path: OwnedObjectPath,
+) -> zbus::Result<UnitProxy<'a>> {
+    // Caching would subscribe to property changes, which costs six more requests.
+    let unit = UnitProxy::builder(bus).path(path);
+    unit.cache_properties(CacheProperties::No).build().await
 }
 
 /// A command of a service: its program, its arguments, whether it may fail, and the times, process and result of its last run.
@@ -100,6 +111,8 @@ pub(super) trait Service {
     fn exec_main_status(&self) -> zbus::Result<i32>;
     #[zbus(property(emits_changed_signal = "false"))]
     fn result(&self) -> zbus::Result<String>;
+    #[zbus(property(emits_changed_signal = "false"))]
+    fn reload_result(&self) -> zbus::Result<String>;
     #[zbus(property(emits_changed_signal = "false"), name = "RuntimeMaxUSec")]
     fn runtime_max_usec(&self) -> zbus::Result<u64>;
     #[zbus(property(emits_changed_signal = "false"))]
@@ -110,11 +123,16 @@ pub(super) trait Service {
     fn automatic_restarts(&self) -> zbus::Result<u32>;
 }
 
+pub(super) async fn manager<'a>(bus: &zbus::Connection) -> zbus::Result<ManagerProxy<'a>> {
+    let manager = ManagerProxy::builder(bus).cache_properties(CacheProperties::No);
+    manager.build().await
+}
+
 pub(super) async fn service<'a>(
     bus: &zbus::Connection,
     unit: &str,
 ) -> zbus::Result<ServiceProxy<'a>> {
-    let path = ManagerProxy::new(bus).await?.load_unit(unit).await?;
+    let path = manager(bus).await?.load_unit(unit).await?;
     let service = ServiceProxy::builder(bus).path(path);
     service.cache_properties(CacheProperties::No).build().await
 }
@@ -124,24 +142,28 @@ pub(super) struct UnitListing {
     pub(super) load_state: String,
     pub(super) active_state: String,
     pub(super) path: OwnedObjectPath,
-    /// 0 if no job is queued or running.
-    pub(super) job_id: u32,
+    /// The job that is queued or running.
+    pub(super) job: Option<OwnedObjectPath>,
     pub(super) job_type: String,
 }
 
 pub(super) async fn list_unit(
-    manager: &ManagerProxy<'_>,
+    bus: &zbus::Connection,
     unit: &str,
 ) -> zbus::Result<Option<UnitListing>> {
-    let listing = manager.list_units_by_names(&[unit]).await?.pop();
-    let Some((_, _, load_state, active_state, _, _, path, job_id, job_type, _)) = listing else {
+    let listing = manager(bus)
+        .await?
+        .list_units_by_names(&[unit])
+        .await?
+        .pop();
+    let Some((_, _, load_state, active_state, _, _, path, job_id, job_type, job)) = listing else {
         return Ok(None);
     };
     Ok(Some(UnitListing {
         load_state,
         active_state,
         path,
-        job_id,
+        job: (job_id != 0).then_some(job),
         job_type,
     }))
 }

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::{CONTAINER_BINARY, Node};
 
-/// Like the unit that k3s installs. The script stands in for k3s, and fails or hangs while `/broken` or `/hangs` exists.
+/// Like the unit that k3s installs. The script stands in for k3s, and fails, hangs or waits while `/broken`, `/hangs` or `/slow` exists.
 fn unit(restart: &str) -> String {
     format!(
         "[Unit]\nStartLimitIntervalSec=0\n[Service]\nType=notify\nNotifyAccess=all\nExecStart=/opt/k3s\nTimeoutStartSec=0\n\
@@ -13,6 +13,8 @@ fn unit(restart: &str) -> String {
 }
 
 const SCRIPT: &str = r#"#!/bin/sh
+echo start >> /starts
+while [ -e /slow ]; do sleep 0.1; done
 if [ -e /broken ]; then
     echo "level=fatal msg=\"wrong token $(sed -n 's/^token: "\(.*\)"/\1/p' /etc/rancher/k3s/config.yaml)\"" >&2
     exit 1
@@ -26,7 +28,7 @@ exec sleep infinity
 "#;
 
 impl Node {
-    fn with_k3s_script(restart: &str, defect: Option<&str>) -> Self {
+    pub(super) fn with_k3s_script(restart: &str, defect: Option<&str>) -> Self {
         let node = Self::with(|lab| {
             lab.write("etc/systemd/system/k3s.service", &unit(restart));
             lab.write_executable("opt/k3s", SCRIPT);
@@ -38,7 +40,7 @@ impl Node {
         node
     }
 
-    fn status(&self) -> Value {
+    pub(super) fn status(&self) -> Value {
         serde_json::from_str(&self.exec(&[CONTAINER_BINARY, "status"])).unwrap()
     }
 
@@ -46,20 +48,20 @@ impl Node {
         self.exec(&["systemctl", "show", "--value", "-p", name, "k3s"])
     }
 
-    fn wait_for_problem(&self, text: &str) {
+    pub(super) fn wait_for_problem(&self, text: &str) {
         self.wait_until(text, |node| {
             node.report()["problems"].to_string().contains(text)
         });
     }
 
     /// The second report was observed after the call.
-    fn problems_now(&self) -> String {
+    pub(super) fn problems_now(&self) -> String {
         self.wait_for_report("a report");
         self.wait_for_report("another report");
         self.report()["problems"].to_string()
     }
 
-    fn crash_k3s(&self) {
+    pub(super) fn crash_k3s(&self) {
         let crashed = self.k3s_property("InvocationID");
         self.exec(&["kill", "-KILL", &self.k3s_property("MainPID")]);
         self.wait_until("systemd's restart", |node| {

@@ -79,17 +79,17 @@ async fn request_reboot() -> zbus::Result<Duration> {
     let delay = Duration::from_micros(login.inhibit_delay_max_usec().await?);
     let mut result = login.reboot_with_flags(SKIP_BLOCK_LOCKS).await;
     // Before version 257, logind rejects the flag, and block locks do not apply to root.
-    if UNSUPPORTED.iter().any(|name| is_error(&result, name)) {
+    if is_error(&result, &UNSUPPORTED) {
         result = login.reboot(false).await;
     }
     // The agent may have restarted while logind was waiting.
-    if is_error(&result, IN_PROGRESS) {
+    if is_error(&result, &[IN_PROGRESS]) {
         Ok(delay)
     } else {
         result.map(|()| delay)
     }
 }
 
-fn is_error(result: &zbus::Result<()>, expected: &str) -> bool {
-    matches!(result, Err(zbus::Error::MethodError(name, ..)) if name.as_str() == expected)
+fn is_error(result: &zbus::Result<()>, names: &[&str]) -> bool {
+    matches!(result, Err(error) if systemd::is_reply(error, names))
 }
