@@ -17,7 +17,8 @@
 //!
 //! The first sync normally follows the last step. If k3s does not come up, or another step keeps
 //! failing, an agent with an identity syncs anyway, so that the portal learns why. The remaining
-//! steps are then retried between its updates and operations (ENR-13).
+//! steps are then retried between its updates and operations (ENR-13). For the first minutes, an
+//! operation that needs the API stays with the portal, so that those steps can finish first.
 
 pub(crate) mod settings;
 
@@ -62,6 +63,8 @@ pub(super) struct Enroller {
     pub(super) history: RequestHistory,
     /// The agent syncs, although steps remain.
     is_syncing: bool,
+    /// Until then, operations that need the API wait for the remaining steps.
+    operations_wait_until: Monotonic,
     retry: Backoff,
     retry_at: Option<Monotonic>,
     retry_jitter: SeededRng,
@@ -107,6 +110,7 @@ impl Enroller {
         let rejections = stored.refusals.min(TOKEN_REFUSALS_MAX - 1);
         let is_last_repeated = stored.refusals == TOKEN_REFUSALS_MAX;
         let is_syncing = stored.may_have_synced();
+        let wait_ms = remaining_wait_ms(&stored, shared);
         let resumed = match stored.step {
             // The crash lost the response. Repeating the request returns the same one (ENR-10).
             EnrollStep::StoreAnswer => Enrollment {
@@ -127,6 +131,7 @@ impl Enroller {
             response: None,
             history: RequestHistory::default(),
             is_syncing,
+            operations_wait_until: shared.now.monotonic.plus_ms(wait_ms),
             retry: Backoff::default(),
             retry_at: None,
             retry_jitter: seed.child(Purpose::TaskRetryJitter),
@@ -136,6 +141,12 @@ impl Enroller {
     /// Whether the enrollment is the agent's only work.
     pub(super) fn is_exclusive(&self) -> bool {
         !self.is_syncing
+    }
+
+    /// Whether an operation that needs the API must still wait. It would hold up the remaining steps, and a snapshot needs the
+    /// Secrets that they write.
+    pub(super) fn delays_operations(&self, shared: &Shared) -> bool {
+        shared.now.monotonic < self.operations_wait_until
     }
 
     /// Ends the wait for a retry, because the Kubernetes API has come up.
@@ -395,6 +406,9 @@ impl Enroller {
         let was_syncing = self.is_syncing;
         self.is_syncing |= matches!(failed, EnrollStep::StartK3s | EnrollStep::WaitApi)
             || shared.duties.is_failing(Duty::Enrollment);
+        if !was_syncing {
+            self.operations_wait_until = shared.now.monotonic.plus_ms(shared.start_wait_ms());
+        }
         // k3s may have exited since its start, and its unit need not restart it.
         let next = failed.min(EnrollStep::StartK3s);
         if self.is_syncing && (!was_syncing || next != failed) {
@@ -463,6 +477,10 @@ impl Enroller {
             (EnrollStep::StartK3s, TaskOutput::Fenced)
             | (EnrollStep::WriteSecrets, TaskOutput::Plain) => {
                 shared.journal.change().enrollment = None;
+                // The response to a sync that has reported the API as down may still bring an operation.
+                if self.is_syncing && step == EnrollStep::WriteSecrets && !shared.api_is_up() {
+                    shared.k3s_restarted_at = Some(shared.now.monotonic);
+                }
                 if let Some(identity) = &shared.journal.identity {
                     let agent = identity.agent_id.clone();
                     shared.log(LogEvent::Enrolled { agent });
@@ -476,6 +494,17 @@ impl Enroller {
         }
         Ok(())
     }
+}
+
+/// How long operations still wait after a start of the agent. The wait counts from the creation of the keys, so that an agent
+/// that keeps restarting cannot block a restore for good. It is doubled to allow for the steps before the first sync.
+fn remaining_wait_ms(enrollment: &Enrollment, shared: &Shared) -> u64 {
+    let Some(keys) = enrollment.keys else {
+        return 0;
+    };
+    let age_ms = shared.time().unix_ms().abs_diff(keys.created_at.unix_ms());
+    let wait_ms = shared.start_wait_ms();
+    (2 * wait_ms).saturating_sub(age_ms).min(wait_ms)
 }
 
 /// An enrollment that completes late must not put back secrets that a document has replaced.

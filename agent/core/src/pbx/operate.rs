@@ -101,11 +101,12 @@ fn admit(offer: &OperationOffer, shared: &Shared) -> Result<(Step, StepData), Op
 
 impl OperationRunner {
     /// Handles the operation in a sync response, if there is one. Returns its outcome if it has
-    /// already ended (OPS-7).
+    /// already ended (OPS-7). While `awaits_first_start`, one that needs the API is left for the portal to offer again (ENR-13).
     pub(super) fn handle_offer(
         &mut self,
         shared: &mut Shared,
         maybe_offer: Option<&OperationOffer>,
+        awaits_first_start: bool,
     ) -> Option<FinishedOperation> {
         let is_after_loss = shared.journal.is_after_loss;
         if is_after_loss {
@@ -153,6 +154,9 @@ impl OperationRunner {
                 offer,
                 OperationOutcome::failed(message, Some(Reason::StateLost)),
             );
+            return None;
+        }
+        if awaits_first_start && !offer.kind.runs_without_api() {
             return None;
         }
         match admit(offer, shared) {

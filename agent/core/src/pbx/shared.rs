@@ -27,7 +27,7 @@ pub(super) struct Shared {
     pub(super) previous_input_at: Monotonic,
     /// The relevant parts of the last observation; `None` before the first.
     pub(super) conditions: Option<Conditions>,
-    /// When this agent restarted k3s. Cleared once the Kubernetes API is observed to be up.
+    /// When this agent restarted k3s, or completed its enrollment between two syncs. Cleared once the Kubernetes API is observed to be up.
     pub(super) k3s_restarted_at: Option<Monotonic>,
     /// The portal's time minus the uncorrected clock. Only the pacer changes it (ANS-5).
     pub(super) clock_offset_ms: i64,
@@ -124,10 +124,13 @@ impl Shared {
     /// Whether the Kubernetes API is down because this agent recently restarted k3s.
     pub(super) fn is_k3s_starting(&self) -> bool {
         let elapsed_ms = |at| self.now.monotonic.since(at).as_millis();
-        // Limited to five minutes, because an operation that waits for the API blocks a restore.
-        let grace_ms = self.facts.limits.long_task_ms_max / 6;
         self.k3s_restarted_at
-            .is_some_and(|at| elapsed_ms(at) < u128::from(grace_ms))
+            .is_some_and(|at| elapsed_ms(at) < u128::from(self.start_wait_ms()))
+    }
+
+    /// How long an operation waits for a start of k3s. Only five minutes, because it blocks a restore meanwhile.
+    pub(super) fn start_wait_ms(&self) -> u64 {
+        self.facts.limits.long_task_ms_max / 6
     }
 
     /// Whether the portal has responded recently.

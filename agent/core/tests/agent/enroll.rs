@@ -16,7 +16,7 @@ use protocol::pbx::enroll::EnrollRequest;
 use protocol::pbx::operation::{EventState, Reason, SnapshotSource};
 use protocol::problem::ProblemCode;
 
-use crate::operations::restore;
+use crate::operations::{restore, save};
 use crate::world::{
     SentRequest, World, api_down, broken_reply, document, enroll_response, error_response,
     error_with_status, facts, failure, healthy, keys, proxy_page, secrets,
@@ -537,5 +537,42 @@ fn enr_13_restore_is_not_repeated_after_the_state_is_lost() {
     assert_eq!(
         world.run_operation().last().unwrap().reason,
         Some(Reason::StateLost)
+    );
+}
+
+// rules ENR-13, OPS-6: https://github.com/k3s-io/k3s/issues/7000
+#[test]
+fn enr_13_operation_waits_until_the_secrets_are_written() {
+    let mut world = after_failed_start();
+    world.node.block_on = Some("WriteSecrets");
+    world.respond_to_sync(None, Some(save("op_1")));
+    world.node.observation = healthy();
+    world.offer(&save("op_1"));
+    assert!(world.disk.operation.is_none() && world.disk.finished.is_empty());
+
+    world.unblock_ok();
+    world.offer(&save("op_1"));
+    assert_eq!(
+        world.run_operation().last().unwrap().state,
+        EventState::Succeeded
+    );
+}
+
+// rules ENR-13, OPS-6
+#[test]
+fn enr_13_report_from_before_the_end_of_the_enrollment_refuses_no_operation() {
+    let mut world = after_failed_start();
+    world.node.block_on = Some("WaitApi");
+    world.respond_ok();
+    world.sync();
+    world.unblock_ok();
+    world.settle();
+    assert!(world.disk.enrollment.is_none());
+
+    world.respond_to_sync(None, Some(save("op_1")));
+    world.node.observation = healthy();
+    assert_eq!(
+        world.run_operation().last().unwrap().state,
+        EventState::Succeeded
     );
 }

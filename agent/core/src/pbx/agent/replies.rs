@@ -99,11 +99,15 @@ impl Agent {
                 let restarts_k3s = running_task.is_some_and(RunningTask::restarts_k3s);
                 let operation = response.operation.as_ref();
                 self.deliver.handle_offer(operation.map(|it| &it.id));
+                let enroll = self.enroll.as_deref();
+                let awaits_first_start = enroll.is_some_and(|it| it.delays_operations(shared));
                 // An operation must not overlap a self-update or a k3s restart. The portal offers
                 // it again with the next sync.
                 if !update::is_past_arming(shared)
                     && !restarts_k3s
-                    && let Some(finished) = self.operate.handle_offer(shared, operation)
+                    && let Some(finished) =
+                        self.operate
+                            .handle_offer(shared, operation, awaits_first_start)
                 {
                     self.deliver.resend_outcome(shared, &finished);
                 }
