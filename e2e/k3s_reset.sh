@@ -7,6 +7,7 @@ if [ -e db/etcd/tombstone ]; then
   echo 'level=fatal msg="tombstone file has been detected but --server is empty"' >&2
   exit 1
 fi
+mkdir -p db/etcd cred
 mv db/etcd "db/etcd-old-$$"
 mkdir -p db/etcd/member/snap
 cp "${3#--cluster-reset-restore-path=}" db/etcd/member/snap/db

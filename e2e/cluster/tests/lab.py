@@ -94,7 +94,7 @@ class Lab(ExitStack):
 
 
 class Server(Node):
-    def __init__(self, lab, number, image_config, service=Service, ca=None):
+    def __init__(self, lab, number, image_config, service=Service, ca=None, comes_up=True):
         super().__init__(lab, number, ca)
         root = self.root
         layout = {key: free_port() for key in ("api", "etcd", "peer", "private", "private_peer")} | {
@@ -121,7 +121,8 @@ class Server(Node):
         self.running = lab.enter_context(ExitStack())
         self.restart_agent()
         lab.servers.append(self)
-        until(lambda: self.service.ready and self.report()["document"]["result"] == "applied")
+        if comes_up:
+            until(lambda: self.service.ready and self.report()["document"]["result"] == "applied")
 
     def variable(self, name):
         return self.root / f"sys/firmware/efi/efivars/Loader{name}-4a67b082-0a4c-41cf-b6c7-440b29bb8c4f"
@@ -182,8 +183,8 @@ class Server(Node):
         until(lambda: self.service.ready)
         self.wait_for_syncs(2)
 
-    def status(self):
-        return json.loads(run(self.lab.agent, "--root", self.root, "status"))
+    def run_agent(self, *arguments):
+        return run(self.lab.agent, "--root", self.root, *arguments)
 
     def kubectl(self, command, kubeconfig=None):
         kubeconfig = kubeconfig or self.root / "admin.yaml"

@@ -134,6 +134,9 @@ class Node:
         assert response.status_code in (200, 401, 403), response.text
         return response.ok
 
+    def status(self):
+        return json.loads(self.run_agent("status"))
+
     def at_portal(self):
         agents = self.lab.control("GET", "/agents")["agents"]
         ids = [it["id"] for it in agents if it["node_name"] == self.name and it["id"] not in self.former_ids]

@@ -23,7 +23,7 @@ NUMBERS = itertools.count(1 + 20 * int(os.environ.get("PYTEST_XDIST_WORKER", "gw
 
 
 class RealServer(Node):
-    def __init__(self, lab, number, image_config, program):
+    def __init__(self, lab, number, image_config, program, comes_up=True):
         super().__init__(lab, number, (lab.tls / "ca.crt").read_text())
         root = self.root
         programs = {name: path for name in (*COMPONENTS, "containerd") if (path := shutil.which(name))}
@@ -37,8 +37,9 @@ class RealServer(Node):
         self.copy_agent()
         lab.servers.append(self)
         self.machine.boot()
-        self.wait_until_ready()
-        until(lambda: self.report()["document"]["result"] == "applied", 400)
+        if comes_up:
+            self.wait_until_ready()
+            until(lambda: self.report()["document"]["result"] == "applied", 400)
 
     def copy_agent(self):
         shutil.copy(self.lab.agent, write(self.root / "var/lib/pbx-agent/bin/pbx-agent", ""))
@@ -48,6 +49,9 @@ class RealServer(Node):
 
     def uninstall_agent(self):
         self.machine.run("/var/lib/pbx-agent/bin/pbx-agent", "uninstall", "--yes")
+
+    def run_agent(self, *arguments):
+        return self.machine.run("/var/lib/pbx-agent/bin/pbx-agent", *arguments)
 
     def reinstall_agent(self):
         self.copy_agent()

@@ -360,6 +360,7 @@ pub(super) fn k3s(project: &Project) -> Result<Outcome> {
         tools::kubernetes,
         &[
             &format!("{CLUSTER}/tests/test_facts.py"),
+            &format!("{CLUSTER}/tests/test_lost_server.py"),
             &format!("{CLUSTER}/tests/k3s"),
             &format!("--k3s={}", binary.display()),
             // The servers mostly wait for elections, so two clusters run at once.

@@ -16,6 +16,7 @@ use super::k3s::UNIT;
 use super::k3s::datastore::Datastore;
 use super::k3s::log::{JOURNAL_DELAY, RECENT};
 use super::k3s::service::{API_POLL_INTERVAL, RESTART_WAIT, Service};
+use super::k3s::setup::Setup;
 use super::recovery::checkpoint::Checkpoints;
 use super::support::{now, wait};
 use super::task::{TaskError, file_error, task_error};
@@ -28,13 +29,13 @@ pub(super) struct FirstStart<'a> {
     pub(super) state_dir: &'a StateDir,
     pub(super) began_at: &'a OnceLock<Instant>,
     pub(super) datastore: &'a Datastore,
+    pub(super) setup: Setup<'a>,
     pub(super) service: Service<'a>,
     pub(super) checkpoints: Checkpoints<'a>,
 }
 
 impl FirstStart<'_> {
     pub(super) async fn start(&self, attempt: u32) -> Result<(), TaskError> {
-        let deadline = self.deadline(attempt);
         let units = self.service.units;
         if self.checkpoints.is_unsettled()? || self.datastore.is_resetting(units).await? {
             return Err(task_error(
@@ -51,6 +52,7 @@ impl FirstStart<'_> {
             .try_exists()
             .map_err(|error| file_error(&marker, &error))?
         {
+            Box::pin(self.setup.prepare_first_start()).await?;
             self.service.enable_k3s().await?;
             replace(&marker, 0o600, b"", Durability::PowerLoss)
                 .map_err(|error| file_error(&marker, &error))?;
@@ -59,7 +61,7 @@ impl FirstStart<'_> {
         } else if let Some(suspension) = self.service.suspension_since_enabling().await? {
             return Err(TaskError(suspension.to_string()));
         }
-        match timeout_at(deadline, self.service.start_enabled_k3s()).await {
+        match timeout_at(self.deadline(attempt), self.service.start_enabled_k3s()).await {
             Ok(result) => result,
             Err(_) => Err(self.explain("k3s has not finished starting").await),
         }

@@ -149,6 +149,13 @@ impl Datastore {
             .any(|name| self.0.path(DATA).join(name).exists())
     }
 
+    /// Whether k3s has stored no cluster here. A k3s that fails to join leaves only the name of its member.
+    pub(in crate::host) fn is_empty(&self) -> bool {
+        !["etcd/member", "state.db"]
+            .iter()
+            .any(|name| self.0.path(DATA).join(name).exists())
+    }
+
     /// The hash of the token that opens this datastore. `None` if that cannot be read, which can happen while etcd writes.
     pub(in crate::host) async fn token_hash(&self) -> Option<String> {
         let file = self.0.path(DATA).join("etcd/member/snap/db");

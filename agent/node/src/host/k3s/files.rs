@@ -59,6 +59,8 @@ pub(in crate::host) enum K3sFileError {
     Undecryptable(&'static str),
     #[error("{} sets `{key}`, which the operation must change; remove it there", .path.display())]
     Overridden { path: PathBuf, key: &'static str },
+    #[error("{} is unreadable, empty or not valid YAML", .0.display())]
+    Invalid(PathBuf),
 }
 
 /// k3s's files on a node.
@@ -121,12 +123,25 @@ impl K3sFiles {
             .rfind(|file| read_settings(file).contains_key(key))
     }
 
-    /// The value with which a drop-in overrides the main file.
-    pub(super) fn drop_in_text(&self, key: &str) -> Option<String> {
-        let file = self
-            .source_of(key)
-            .filter(|it| *it != self.0.path(CONFIG))?;
-        Some(read_settings(&file).get(key)?.as_str()?.to_owned())
+    /// The settings of the main file alone.
+    pub(super) fn main_settings(&self) -> Map<String, Value> {
+        read_settings(&self.0.path(CONFIG))
+    }
+
+    /// Fails if the main file yields no settings, so that a missing `server` would mean nothing.
+    pub(super) fn check_main_file(&self) -> Result<(), K3sFileError> {
+        if self.main_settings().is_empty() {
+            return Err(K3sFileError::Invalid(self.0.path(CONFIG)));
+        }
+        Ok(())
+    }
+
+    /// Sets `secrets-encryption` in the main file, and keeps the rest of it.
+    pub(super) fn set_encryption(&self, is_on: bool) -> Result<(), K3sFileError> {
+        let path = self.0.path(CONFIG);
+        let text = Zeroizing::new(fs::read_to_string(&path).map_err(io_error(&path))?);
+        let edited = Zeroizing::new(settings::with_setting(&text, ENCRYPTION, is_on.into()));
+        write_if_changed(&path, edited.as_bytes())
     }
 
     /// Fails if [`K3sFiles::set_membership`] would have no effect, because a later drop-in has another value.
@@ -321,16 +336,28 @@ impl K3sFiles {
     ) -> Result<bool, K3sFileError> {
         let mut created_any = false;
         for manifest in manifests {
-            let skip = self
-                .0
-                .path(MANIFESTS)
-                .join(format!("{}.skip", manifest.as_ref()));
+            let skip = self.skip_file(manifest.as_ref());
             if !skip.exists() {
                 write(&skip, b"", Durability::PowerLoss)?;
                 created_any = true;
             }
         }
         Ok(created_any)
+    }
+
+    /// Removes the `.skip` files of these manifests.
+    pub(super) fn unskip<'a>(
+        &self,
+        manifests: impl Iterator<Item = &'a str>,
+    ) -> Result<(), K3sFileError> {
+        manifests
+            .map(|manifest| self.skip_file(manifest))
+            .filter(|skip| skip.exists())
+            .try_for_each(|skip| remove(&skip))
+    }
+
+    fn skip_file(&self, manifest: &str) -> PathBuf {
+        self.0.path(MANIFESTS).join(format!("{manifest}.skip"))
     }
 }
 

@@ -1,13 +1,15 @@
 //! Writes k3s's first configuration (ENR-6).
+//!
+//! It is written before the server to join is contacted, because a restore or a rejoin needs its tokens if that server is lost. It names
+//! that server, so k3s cannot create a cluster of its own. The settings that follow the cluster are added before the first start.
 
 use agent_core::pbx::task::DropIns;
 use protocol::id::NodeName;
-use protocol::pbx::enroll::K3sBootstrap;
+use protocol::text::mask_url;
 use serde_json::Value;
-use zeroize::Zeroizing;
 
 use super::datastore::Datastore;
-use super::files::{self, K3sFiles};
+use super::files::{ENCRYPTION, K3sFiles};
 use super::join::{JoinError, JoinPlan, plan_join};
 use super::service::Service;
 use super::supervisor::SupervisorError;
@@ -26,33 +28,32 @@ impl Setup<'_> {
     /// Writes the configuration from the enrollment, with the agent's defaults.
     pub(in crate::host) async fn configure_k3s(&self) -> Result<(), TaskError> {
         let mut response = self.secrets.bootstrap()?;
+        let config = &mut response.k3s.config;
         let existing = self.k3s.settings();
-        for key in ["node-name", files::ENCRYPTION] {
+        for key in ["node-name", ENCRYPTION] {
             if let Some(value) = existing.get(key) {
-                response.k3s.config.entry(key).or_insert(value.clone());
+                config.entry(key).or_insert(value.clone());
             }
         }
-        let mut cluster = None;
-        let mut is_joining = false;
+        // The main file is about to be replaced. Without its `server`, k3s would create a cluster.
+        if let Some(server) = self.k3s.main_settings().remove("server") {
+            config.entry("server").or_insert(server);
+        }
+        let server = config.get("server").or(existing.get("server"));
+        let is_joining = server
+            .and_then(Value::as_str)
+            .is_some_and(|it| !it.is_empty());
+
         // Neither setting can change on a server that already has data.
         if !self.datastore.exists() {
-            response
-                .k3s
-                .config
+            config
                 .entry("node-name")
                 .or_insert(self.name.as_str().into());
-            let server = response.k3s.config.get("server").or(existing.get("server"));
-            if let Some(server) = server.and_then(Value::as_str).filter(|it| !it.is_empty()) {
-                is_joining = true;
-                cluster = self.plan_first_join(server, &response.k3s).await?;
+            if !is_joining {
+                config.entry(ENCRYPTION).or_insert(true.into());
             }
-            let encrypts = cluster.is_none_or(|it| it.encrypts_secrets);
-            response
-                .k3s
-                .config
-                .entry(files::ENCRYPTION)
-                .or_insert(encrypts.into());
         }
+
         if let Some(host) = &response.host {
             self.k3s.write_drop_ins(
                 &DropIns::from(host),
@@ -66,8 +67,36 @@ impl Setup<'_> {
         }
         self.k3s
             .write(&response, |sealed| self.secrets.open_sealed(sealed))?;
-        if let Some(is_disabled) = cluster.and_then(|it| it.disables_servicelb) {
-            self.k3s.adopt_servicelb(is_disabled)?;
+        Ok(())
+    }
+
+    /// Checks that a new server can join its cluster, and adopts that cluster's settings. Does nothing once k3s has data, such as
+    /// that of a restore or a rejoin.
+    pub(in crate::host) async fn prepare_first_start(&self) -> Result<(), TaskError> {
+        let k3s = self.k3s;
+        if !k3s.is_configured() || !self.datastore.is_empty() {
+            return Ok(());
+        }
+        k3s.check_main_file()?;
+        let has_encryption = k3s.settings().contains_key(ENCRYPTION);
+        let Some(server) = k3s.merged().text("server") else {
+            // The operator has removed the `server`, so this server creates the cluster after all.
+            if !has_encryption {
+                let manifests = self.secrets.bootstrap()?.manifests;
+                k3s.unskip(manifests.iter().map(|it| it.name.as_str()))?;
+                k3s.set_encryption(true)?;
+            }
+            return Ok(());
+        };
+
+        let Some(plan) = self.plan_first_join(&server, has_encryption).await? else {
+            return Ok(());
+        };
+        if let Some(is_disabled) = plan.disables_servicelb {
+            k3s.adopt_servicelb(is_disabled)?;
+        }
+        if !has_encryption {
+            k3s.set_encryption(plan.encrypts_secrets)?;
         }
         Ok(())
     }
@@ -76,23 +105,24 @@ impl Setup<'_> {
     async fn plan_first_join(
         &self,
         server: &str,
-        k3s: &K3sBootstrap,
+        has_encryption: bool,
     ) -> Result<Option<JoinPlan>, TaskError> {
-        let effective = |key, sealed| {
-            let opened = self.secrets.open_sealed(sealed);
-            let own = opened.and_then(|it| it.expose_text().map(str::to_owned));
-            let token = self.k3s.drop_in_text(key).or(own).map(Zeroizing::new);
-            token.ok_or_else(|| task_error("cannot decrypt the k3s tokens"))
-        };
-        let token = effective("token", &k3s.token)?;
-        let agent_token = effective("agent-token", &k3s.agent_token)?;
-        match plan_join(self.name, server, &token, &agent_token).await {
+        let token = self.k3s.token().ok_or_else(|| {
+            task_error("cannot find the server token; set `token` in k3s's config.yaml")
+        })?;
+        match plan_join(self.name, server, &token, &self.k3s.agent_token()).await {
             Ok(target) => Ok(Some(target.plan)),
             Err(JoinError::Supervisor(error @ SupervisorError::Unavailable(_)))
-                if k3s.config.contains_key(files::ENCRYPTION) =>
+                if has_encryption =>
             {
                 tracing::warn!("{error}; keeping this server's settings");
                 Ok(None)
+            }
+            Err(JoinError::Supervisor(SupervisorError::Unavailable(cause))) => {
+                Err(TaskError(format!(
+                    "cannot join the cluster through {}: {cause}; if that server is lost, send server.rejoin or cluster.restore",
+                    mask_url(server)
+                )))
             }
             Err(error) => Err(TaskError(format!("cannot join the cluster: {error}"))),
         }

@@ -65,6 +65,7 @@ impl Node<'_> {
             state_dir: self.0.state_dir,
             began_at: &self.0.first_start_at,
             datastore: &self.0.datastore,
+            setup: self.setup(),
             service: self.service(),
             checkpoints: self.checkpoints(),
         }

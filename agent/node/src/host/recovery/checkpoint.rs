@@ -53,6 +53,9 @@ pub(in crate::host) struct Checkpoint {
     /// Whether that is another cluster than the one that it has left.
     #[serde(default)]
     pub(super) changes_cluster: bool,
+    /// Whether k3s had no data, so that only its `server` setting kept it from creating a cluster.
+    #[serde(default)]
+    pub(super) was_empty: bool,
 }
 
 impl Checkpoint {
@@ -177,6 +180,7 @@ impl Checkpoints<'_> {
                     was_failing: Some(!was_ready && self.service.is_k3s_failing().await?),
                     members: Vec::new(),
                     changes_cluster: false,
+                    was_empty: self.datastore.is_empty(),
                     undo: None,
                 }
             }

@@ -88,6 +88,7 @@ impl Rejoin<'_> {
             None
         };
 
+        self.datastore.ensure_directory()?;
         let mut checkpoint = self.checkpoints.record(operation).await?;
         // A repeated attempt no longer finds the member that it has removed.
         if old.is_some() || !checkpoint.left_etcd {

@@ -15,11 +15,11 @@ use super::checkpoint::Checkpoints;
 use super::peers::Peers;
 use super::preflight::{Preflight, RestorePlan};
 use crate::host::bucket::Buckets;
-use crate::host::k3s::K3sFiles;
 use crate::host::k3s::datastore::{Datastore, Workspace};
 use crate::host::k3s::encryption::stale_key_state;
 use crate::host::k3s::service::Service;
 use crate::host::k3s::snapshot::SnapshotError;
+use crate::host::k3s::{self, K3sFiles};
 use crate::host::systemd::Units;
 use crate::host::task::{LogSink, TaskError, file_error};
 
@@ -63,12 +63,16 @@ impl Restore<'_> {
     ) -> Result<(), TaskError> {
         let datastore = self.datastore;
         let units = self.units;
-        self.checkpoints.record(operation).await?;
+        let checkpoint = self.checkpoints.record(operation).await?;
         let plan = self.plan_restore(snapshot, source).await?;
         // A reboot may have started k3s again.
         self.service.stop_k3s().await?;
         // The others may have been started since the first check.
         self.peers.ensure_no_peer_serves(log).await?;
+        // With the new settings and no data yet, a reboot would create an empty cluster. The next step enables k3s again.
+        if checkpoint.was_empty {
+            units.disable(k3s::UNIT).await?;
+        }
         datastore.save_credentials(operation)?;
         self.k3s.skip_all_manifests()?;
         self.k3s.set_membership(&plan.settings)?;

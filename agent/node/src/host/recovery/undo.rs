@@ -220,7 +220,9 @@ impl Undo<'_> {
             let stays_out = plan.outcome() == Reversal::StaysOut;
             if stays_out {
                 self.units.disable(k3s::UNIT).await?;
-            } else if plan.removed_data.is_some() {
+            } else if plan.removed_data.is_some()
+                || (checkpoint.was_empty && checkpoint.was_running)
+            {
                 self.units.enable(k3s::UNIT).await?;
             }
             // The engine follows the start.
@@ -253,6 +255,10 @@ impl Undo<'_> {
         let mut config = k3s.config_before(operation)?;
         self.service.stop_k3s().await?;
         if plan.reversal != Reversal::JoinsAgain {
+            // A server that returns to having no data needs its `server` first, in case a reboot starts k3s in between.
+            if checkpoint.was_empty {
+                k3s.revert_config(operation, &config)?;
+            }
             datastore.put_back(operation, checkpoint.data)?;
             return Ok(k3s.revert_config(operation, &config)?);
         }

@@ -136,10 +136,13 @@ fn first_start_that_hangs_is_repaired_by_a_restore() {
     node.exec(&["systemctl", "restart", "pbx-agent"]);
     node.problems_now();
     assert_eq!(node.k3s_property("MainPID"), "0");
+    // A reboot must not start k3s while it has no data.
+    assert_eq!(node.k3s_property("UnitFileState"), "disabled");
 
     node.exec(&["rm", "/hold"]);
     node.wait_until("the enrollment", |node| node.status()["enrolled"] == true);
     assert_eq!(node.status()["last_operation"]["state"], "succeeded");
+    assert_eq!(node.k3s_property("UnitFileState"), "enabled");
     let problems = node.problems_now();
     assert!(
         !problems.contains("duty_failing") && !problems.contains("restarted"),

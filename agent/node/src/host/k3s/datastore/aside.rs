@@ -4,9 +4,9 @@
 //! So they are put back from copies that stay, the datastore comes last, and an interrupted attempt is repeated whole. Nothing
 //! that k3s has stored is deleted: it is named `NAME-before-ID` or `NAME-rejected-ID`, after the operation.
 
-use std::fs::{self, File};
+use std::fs::{self, DirBuilder, File};
 use std::io;
-use std::os::unix::fs::{MetadataExt as _, symlink};
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, symlink};
 use std::path::{Path, PathBuf};
 
 use agent_core::internal::pbx::TaskOutput;
@@ -115,6 +115,13 @@ impl Datastore {
         } else {
             Ok(())
         }
+    }
+
+    /// Gives a new server a directory to set aside, without which [`Self::join_evidence`] would be unclear.
+    pub(in crate::host) fn ensure_directory(&self) -> Result<()> {
+        let data = self.0.path(DATA);
+        let created = DirBuilder::new().recursive(true).mode(0o700).create(&data);
+        created.map_err(io_error(&data, "creating it"))
     }
 
     /// Checks whether the datastore was set aside for this operation.
