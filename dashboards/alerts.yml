@@ -172,7 +172,7 @@ groups:
           or ALERTS{alertname="PbxAgentNotReady", code="request_failed"})
         labels: { code: request_failed, severity: warning }
         annotations:
-          summary: "The latest request to the portal failed, or a step of the enrollment failed"
+          summary: "The latest request to the portal failed"
           description: "If a self-update has failed, correct that first. Otherwise check the portal and the network path to it. `pbx-agent status` has the message."
       - alert: PbxAgentNotReady
         expr: >-

@@ -121,6 +121,15 @@ impl Condition {
         self.code == kind.code
     }
 
+    pub(crate) fn is_about(&self, kind: &Kind, subject: &str) -> bool {
+        self.is(kind) && self.subject.as_deref() == Some(subject)
+    }
+
+    /// Keeps the condition in the list, but without an alert.
+    pub(crate) fn lower_to_info(&mut self) {
+        self.severity = Severity::Info;
+    }
+
     /// `None` if there is nothing to do.
     pub(crate) fn remedy(&self) -> Option<&str> {
         (self.severity > Severity::Info).then_some(&self.remedy)

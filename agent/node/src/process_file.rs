@@ -1,4 +1,4 @@
-//! Files in `/run` that count only while the process that wrote them exists. After a rollback, an older agent neither updates
+//! Files in `/run` that are current only while the process that wrote them exists. After a rollback, an older agent neither updates
 //! nor removes them.
 
 use std::path::Path;
@@ -24,9 +24,17 @@ pub(crate) fn write(root: &Root, path: &str, value: &impl Serialize) {
 }
 
 pub(crate) fn read<T: DeserializeOwned>(root: &Root, path: &str) -> Option<T> {
-    let (writer, value): (u32, T) =
-        serde_json::from_slice(&fs::read(root.path(path)).ok()?).ok()?;
+    let (writer, value) = read_with_writer(root, path)?;
     Path::new(&format!("/proc/{writer}"))
         .exists()
         .then_some(value)
+}
+
+/// Also reads the file of a process that has ended.
+pub(crate) fn read_last<T: DeserializeOwned>(root: &Root, path: &str) -> Option<T> {
+    read_with_writer(root, path).map(|(_, value)| value)
+}
+
+fn read_with_writer<T: DeserializeOwned>(root: &Root, path: &str) -> Option<(u32, T)> {
+    serde_json::from_slice(&fs::read(root.path(path)).ok()?).ok()
 }

@@ -61,7 +61,7 @@ pub use crate::deprecated::in_status::*;
 /// The running agent's last successful sync report.
 pub(crate) const REPORT: &str = "/run/pbx-agent/report.json";
 
-/// Holds the cause while the agent's latest request or enrollment step has failed.
+/// Holds the cause while the agent's latest request has failed.
 pub(crate) const FAILURE: &str = "/run/pbx-agent/failure";
 
 /// The status of the agent on this node.
@@ -221,7 +221,13 @@ impl Health {
             .unzip();
         let is_stopped = StateDir::is_locked(root) == Some(false);
         let overdue = heartbeat::overdue(root).filter(|_| !is_stopped);
-        let progress: Progress = process_file::read(root, PROGRESS).unwrap_or_default();
+        // A stopped agent keeps the conditions that it last had.
+        let progress: Option<Progress> = if is_stopped {
+            process_file::read_last(root, PROGRESS)
+        } else {
+            process_file::read(root, PROGRESS)
+        };
+        let progress = progress.unwrap_or_default();
         let document = progress
             .document(&durable)
             .or_else(|| document(&durable, report.map(|report| &report.document)));
@@ -249,7 +255,7 @@ impl Health {
             failure: fs::read_to_string(root.path(FAILURE)).ok(),
             last_report: report,
             progress: &progress,
-            host: process_file::read(root, kinds::HOST_CONDITIONS),
+            host: process_file::read_last(root, kinds::HOST_CONDITIONS),
             document: document.as_ref(),
             is_updated: wanted.as_ref() == Some(running) && durable.update.is_none(),
             update_failure: update_failure.as_deref(),
@@ -287,7 +293,7 @@ impl Health {
         Ok(Self {
             status,
             stale: overdue.is_some(),
-            release_keys: progress.release_keys,
+            release_keys: progress.release_keys.filter(|_| !is_stopped),
             last_operation: LastOperation::of(&durable),
             conditions,
             phase,

@@ -201,7 +201,7 @@ pub(crate) const K3S_NOT_ENABLED: Kind = Kind {
 pub(crate) const REQUEST_FAILED: Kind = Kind {
     code: "request_failed",
     alert: Alert::After("PbxAgentNotReady", 15),
-    meaning: "The latest request to the portal failed, or a step of the enrollment failed",
+    meaning: "The latest request to the portal failed",
     remedy: "If a self-update has failed, correct that first. Otherwise check the portal and the network path to it",
     ..Kind::DEFAULT
 };

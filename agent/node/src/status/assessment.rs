@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use agent_core::internal::pbx::Duty;
 use agent_core::pbx::durable::{Durable, EnrollStep};
 use protocol::pbx::sync::{
     AddonReport, AddonState, ApiState, DocumentReport, DocumentResult, SyncReport,
@@ -21,12 +22,12 @@ pub(super) struct Evidence<'a> {
     pub(super) overdue: Option<Duration>,
     pub(super) is_restarting: bool,
     pub(super) phase: Option<Phase>,
-    /// The cause, if the latest request or enrollment step has failed.
+    /// The cause and the time of the next attempt, if the latest request has failed.
     pub(super) failure: Option<String>,
     /// The report of the last successful sync.
     pub(super) last_report: Option<&'a SyncReport>,
     pub(super) progress: &'a Progress,
-    /// `None` unless the running agent has observed the node.
+    /// The findings of the latest observation, which an earlier process may have made.
     pub(super) host: Option<Vec<Condition>>,
     pub(super) document: Option<&'a DocumentReport>,
     /// The version that the document requires runs and is committed.
@@ -75,6 +76,21 @@ impl Evidence<'_> {
         }
         settle(&mut conditions, kinds::KINDS);
         conditions
+            .iter_mut()
+            .filter(|condition| self.repeats_enrolling(condition))
+            .for_each(Condition::lower_to_info);
+        conditions
+    }
+
+    /// Whether a condition says only that the enrollment is unfinished, for which `enrolling` alerts. No document is applied
+    /// before its end, but one can fail for a reason of its own.
+    fn repeats_enrolling(&self, condition: &Condition) -> bool {
+        let has_failed = self
+            .document
+            .is_some_and(|it| it.result == DocumentResult::Failed);
+        self.durable.enrollment.is_some()
+            && (condition.is_about(&kinds::DUTY_FAILING, Duty::Enrollment.name())
+                || (condition.is(&kinds::DOCUMENT_NOT_APPLIED) && !has_failed))
     }
 
     fn of_process(&self) -> Vec<Condition> {
@@ -84,16 +100,22 @@ impl Evidence<'_> {
         }
         if let Some(enrollment) = self.durable.enrollment.as_deref() {
             let has_given_up = self.idle_reason.is_some() && self.durable.identity.is_none();
-            let message = if has_given_up {
-                GIVEN_UP
-            } else {
-                describe_enroll_step(enrollment.step)
+            let step = describe_enroll_step(enrollment.step);
+            let message = match self.progress.enrollment_error(enrollment.step) {
+                _ if has_given_up => GIVEN_UP.to_owned(),
+                Some(error) => format!("{step}; last error: {error}"),
+                None => step.to_owned(),
             };
             conditions.push(kinds::ENROLLING.with(message));
         }
-        // An idle agent does not retry.
-        if !self.is_stopped && self.idle_reason.is_none() {
-            conditions.extend(self.failure.iter().map(|it| kinds::REQUEST_FAILED.with(it)));
+        // An idle agent does not retry, and a stopped one has no next attempt.
+        if self.idle_reason.is_none() {
+            let failure = if self.is_stopped {
+                &self.progress.request_failure
+            } else {
+                &self.failure
+            };
+            conditions.extend(failure.iter().map(|it| kinds::REQUEST_FAILED.with(it)));
         }
         if self.is_stopped {
             conditions.push(
@@ -120,9 +142,14 @@ impl Evidence<'_> {
         conditions
     }
 
-    /// The running agent's latest findings, or else those of the last successful sync.
+    /// The agent's latest findings, or else those of the last successful sync.
     fn of_node(&self) -> Vec<Condition> {
         let other = |message: &String| kinds::OTHER_PROBLEM.with(message);
+        // A report has only the messages.
+        let with_code = |message: &String| {
+            let found = self.host.iter().flatten().find(|it| it.message == *message);
+            found.cloned().unwrap_or_else(|| other(message))
+        };
         let (mut conditions, k3s, addons) =
             match (&self.host, &self.progress.latest, self.last_report) {
                 (Some(host), Some(latest), _) => {
@@ -136,7 +163,7 @@ impl Evidence<'_> {
                     (conditions, &latest.k3s, &latest.addons[..])
                 }
                 (.., Some(report)) => (
-                    report.problems.iter().map(other).collect(),
+                    report.problems.iter().map(with_code).collect(),
                     &report.k3s,
                     &report.addons[..],
                 ),
@@ -199,15 +226,19 @@ const GIVEN_UP: &str =
 /// Describes the current step of an unfinished enrollment (ENR-1 to ENR-6).
 fn describe_enroll_step(step: EnrollStep) -> &'static str {
     match step {
-        EnrollStep::MakeKeys | EnrollStep::ReadServerId | EnrollStep::Ask => {
-            "not enrolled: the portal has not accepted the node yet; see the log"
-        }
-        EnrollStep::StoreAnswer | EnrollStep::DropToken | EnrollStep::WriteK3s => {
+        EnrollStep::MakeKeys => "not enrolled: generating the keys",
+        EnrollStep::ReadServerId => "not enrolled: reading the server's ID",
+        EnrollStep::Ask => "not enrolled: the portal has not accepted the node yet; see the log",
+        EnrollStep::StoreAnswer | EnrollStep::DropToken => {
             "not enrolled: saving the enrollment response"
         }
-        EnrollStep::StartK3s => "not enrolled: accepted by the portal, starting k3s.service",
-        EnrollStep::WaitApi | EnrollStep::WriteSecrets => {
-            "not enrolled: accepted by the portal, waiting for the Kubernetes API; see the log"
+        EnrollStep::WriteK3s => "not enrolled: accepted by the portal, configuring k3s",
+        EnrollStep::StartK3s => "not enrolled: accepted by the portal, waiting for k3s to start",
+        EnrollStep::WaitApi => {
+            "not enrolled: accepted by the portal, waiting for the Kubernetes API"
+        }
+        EnrollStep::WriteSecrets => {
+            "not enrolled: accepted by the portal, writing the cluster's Secrets"
         }
     }
 }

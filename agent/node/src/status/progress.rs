@@ -3,7 +3,7 @@
 use agent_core::internal::pbx::{Duty, FailingDuty};
 use agent_core::journal::Work;
 use agent_core::log_event::LogEvent;
-use agent_core::pbx::durable::Durable;
+use agent_core::pbx::durable::{Durable, EnrollStep};
 use protocol::id::{Generation, KeyId};
 use protocol::pbx::sync::{AddonReport, DocumentReport, DocumentResult, K3sReport, SyncReport};
 use protocol::text::printable;
@@ -19,6 +19,9 @@ pub(super) struct Progress {
     document: Option<DocumentProgress>,
     pub(super) update_failure: Option<String>,
     pub(super) store_failure: Option<String>,
+    /// Why the latest request has failed, without the time of the next attempt.
+    pub(super) request_failure: Option<String>,
+    enrollment_failure: Option<EnrollmentFailure>,
     pub(super) release_keys: Option<Vec<KeyId>>,
     pub(super) latest: Option<Latest>,
 }
@@ -63,6 +66,12 @@ impl Latest {
 }
 
 #[derive(Debug, Serialize, Deserialize)]
+struct EnrollmentFailure {
+    step: EnrollStep,
+    message: String,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
 struct DocumentProgress {
     /// `None` if the document has no readable generation.
     generation: Option<Generation>,
@@ -84,6 +93,15 @@ impl Progress {
                     generation: *generation,
                     result: *result,
                     message: message.clone(),
+                });
+            }
+            LogEvent::TaskFailed {
+                work: Work::Enrollment { step },
+                message,
+            } => {
+                self.enrollment_failure = Some(EnrollmentFailure {
+                    step: *step,
+                    message: printable(message),
                 });
             }
             LogEvent::TaskFailed {
@@ -113,6 +131,12 @@ impl Progress {
             _ => return false,
         }
         true
+    }
+
+    /// The enrollment's last error, unless it has since got past the step that failed.
+    pub(super) fn enrollment_error(&self, current: EnrollStep) -> Option<&str> {
+        let failure = self.enrollment_failure.as_ref()?;
+        (current <= failure.step).then_some(&failure.message)
     }
 
     /// As in a sync report, a document is applied only once that is stored.

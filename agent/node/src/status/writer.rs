@@ -5,7 +5,6 @@ use std::mem;
 use std::sync::Arc;
 
 use agent_core::internal::{self, Port};
-use agent_core::journal::Work;
 use agent_core::log_event::LogEvent;
 use agent_core::machine::{Action, Input, Ticket, Wake};
 use agent_core::pbx::Agent;
@@ -33,8 +32,6 @@ pub struct StatusWriter {
     phase_file: Option<PhaseFile>,
     /// The agent goes idle after its first request, unless the portal has lifted the revocation (ANS-4).
     rechecks_revocation: bool,
-    /// The failure file is about a step of the enrollment.
-    has_failed_step: bool,
     progress: Progress,
     /// The problems in the latest observation.
     host_problems: Vec<String>,
@@ -68,7 +65,6 @@ impl StatusWriter {
             phase: Phase::Working,
             phase_file: phase_file.ok(),
             rechecks_revocation: false,
-            has_failed_step: false,
             progress: Progress::default(),
             host_problems: Vec::new(),
             unwritten_sync: None,
@@ -124,14 +120,18 @@ impl StatusWriter {
     }
 
     /// Gives the time of the next attempt, because the file is read long after it was written.
-    fn write_retry(&self, cause: &str, now: Now, wait_ms: u64) {
+    fn write_retry(&mut self, cause: &str, now: Now, wait_ms: u64) {
         let at = Timestamp::from_unix_ms(now.wall.unix_ms().saturating_add_unsigned(wait_ms));
-        let text = format!("{}; next attempt at {at}", printable(cause));
-        self.write(FAILURE, text.as_bytes());
+        let cause = printable(cause);
+        self.write(FAILURE, format!("{cause}; next attempt at {at}").as_bytes());
+        self.progress.request_failure = Some(cause);
+        process_file::write(&self.root, PROGRESS, &self.progress);
     }
 
     fn clear_failure(&mut self) {
-        self.has_failed_step = false;
+        if self.progress.request_failure.take().is_some() {
+            process_file::write(&self.root, PROGRESS, &self.progress);
+        }
         let _ = fs::remove_file(self.root.path(FAILURE));
     }
 
@@ -204,13 +204,6 @@ impl StatusWriter {
                 let cause = format!("{endpoint} failed {status}: the portal sent Retry-After");
                 self.write_retry(&cause, now, *wait_ms);
             }
-            LogEvent::TaskFailed {
-                work: Work::Enrollment { .. },
-                ..
-            } => {
-                self.has_failed_step = true;
-                self.write(FAILURE, printable(&event.to_string()).as_bytes());
-            }
             LogEvent::Booted { idle: Some(_), .. }
             | LogEvent::NoToken
             | LogEvent::EnrollmentGivenUp { .. }
@@ -251,9 +244,6 @@ impl Watch<Agent> for StatusWriter {
         }
         if let Input::Observed(_, observation) = input {
             self.host_problems.clone_from(&observation.problems);
-        }
-        if self.has_failed_step && matches!(input, Input::Performed(_, Ok(_))) {
-            self.clear_failure();
         }
         let Input::Reply(ticket, reply) = input else {
             return;

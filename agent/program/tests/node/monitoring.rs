@@ -107,6 +107,49 @@ fn missing_or_rejected_document_is_not_applied() {
     assert_eq!(lab.mode(METRICS), 0o644);
 }
 
+// rules CMD-2, CMD-13
+#[test]
+fn stopped_agent_keeps_its_conditions() {
+    let codes = |lab: &Lab| -> Vec<String> {
+        let status = lab.status();
+        let conditions = status["conditions"].as_array().unwrap().iter();
+        conditions
+            .map(|it| it["code"].as_str().unwrap().to_owned())
+            .collect()
+    };
+    for has_outage in [false, true] {
+        let lab = Lab::new();
+        lab.set_document("2026.11.1", "1.4.0");
+        lab.write_executable(INSTALLED, &lab.script_without_keys("1.4.0"));
+        let agent = lab.start_as(&lab.path(INSTALLED));
+        lab.assert_wait(&["--applied", "--timeout=2m"], 6, "manifest_rejected");
+        let mut expected = vec![
+            "image_unidentified",
+            "not_running",
+            "no_release_keys",
+            "document_rejected",
+        ];
+        if has_outage {
+            let problem = json!({"code": 429, "retry_after": "1h"});
+            let rule = json!({"name": "busy", "fault": {"problem": problem}});
+            lab.portal.control().add_fault(&rule).unwrap();
+            lab.problem("failed 429");
+            expected.insert(1, "request_failed");
+        }
+        let running = codes(&lab);
+        assert_eq!(agent.stop(), Some(0));
+
+        assert_eq!(codes(&lab), expected);
+        expected.retain(|code| *code != "not_running");
+        assert_eq!(running, expected);
+        lab.wait_for_alerts(&["not_running"]);
+        let status = lab.status();
+        assert_eq!(status["document"]["result"], "manifest_rejected");
+        assert!(status["release_keys"].is_null());
+        assert!(!status.to_string().contains("next attempt"), "{status}");
+    }
+}
+
 // rules UPD-7, CMD-10, CMD-12
 #[test]
 fn build_without_keys_is_refused_and_its_rebuild_is_installed() {
