@@ -146,7 +146,7 @@ fn failed_first_start_points_at_the_portal_only_during_its_outage() {
     assert!(cause.contains("last error: injected task"), "{cause}");
     assert!(lab.health().unapplied().is_some());
 
-    let outage = json!({"name": "outage", "fault": 503});
+    let outage = json!({"name": "outage", "fault": 503, "lasts": "until_cleared"});
     lab.simulation.control().add_fault(&outage).unwrap();
     lab.advance_ms(MINUTE_MS);
     lab.assert_alerts_for(20, &["k3s_down", "enrolling", "request_failed"]);
