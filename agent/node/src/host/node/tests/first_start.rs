@@ -1,6 +1,7 @@
 //! When an enrollment that is still unfinished must not start k3s, and how a new server without its join target recovers (ENR-13).
 
 use agent_core::machine::Evidence;
+use protocol::seal::Sealed;
 
 use super::*;
 use crate::host::k3s::ENCRYPTION;
@@ -19,7 +20,7 @@ impl Server {
 
         let credentials = &server.node.0.credentials;
         let keys = credentials.records().add_keys([1; 32], [2; 32]).unwrap();
-        let sealed = seal(&keys.sealing, TOKEN.as_bytes(), &mut secure_rng().unwrap());
+        let sealed: Sealed = seal(&keys.sealing, TOKEN.as_bytes(), &mut secure_rng().unwrap());
         let response = json!({
             "agent_id": "agt_1", "portal_time": "2026-11-30T00:00:00Z", "release": "2026.11.1",
             "k3s": {"config": {"cluster-init": true}, "token": sealed, "agent_token": sealed},
