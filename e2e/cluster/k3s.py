@@ -196,7 +196,8 @@ class K3s(Installation):
         try:
             client.fput_object(bucket, f"{folder}/{file.name}", str(file))
         except (S3Error, urllib3.exceptions.HTTPError) as error:
-            write(self.root / "last-upload-error.log", repr(error))
+            reason = error.message if isinstance(error, S3Error) else error
+            self.log("error", f"Error received during snapshot upload to S3: {reason}")
             return file
         print(saved, file=sys.stderr)
         if retention := int(s3.get("etcd-s3-retention", 5)):
@@ -237,6 +238,9 @@ if __name__ == "__main__":
             if bootstrap.etcd_key((k3s.server / "token").read_text()) != k3s.bootstrap_key():
                 sys.exit('level=fatal msg="Error: see server log for details: not authorized"')
             k3s.save(base)
+        case ["kubectl", *arguments]:
+            flags = [f"--kubeconfig={k3s.root}/etc/rancher/k3s/k3s.yaml", f"--cache-dir={k3s.root}/cache"]
+            print(run("kubectl", *flags, *arguments))
         case ["token", "rotate", flag]:
             k3s.rotate_token(flag.removeprefix("--new-token="))
         case ["secrets-encrypt", "rotate-keys"]:

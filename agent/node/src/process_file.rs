@@ -1,12 +1,12 @@
 //! Files in `/run` that count only while the process that wrote them exists. After a rollback, an older agent neither updates
 //! nor removes them.
 
-use std::path::Path;
+use std::path::PathBuf;
 use std::{fs, process};
 
 use agent_drive::files::{Durability, Root, replace};
 use serde::Serialize;
-use serde::de::DeserializeOwned;
+use serde::de::{DeserializeOwned, IgnoredAny};
 
 /// Best effort. A file that cannot be updated is removed, because it would mislead.
 pub(crate) fn write(root: &Root, path: &str, value: &impl Serialize) {
@@ -24,9 +24,16 @@ pub(crate) fn write(root: &Root, path: &str, value: &impl Serialize) {
 }
 
 pub(crate) fn read<T: DeserializeOwned>(root: &Root, path: &str) -> Option<T> {
-    let (writer, value): (u32, T) =
-        serde_json::from_slice(&fs::read(root.path(path)).ok()?).ok()?;
-    Path::new(&format!("/proc/{writer}"))
-        .exists()
-        .then_some(value)
+    read_with_writer(root, path).map(|(_, value)| value)
+}
+
+/// The directory in `/proc` of the process that wrote the file.
+pub(crate) fn writer(root: &Root, path: &str) -> Option<PathBuf> {
+    read_with_writer::<IgnoredAny>(root, path).map(|(writer, _)| writer)
+}
+
+fn read_with_writer<T: DeserializeOwned>(root: &Root, path: &str) -> Option<(PathBuf, T)> {
+    let (id, value): (u32, T) = serde_json::from_slice(&fs::read(root.path(path)).ok()?).ok()?;
+    let writer = PathBuf::from(format!("/proc/{id}"));
+    writer.exists().then_some((writer, value))
 }

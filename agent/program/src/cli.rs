@@ -10,7 +10,6 @@ use clap_complete::Shell;
 use command_line::LogFormat;
 use console::options::{EXIT_CODES, WorkerOptions, yes_or_no};
 use console::read::shipped_names;
-use protocol::id::SnapshotName;
 use protocol::pbx::operation::SnapshotSource;
 
 const EXAMPLES: &str = "\
@@ -209,7 +208,7 @@ pub(crate) enum SnapshotCommand {
     #[command(after_help = SNAPSHOT_CHECK)]
     Check {
         /// The snapshot's name, as `snapshot list` prints it.
-        name: SnapshotName,
+        name: String,
         /// The copy to check [default: local if this node has one, or else s3]
         #[arg(long, env = "PBX_AGENT_SOURCE", value_parser = snapshot_source())]
         source: Option<SnapshotSource>,

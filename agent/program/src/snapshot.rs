@@ -1,11 +1,16 @@
 //! `pbx-agent snapshot list` and `pbx-agent snapshot check` (CMD-14).
 
+use std::path::Path;
+
 use agent_drive::files::Root;
 use agent_node::host::download::Downloads;
-use agent_node::host::snapshots::{CheckReport, Listing, Snapshots, Verdict};
+use agent_node::host::snapshots::{
+    AgentView, CheckReport, Listing, Snapshots, Verdict, directory_for_copies,
+};
 use agent_node::trust::{self, CaFile};
 use anyhow::{Context as _, anyhow};
 use protocol::dialect::Dialect;
+use protocol::id::SnapshotName;
 use protocol::pbx::operation::SnapshotSource;
 use protocol::text::escape_controls_in_lines;
 
@@ -15,18 +20,44 @@ use crate::{Failure, print_line, read_config, runtime};
 const UNKNOWN: &str = "-";
 
 pub(crate) fn run(root: &Root, command: SnapshotCommand) -> Result<(), Failure> {
+    let view =
+        AgentView::enter(root).context("cannot look at the files as the running agent does")?;
+    let directory = directory_for_copies(root);
     runtime()?.block_on(async {
-        let snapshots = open(root)?;
         match command {
             SnapshotCommand::List { source, json } => {
-                print_listing(&snapshots.list(source).await, json)
+                print_listing(&open(root)?.list(source).await, json)
             }
             SnapshotCommand::Check { name, source, json } => {
-                let is_fallback = source.is_none();
-                print_report(&snapshots.check(&name, source).await, is_fallback, json)
+                let name = parse_name(&name, &directory).map_err(Failure::Usage)?;
+                if view.is_none() {
+                    tracing::warn!(
+                        "pbx-agent is not running, so this check also sees files that its unit hides, such as those in /root; \
+                         check again once it runs"
+                    );
+                }
+                let searched = source.is_none().then_some(directory.as_path());
+                print_report(&open(root)?.check(&name, source).await, searched, json)
             }
         }
     })
+}
+
+/// k3s's own restore takes a path, so users try one here too.
+fn parse_name(text: &str, directory: &Path) -> anyhow::Result<SnapshotName> {
+    let directory = directory.display();
+    let Some((_, file)) = text.rsplit_once('/') else {
+        return SnapshotName::new(text).map_err(|error| {
+            anyhow!("{error}; rename the snapshot in {directory} or in the bucket")
+        });
+    };
+    let next_step = match SnapshotName::new(file) {
+        Ok(name) => format!("run `pbx-agent snapshot check {name}`"),
+        Err(error) => format!("rename it: {error}"),
+    };
+    Err(anyhow!(
+        "a restore takes a snapshot's name, not a path; the file must be in {directory} or in the bucket; once it is, {next_step}"
+    ))
 }
 
 fn open(root: &Root) -> anyhow::Result<Snapshots> {
@@ -43,10 +74,15 @@ fn print_text(text: &str) -> Result<(), Failure> {
 fn print_listing(listing: &Listing, json: bool) -> Result<(), Failure> {
     if json {
         print_text(&serde_json::to_string_pretty(listing).context("cannot serialize the list")?)?;
-    } else if !listing.snapshots.is_empty() {
-        print_text(&table(listing))?;
-    } else if listing.errors.is_empty() {
-        print_text("no snapshots")?;
+    } else {
+        if !listing.snapshots.is_empty() {
+            print_text(&table(listing))?;
+        } else if listing.errors.is_empty() && listing.unusable.is_empty() {
+            print_text("no snapshots")?;
+        }
+        for file in &listing.unusable {
+            print_text(&format!("not usable: {}: {}", file.location, file.reason))?;
+        }
     }
     if listing.errors.is_empty() {
         return Ok(());
@@ -78,16 +114,19 @@ fn table(listing: &Listing) -> String {
     rows.join("\n")
 }
 
-/// `is_fallback` is set if the user named no source, so that the bucket was checked only for lack of a local copy.
-fn print_report(report: &CheckReport, is_fallback: bool, json: bool) -> Result<(), Failure> {
+/// `searched` is set if the user named no source, so that the bucket was checked only for lack of a copy in that directory.
+fn print_report(report: &CheckReport, searched: Option<&Path>, json: bool) -> Result<(), Failure> {
     if json {
         print_text(&serde_json::to_string_pretty(report).context("cannot serialize the result")?)?;
     }
     let name = &report.snapshot;
-    let subject = match report.source {
-        SnapshotSource::Local => format!("the local copy of {name}"),
-        SnapshotSource::S3 if is_fallback => format!("{name}, which has no local copy,"),
-        SnapshotSource::S3 => format!("the bucket's copy of {name}"),
+    let subject = match (report.source, searched) {
+        (SnapshotSource::Local, _) => format!("the local copy of {name}"),
+        (SnapshotSource::S3, Some(directory)) => format!(
+            "{name}, which has no local copy in {},",
+            directory.display()
+        ),
+        (SnapshotSource::S3, None) => format!("the bucket's copy of {name}"),
     };
     match &report.verdict {
         Verdict::Restorable if json => Ok(()),

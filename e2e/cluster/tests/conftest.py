@@ -55,6 +55,11 @@ def private_s3(tmp_path_factory, host):
 def seaweedfs(tmp_path_factory, private_s3, host):
     directory = tmp_path_factory.mktemp("s3")
     identity = {"name": "test", "credentials": [{"accessKey": "key-id", "secretKey": "secret-key"}], "actions": ["Admin"]}
+    reader = {
+        "name": "reader",
+        "credentials": [{"accessKey": "reader-id", "secretKey": "reader-key"}],
+        "actions": ["Read", "List"],
+    }
     ports = {f"{part}.port{kind}": free_port() for part in ("master", "volume", "filer", "s3") for kind in ("", ".grpc")}
     flags = ports | {
         "dir": directory,
@@ -67,7 +72,7 @@ def seaweedfs(tmp_path_factory, private_s3, host):
         "s3.cert.file": private_s3[1] / "server.crt",
         "s3.key.file": private_s3[1] / "server.key",
         "s3.port.iceberg": 0,
-        "s3.config": write(directory / "s3.json", json.dumps({"identities": [identity]})),
+        "s3.config": write(directory / "s3.json", json.dumps({"identities": [identity, reader]})),
     }
     with daemon(
         directory / "s3.log", "weed", "-logtostderr", "server", "-s3", *(f"-{key}={value}" for key, value in flags.items())

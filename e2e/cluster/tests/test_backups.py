@@ -77,6 +77,14 @@ def test_on_demand_snapshots_are_spared_without_a_retention_in_the_secret(server
     assert len(list(seaweedfs[0].list_objects("snapshots", "private/unset"))) == 7
 
 
+def test_denied_upload_gives_the_reason_of_the_bucket(server):
+    secrets = server.lab.document["secrets"]
+    server.converge(secrets=secrets | {"s3": secrets["s3"] | {"access_key": "reader-id", "secret_key": "reader-key"}})
+    assert server.fails("snapshot.save", name="denied").endswith("k3s did not upload it; k3s logged: Access Denied.")
+    server.converge(secrets=secrets)
+    server.succeeds("snapshot.save", name="allowed")
+
+
 def test_missing_snapshots_are_reported(server, seaweedfs):
     now = int(time.time())
     os.utime(server.root / "etc/rancher/k3s/config.yaml.d/50-pbx-snapshots.yaml", (0, now - 3 * 86400))
@@ -90,7 +98,7 @@ def test_missing_snapshots_are_reported(server, seaweedfs):
     lost = server.k3s.save(at=now - 3600)
     assert "403" in has_problem(server, "may not be reaching the bucket")
     server.converge(secrets=secrets)
-    has_problem(server, f"s3://snapshots/private/{lost.name} is missing")
+    has_problem(server, f"s3://snapshots/private/{lost.name} is missing or incomplete; k3s logged: ")
     server.k3s.save(at=now - 1800)
     recovers(server)
 

@@ -2,6 +2,8 @@
 
 import json
 import os
+import re
+import shutil
 import socket
 import subprocess
 import threading
@@ -91,6 +93,47 @@ def test_list_has_both_copies_and_nothing_else(server, saved, seaweedfs):
     ]
     assert "2023-11-14T22:13:20Z" in snapshot(server, 0, "list")
     assert "s3" not in snapshot(server, 0, "list", "--source=local")
+
+
+def test_list_names_each_file_that_a_restore_cannot_use(server, saved, seaweedfs):
+    directory, plus = saved.parent, "before-v1.34.1+k3s1-n1-1800000000"
+    (link := directory / "link").symlink_to("/absent/snapshot")
+    reasons = {
+        link: "symbolic link to /absent/snapshot",
+        write(directory / plus, "x"): "rename it",
+        write(directory / "cut.part", "x"): "not finished",
+        write(directory / "folder/snapshot", "x").parent: "not a file",
+        write(server.k3s.db.with_name("db-before-op_1") / "snapshots" / saved.name, "x"): f"a restore takes {saved}",
+        f"s3://snapshots/{FOLDER}/{upload(seaweedfs, plus, __file__)}": "rename it",
+        f"s3://snapshots/{FOLDER}/folder/": "not a file",
+    }
+    for name in ("folder/a", "folder/b"):
+        upload(seaweedfs, name, __file__)
+    write(directory / "try-2", "x")
+    listing, text = snapshot(server, 0, "list", "--json"), snapshot(server, 0, "list")
+    assert sorted(it["location"] for it in listing["unusable"]) == sorted(map(str, reasons))
+    for location, reason in reasons.items():
+        assert re.search(f"not usable: {re.escape(str(location))}: .*{re.escape(reason)}", text)
+    assert [it["taken_at"] for it in listing["snapshots"] if it["name"] == "try-2"] == [None]
+    shutil.rmtree(server.k3s.db.with_name("db-before-op_1"))
+    with server.edited({"etcd-snapshot-dir": "/absent"}):
+        assert "/absent: this `etcd-snapshot-dir` does not exist" in snapshot(server, 0, "list", "--source=local")
+
+
+def test_check_of_a_path_names_the_directory(server, saved):
+    message = snapshot(server, 2, "check", "/root/copy")
+    assert f"must be in {saved.parent} " in message and "`pbx-agent snapshot check copy`" in message
+    assert "rename it" in snapshot(server, 2, "check", "./a+b")
+    assert f"no local copy in {saved.parent}," in snapshot(server, 3, "check", "copy")
+
+
+def test_check_and_restore_agree_on_links(server, saved):
+    (saved.parent / "working").symlink_to(saved)
+    assert '"source": "local"' in snapshot(server, 0, "check", "working")
+    (saved.parent / "broken").symlink_to("/absent/snapshot")
+    report = snapshot(server, 3, "check", "broken", "--json")
+    assert "replace the link with a copy" in report["reason"]
+    assert report["reason"] == server.fails("cluster.restore", snapshot="broken", source="local")
 
 
 def test_good_snapshot_passes_beside_the_agent(server, saved):

@@ -20,9 +20,9 @@ use super::bucket::Buckets;
 use super::cluster::Cluster;
 use super::download::Downloads;
 use super::k3s::datastore::{Datastore, DatastoreError};
-use super::k3s::log::K3sLog;
+use super::k3s::log::{JOURNAL_DELAY, K3sLog};
 use super::k3s::{K3sFiles, retention};
-use super::support::{certificate_pem, now};
+use super::support::{certificate_pem, now, wait};
 use super::task::{LogSink, TaskError};
 use crate::config::Config;
 use crate::trust::CaFile;
@@ -202,9 +202,13 @@ impl Backups<'_> {
         let local = self.datastore.local_copy(name)?;
         let location = bucket.location(name);
         match bucket.size_of(name).await? {
-            None => Err(TaskError(format!(
-                "{location} does not exist: k3s did not upload it"
-            ))),
+            None => {
+                wait(JOURNAL_DELAY).await;
+                let cause = self.k3s_log.upload_failure(name).await;
+                Err(TaskError(format!(
+                    "{location} does not exist: k3s did not upload it; {cause}"
+                )))
+            }
             Some(size) if size != local.size => Err(TaskError(format!(
                 "{location} has {size} bytes, and the copy on this node {}",
                 local.size

@@ -2,6 +2,7 @@
 //! appear in no command line or environment (OP-3). Each request is repeated after a transient
 //! failure (WIRE-7).
 
+use std::fmt::Display;
 use std::io::{self, Write as _};
 use std::path::Path;
 use std::time::Duration;
@@ -123,7 +124,7 @@ impl<'a> Bucket<'a> {
     }
 
     /// The object key of a snapshot.
-    fn key(&self, name: &SnapshotName) -> String {
+    fn key(&self, name: impl Display) -> String {
         match self.prefix.as_str() {
             "" => name.to_string(),
             prefix => format!("{prefix}/{name}"),
@@ -131,7 +132,7 @@ impl<'a> Bucket<'a> {
     }
 
     /// A snapshot's `s3://` URL, for messages and reports.
-    pub(super) fn location(&self, name: &SnapshotName) -> String {
+    pub(super) fn location(&self, name: impl Display) -> String {
         format!("s3://{}/{}", self.inner.name(), self.key(name))
     }
 
@@ -200,16 +201,16 @@ impl<'a> Bucket<'a> {
         Ok(())
     }
 
-    /// The name and size of each snapshot. That leaves out deeper objects, such as k3s's `.metadata/`.
-    pub(super) async fn snapshots(&self) -> Result<Vec<(SnapshotName, Option<u64>)>, BucketError> {
-        let mut snapshots = Vec::new();
+    /// The path below the folder and the size of each object.
+    pub(super) async fn objects(&self) -> Result<Vec<(String, Option<u64>)>, BucketError> {
+        let folder = self.key("");
+        let mut objects = Vec::new();
         self.for_each_object(|key, size| {
-            let name = key.rsplit('/').next().and_then(|name| name.parse().ok());
-            let name = name.filter(|name| self.key(name) == key);
-            snapshots.extend(name.map(|name| (name, size)));
+            let path = key.strip_prefix(&folder).unwrap_or(key);
+            objects.push((path.to_owned(), size));
         })
         .await?;
-        Ok(snapshots)
+        Ok(objects)
     }
 
     /// Counts the objects under the prefix.

@@ -172,8 +172,9 @@ impl Monitor<'_> {
         let size = tokio::time::timeout(REQUEST_TIMEOUT, bucket.size_of(&snapshot.name)).await;
         if size.map_err(|_| task_error("the bucket does not respond"))?? != Some(snapshot.size) {
             let location = bucket.location(&snapshot.name);
+            let cause = self.service.k3s_log.upload_failure(&snapshot.name).await;
             return Err(TaskError(format!(
-                "{location} is missing or incomplete; see `journalctl -u k3s`"
+                "{location} is missing or incomplete; {cause}"
             )));
         }
         *uploaded() = Some(snapshot.name.clone());

@@ -232,6 +232,44 @@ fn assert_restore_survives_agent_kill(node: &Node) {
     });
 }
 
+// rule CMD-14
+#[test]
+fn check_and_restore_agree_on_a_link_that_the_unit_hides() {
+    const SNAPSHOTS: &str = "/var/lib/rancher/k3s/server/db/snapshots";
+    let node = Node::new();
+    node.wait_until("the first sync", |node| !node.report().is_null());
+    node.lab
+        .prepare_snapshot(&node.exec(&["cat", "/etc/rancher/k3s/config.yaml"]));
+    node.exec(&["mkdir", "-p", SNAPSHOTS]);
+    let link_into = |directory: &str| {
+        node.copy(&node.lab.path("snapshot").display().to_string(), directory);
+        node.exec(&["ln", "-sf", &format!("{directory}/snapshot"), SNAPSHOTS]);
+    };
+    let check = || {
+        let command = "/var/lib/pbx-agent/bin/pbx-agent snapshot check snapshot --json || true";
+        serde_json::from_str::<serde_json::Value>(&node.exec(&["sh", "-c", command])).unwrap()
+    };
+
+    for directory in ["/root", "/var/tmp"] {
+        link_into(directory);
+        let report = check();
+        assert_eq!(report["result"], "rejected", "{report}");
+        let params = serde_json::json!({"snapshot": "snapshot", "source": "local"});
+        let id = node.lab.post("cluster.restore", &params);
+        let view = || node.lab.portal.control().operation(&id).unwrap();
+        node.wait_until("the end of the restore", |_| view().ended_at.is_some());
+        let message = view().events.pop().unwrap().message.unwrap();
+        assert_eq!(report["reason"], message);
+        assert!(
+            message.contains("replace the link with a copy"),
+            "{message}"
+        );
+    }
+
+    link_into("/var/lib");
+    assert_eq!(check()["result"], "restorable");
+}
+
 // rule OP-3
 #[test]
 fn failed_reset_and_failed_start_show_the_reason_of_k3s() {

@@ -83,6 +83,8 @@ pub(in crate::host) enum DatastoreError {
         name: SnapshotName,
         directory: PathBuf,
     },
+    #[error("{}: {link}", .path.display())]
+    BrokenLink { path: PathBuf, link: BrokenLink },
     #[error("{0} does not exist; see `pbx-agent snapshot list`")]
     NotInBucket(String),
     #[error("the directory that was {} is gone", .0.display())]
@@ -114,6 +116,23 @@ pub(in crate::host) enum DatastoreError {
     Bucket(#[from] BucketError),
     #[error(transparent)]
     Unit(#[from] UnitError),
+}
+
+/// A symbolic link that the agent cannot follow.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the agent cannot follow this symbolic link to {}; its unit hides /home, /root and /tmp, so replace the link with a copy",
+    .target.display()
+)]
+pub(in crate::host) struct BrokenLink {
+    target: PathBuf,
+}
+
+impl BrokenLink {
+    pub(in crate::host) fn at(path: &Path) -> Option<Self> {
+        let target = fs::read_link(path).ok()?;
+        (!path.exists()).then_some(Self { target })
+    }
 }
 
 /// The unit and files of a reset.
@@ -221,15 +240,29 @@ impl Datastore {
         &self,
         name: &SnapshotName,
     ) -> Result<PathBuf, DatastoreError> {
-        let mut files = self
-            .snapshot_directories()
-            .into_iter()
-            .map(|directory| directory.join(name.as_str()));
-        let file = files.find(|file| file.is_file());
-        file.ok_or_else(|| DatastoreError::NoSnapshot {
+        let directories = self.snapshot_directories();
+        let files = || directories.iter().map(|it| it.join(name.as_str()));
+        if let Some(file) = files().find(|file| file.is_file()) {
+            return Ok(file);
+        }
+        let broken_link = files().find_map(|path| {
+            let link = BrokenLink::at(&path)?;
+            Some(DatastoreError::BrokenLink { path, link })
+        });
+        Err(broken_link.unwrap_or_else(|| DatastoreError::NoSnapshot {
             name: name.clone(),
-            directory: K3sFiles::of(&self.0).snapshot_directory(),
-        })
+            directory: self.directory_for_copies(),
+        }))
+    }
+
+    /// The configured directory for snapshots if the agent sees it, or else the default one.
+    pub(in crate::host) fn directory_for_copies(&self) -> PathBuf {
+        let configured = K3sFiles::of(&self.0).snapshot_directory();
+        if configured.is_dir() {
+            configured
+        } else {
+            self.0.path(SNAPSHOTS)
+        }
     }
 
     /// The size and hash of a snapshot's local copy.

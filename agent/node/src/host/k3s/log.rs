@@ -6,12 +6,14 @@ use agent_core::machine::LogLine;
 use agent_core::pbx::diagnostics::without_secret;
 use agent_drive::files::Root;
 use jiff::{SignedDuration, Timestamp};
+use protocol::id::SnapshotName;
 use protocol::pbx::enroll::EnrollResponse;
 use protocol::pbx::sync::DesiredState;
 use protocol::text::escape_controls;
 use tokio::process::Command;
 
 use super::files::{self, K3sFiles, Token};
+use super::retention::snapshot_time;
 use crate::host::credentials::SecretSource;
 use crate::host::support::{now, wait};
 use crate::host::task::TaskError;
@@ -24,9 +26,18 @@ pub(in crate::host) const JOURNALCTL: &str = "/usr/bin/journalctl";
 /// How long journald may take to store a line.
 pub(in crate::host) const JOURNAL_DELAY: Duration = Duration::from_secs(1);
 
+/// Limits a search in hours of the journal, which delays a sync.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// The length of the ID by which k3s's command line refers to an error in the server's log.
 const ERROR_ID_DIGITS: usize = 5;
 const MESSAGE_CHARS_MAX: usize = 500;
+
+/// How k3s's messages about a failed upload begin. They do not name the snapshot.
+const UPLOAD_FAILURES: [&str; 2] = [
+    "Error received during snapshot upload to S3: ",
+    "Unable to initialize S3 client: ",
+];
 
 /// How the lines begin with which systemd announces a start.
 const START_LINES: [&str; 2] = ["Starting ", "Started "];
@@ -108,9 +119,30 @@ impl K3sLog<'_> {
         ))
     }
 
+    /// The reason that k3s logged for the first failed upload since it took this snapshot, or else where to look for it.
+    pub(in crate::host) async fn upload_failure(&self, snapshot: &SnapshotName) -> String {
+        let cause = async {
+            let log = log_since(self.root, snapshot_time(snapshot)?);
+            let log = tokio::time::timeout(SEARCH_TIMEOUT, log).await.ok()??;
+            let cause = self.redactor().redact(upload_cause(&log)?);
+            Some(escape_controls(&format!("{cause:.MESSAGE_CHARS_MAX$}")))
+        };
+        match cause.await {
+            Some(cause) => format!("k3s logged: {cause}"),
+            None => "see `journalctl -u k3s`".to_owned(),
+        }
+    }
+
     pub(in crate::host) async fn recent_exit_reason(&self) -> Option<String> {
         self.exit_reason(now().checked_sub(RECENT).ok()?).await
     }
+}
+
+fn upload_cause(log: &str) -> Option<&str> {
+    let (_, cause) = log
+        .lines()
+        .find_map(|line| UPLOAD_FAILURES.iter().find_map(|it| line.split_once(it)))?;
+    Some(cause.strip_suffix('"').unwrap_or(cause))
 }
 
 /// Removes the known secrets from a line. A line with a keyword such as `token` may hold an unknown one and is left out, unless
@@ -260,6 +292,19 @@ mod tests {
         assert_eq!(describe("", status), status);
         let killed = "code=killed, status=9/KILL";
         assert_eq!(describe("all is well\n", killed), killed);
+    }
+
+    #[test]
+    fn failed_upload_is_found_among_other_errors() {
+        let other = r#"level=warning msg="Failed to upload snapshot metadata to S3: no""#;
+        assert_eq!(upload_cause(other), None);
+        for line in [
+            r#"level=error msg="Error received during snapshot upload to S3: Access Denied.""#,
+            r#"level=warning msg="Unable to initialize S3 client: Access Denied.""#,
+        ] {
+            let log = format!("{other}\n{line}\n{other}");
+            assert_eq!(upload_cause(&log), Some("Access Denied."));
+        }
     }
 
     #[test]

@@ -4,6 +4,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use agent_drive::files::Root;
+use jiff::Timestamp;
+use protocol::id::SnapshotName;
 
 use super::datastore::DATA;
 use super::files::K3sFiles;
@@ -44,9 +46,16 @@ pub(in crate::host) fn prune_datastores(root: &Root) {
 }
 
 /// The Unix time that k3s appends to the names of snapshots and of replaced datastores.
-pub(in crate::host) fn time_in_name(name: &str) -> Option<u64> {
+fn time_in_name(name: &str) -> Option<u64> {
     let (_, time) = name.trim_end_matches(".zip").rsplit_once('-')?;
     time.parse().ok()
+}
+
+/// When k3s took a snapshot. A file that was renamed can end in another number, such as that of `try-2`.
+pub(in crate::host) fn snapshot_time(name: &SnapshotName) -> Option<Timestamp> {
+    const YEAR_2001: u64 = 1_000_000_000;
+    let seconds = time_in_name(name.as_str()).filter(|it| *it >= YEAR_2001)?;
+    Timestamp::from_second(seconds.try_into().ok()?).ok()
 }
 
 /// The matching entries beyond the newest `keep`, by the time in their names.

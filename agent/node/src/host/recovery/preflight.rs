@@ -45,6 +45,7 @@ impl From<DatastoreError> for PreflightError {
         match error {
             DatastoreError::NoBinary
             | DatastoreError::NoSnapshot { .. }
+            | DatastoreError::BrokenLink { .. }
             | DatastoreError::NotInBucket(_)
             | DatastoreError::Corrupt { .. }
             | DatastoreError::NoSpace { .. } => Self::Rejected(error.into()),
