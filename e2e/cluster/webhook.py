@@ -1,15 +1,18 @@
-"""An admission webhook that makes the real API server fail one update."""
+"""Admission webhooks that make the real API server fail one update, or hold one request."""
 
 import base64
 import json
+import socket
 import ssl
 import threading
-from collections.abc import Iterator
-from contextlib import contextmanager
+import uuid
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
 
 from kube import Kube
+from processes import free_port, until
 
 WEBHOOKS = "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations"
 
@@ -50,3 +53,40 @@ def failing_once(kube: Kube, resource: str, condition: str) -> Iterator[list[Any
     finally:
         kube.delete(f"{WEBHOOKS}/fail")
         server.shutdown()
+
+
+@contextmanager
+def holding(kube: Kube, operation: str, resource: str, condition: str) -> Iterator[Callable[[], None]]:
+    """Holds the agent's first request of this kind that meets the CEL `condition`. Yields a function that waits for it.
+
+    After the block, the webhook's port is closed, which the API server ignores.
+    """
+
+    def webhook(port: int, operation: str, resource: str) -> dict[str, Any]:
+        return {
+            "name": f"{resource}.example.com",
+            "clientConfig": {"url": f"https://127.0.0.1:{port}"},
+            "rules": [{"apiGroups": ["*"], "apiVersions": ["*"], "operations": [operation], "resources": [resource]}],
+            "admissionReviewVersions": ["v1"],
+            "sideEffects": "None",
+        }
+
+    with ExitStack() as sockets:
+        listener = sockets.enter_context(socket.create_server(("127.0.0.1", free_port())))
+        listener.settimeout(150)
+        expression = f"request.userInfo.username == 'agent' && {condition}"
+        hold = webhook(listener.getsockname()[1], operation, resource) | {
+            "failurePolicy": "Ignore",
+            "matchConditions": [{"name": "condition", "expression": expression}],
+        }
+        # The second webhook shows when the API server has loaded both.
+        marker = webhook(free_port(), "CREATE", "limitranges") | {"name": f"{uuid.uuid4().hex}.example.com"}
+        kube.delete(f"{WEBHOOKS}/hold")
+        kube.create(WEBHOOKS, "hold", webhooks=[hold, marker])
+        trial = "/api/v1/namespaces/default/limitranges?dryRun=All"
+        until(lambda: marker["name"] in kube.request("POST", trial, {"metadata": {"name": "trial"}}).text)
+
+        def wait_for_request() -> None:
+            sockets.enter_context(listener.accept()[0])
+
+        yield wait_for_request

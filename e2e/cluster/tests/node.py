@@ -124,6 +124,10 @@ class Node:
         sealed = base64.b64decode(result["sealed_kubeconfig"]["sealed"])
         return write(self.root / uuid.uuid4().hex, SealedBox(key).decrypt(sealed))
 
+    def fails_to_issue(self, subject, role):
+        recipient = base64.b64encode(bytes(PrivateKey.generate().public_key)).decode()
+        return self.fails("access.issue", subject=subject, role=role, lifetime_seconds=3600, recipient_key=recipient)
+
     def accepts(self, kubeconfig):
         """Whether the token of an issued kubeconfig can list Secrets here."""
         token = json.loads(kubeconfig.read_text())["users"][0]["user"]["token"]

@@ -1,10 +1,18 @@
 """Issued kubeconfigs, used by the real kubectl."""
 
 import hashlib
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 
 import pytest
 
-from processes import until
+from processes import free_port, until
+
+# The wait for a finalizer is not accelerated, and must fit into the deadline of its task.
+TEMPO = "0.15"
+BINDINGS = "/apis/rbac.authorization.k8s.io/v1/clusterrolebindings"
+ACCOUNTS = "/api/v1/namespaces/pbx-system/serviceaccounts"
 
 
 def can(server, kubeconfig, action):
@@ -67,6 +75,70 @@ def test_revoking_everyone_removes_bindings_without_an_account(server):
     assert "pbx-access-" in server.kubectl("get rolebindings -A")
     server.succeeds("access.revoke", everyone=True)
     assert "pbx-access-" not in server.kubectl("get rolebindings,clusterrolebindings -A")
+
+
+def account_of(subject, role):
+    return f"pbx-access-{hashlib.sha256(subject.encode()).hexdigest()[:16]}-{role}"
+
+
+def finalize_slowly(server, path):
+    """As Rancher's controller does: https://github.com/rancher/rancher/issues/47045"""
+    until(lambda: server.kube.get(path)["metadata"]["deletionTimestamp"])
+    time.sleep(2)
+    server.kube.patch(path, metadata={"finalizers": None})
+
+
+@pytest.mark.parametrize("collection", [BINDINGS, ACCOUNTS], ids=["binding", "account"])
+def test_revocation_waits_for_a_finalizer(server, collection):
+    kubeconfig = server.issue("slow@example.org", "admin")
+    path = f"{collection}/{account_of('slow@example.org', 'admin')}"
+    server.kube.patch(path, metadata={"finalizers": ["example.org/slow"]})
+    operation = server.post("access.revoke", subject="slow@example.org")
+    finalize_slowly(server, path)
+    server.outcome(operation, "succeeded")
+    assert not server.kube.get(path) and not server.accepts(kubeconfig)
+
+
+def test_finalizer_that_stays_fails_the_revocation_and_the_account_is_not_bound_again(server):
+    kubeconfig = server.issue("stuck@example.org", "admin")
+    path = f"{ACCOUNTS}/{account_of('stuck@example.org', 'admin')}"
+    server.kube.patch(path, metadata={"finalizers": ["example.org/stuck"]})
+    assert "it waits for its finalizers" in server.fails("access.revoke", subject="stuck@example.org")
+    assert "it waits for its finalizers" in server.fails_to_issue("stuck@example.org", "admin")
+    assert not server.accepts(kubeconfig)
+    server.kube.patch(path, metadata={"finalizers": None})
+
+
+def test_binding_with_another_role_is_replaced_after_its_finalizer(server):
+    account = account_of("rebound@example.org", "view")
+    server.kubectl(f"create clusterrolebinding {account} --clusterrole=edit --serviceaccount=pbx-system:{account}")
+    server.kube.patch(f"{BINDINGS}/{account}", metadata={"finalizers": ["example.org/slow"]})
+    with ThreadPoolExecutor() as pool:
+        pool.submit(finalize_slowly, server, f"{BINDINGS}/{account}")
+        server.issue("rebound@example.org", "view")
+    assert server.kube.get(f"{BINDINGS}/{account}")["roleRef"]["name"] == "view"
+
+
+@contextmanager
+def etcd_refusing_connections(server):
+    """Only for the agent. The API server keeps its own address of etcd."""
+    file = server.k3s.db / "etcd/config"
+    original = file.read_text()
+    file.write_text(original.replace(server.k3s.client, f"https://127.0.0.1:{free_port()}"))
+    yield
+    file.write_text(original)
+
+
+def test_only_a_new_account_is_issued_without_etcd(server):
+    server.issue("known@example.org", "admin")
+    # After a restore on another server, only etcd would show that this account must stay without bindings.
+    unbound = account_of("restored@example.org", "edit")
+    with etcd_refusing_connections(server):
+        server.kube.create(ACCOUNTS, unbound)
+        assert server.accepts(server.issue("new@example.org", "admin"))
+        assert can(server, server.issue("new@example.org", "edit"), "create deployments -n default")
+        assert "cannot check in etcd" in server.fails_to_issue("known@example.org", "admin")
+        assert unbound not in server.kubectl("get rolebindings,clusterrolebindings -A")
 
 
 def test_restore_does_not_bring_revoked_access_back(server):

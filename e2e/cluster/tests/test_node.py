@@ -57,7 +57,6 @@ def test_flood_from_k3s_is_bounded(server):
 
 def test_rejected_certificate_is_named_and_a_renewed_one_is_picked_up(server):
     kubeconfig = server.kube.write_kubeconfig(server.root / "etc/rancher/k3s/k3s.yaml", "stranger")
-    server.restart_agent()
     until(lambda: "rejected the client certificate" in str(server.report()["problems"]))
     server.kube.write_kubeconfig(kubeconfig, "agent")
     until(lambda: server.report()["k3s"]["api"] == "up")

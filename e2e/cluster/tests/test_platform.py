@@ -101,6 +101,19 @@ def test_application_of_any_group_prevents_the_removal(server):
         server.addon_reaches("platform", "failed", "SaaSApplications exist: default/blog;")
 
 
+def test_application_that_is_being_deleted_is_awaited(server):
+    kube, leaving = server.kube, f"{APPLICATIONS}/leaving"
+    application = {"apiVersion": "shop.example.org/v3", "kind": "SaaSApplication"}
+    kube.create(APPLICATIONS, "leaving", {"finalizers": ["example.org/slow"]}, **application)
+    with unchanged(server):
+        kube.delete(leaving)
+        server.addon_reaches("platform", "failed", "SaaSApplications exist: default/blog, default/leaving;")
+        kube.delete(f"{APPLICATIONS}/blog")
+        server.addon_reaches("platform", "pending", "deletion of the SaaSApplications default/leaving")
+        kube.create(APPLICATIONS, "blog", **application)
+        kube.patch(leaving, metadata={"finalizers": None})
+
+
 def test_failed_discovery_removes_nothing_and_holds_up_no_other_addon(server):
     kube, services = server.kube, "/apis/apiregistration.k8s.io/v1/apiservices"
     spec = {"group": "down.example.org", "version": "v1", "groupPriorityMinimum": 1, "versionPriority": 1}
@@ -146,7 +159,20 @@ def test_platform_is_removed_in_two_steps(server):
     server.addon_reaches("platform", "pending", "Flux")
     assert kube.get(PLATFORM)["spec"] == {"components": []}
     generation = kube.get(PLATFORM)["metadata"]["generation"]
-    kube.patch(f"{PLATFORM}/status", status={"observedGeneration": generation, "inventory": {"entries": []}})
+
+    def report_status(reason, entries):
+        conditions = [
+            {"type": "Reconciling", "status": "True", "reason": "Progressing"},
+            {"type": "Ready", "status": "False", "reason": reason, "message": reason},
+        ]
+        status = {"observedGeneration": generation, "inventory": {"entries": entries}}
+        kube.patch(f"{PLATFORM}/status", status=status | {"conditions": conditions if reason else []})
+
+    report_status("PruneFailed", [{"id": "database"}])
+    server.addon_reaches("platform", "failed", "its controller reports: PruneFailed")
+    report_status("Progressing", [{"id": "database"}])
+    assert "kubectl" not in server.addon_reaches("platform", "pending", "Flux")
+    report_status(None, [])
     for name in ("platform", "flux"):
         server.addon_reaches(name, "removed")
     assert not kube.get(PLATFORM)

@@ -3,12 +3,11 @@
 https://github.com/kyverno/kyverno/issues/16177
 """
 
-import base64
 import json
+import re
 
 import pytest
 from lab import Server
-from nacl.public import PrivateKey
 
 from kube import LEASES, NODES
 from processes import free_port, until
@@ -43,6 +42,12 @@ def problem(server):
     messages = [it["message"] for it in server.status()["conditions"] if it["code"] == CONDITION]
     reported = [it.split("?")[0] for it in server.report()["problems"]]
     return messages[0] if messages and messages[0].split("?")[0] in reported else None
+
+
+def run_suggested_command(server, message):
+    done = server.run_k3s(*re.findall("`k3s (kubectl [^`]+)`", message)[0].split())
+    assert done.returncode == 0, done.stdout
+    return done.stdout
 
 
 def is_clean(server):
@@ -83,6 +88,8 @@ def test_restore_deletes_what_it_can_and_reports_the_rest(server, revoked):
     assert not server.accepts(revoked["admin"])
     assert (bindings(server), node_names(server)) == (set(), {"n-1", "returns"})
     assert "accounts.example.com" in until(lambda: problem(server))
+    for text in (message, until(lambda: problem(server))):
+        assert "accounts" in run_suggested_command(server, text)
 
 
 def test_cleanup_survives_a_reboot_and_no_upkeep_binds_the_accounts_again(server):
@@ -106,12 +113,10 @@ def second(lab, server):
 
 
 def test_no_server_binds_a_restored_account_for_a_new_request(server, second, revoked):
-    key = base64.b64encode(bytes(PrivateKey.generate().public_key)).decode()
     for issuer in (server, second):
-        message = issuer.fails(
-            "access.issue", subject="leaver@example.org", role="admin", lifetime_seconds=3600, recipient_key=key
-        )
+        message = issuer.fails_to_issue("leaver@example.org", "admin")
         assert "revoked tokens would work again" in message
+        assert "accounts" in run_suggested_command(issuer, message)
     assert not server.accepts(revoked["admin"])
     until(lambda: problem(second))
 

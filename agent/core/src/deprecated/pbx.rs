@@ -350,6 +350,7 @@ released_enum! {
     from {
         internal::TaskOutput::Inspected { facts, .. } => Self::Inspected(facts),
         internal::TaskOutput::ProgramKeys(_) => Self::Plain,
+        internal::TaskOutput::ApplicationsDeleting(addons) => Self::AddonsSeen(addons),
         // The host checks again before it removes the Platform.
         internal::TaskOutput::AddonsPartlySeen(addons, internal::PlatformLookupFailure { may_hide_platform: false, .. }) => Self::AddonsSeen(addons),
     }

@@ -19,7 +19,7 @@ use super::task::{
 use super::undo::Undone;
 use super::verification::K3sStatus;
 use crate::limits::Limits;
-use crate::machine::{Deadline, KeyHandle};
+use crate::machine::{Deadline, KeyHandle, TaskFailure};
 use crate::time::Monotonic;
 
 /// A task for the host.
@@ -55,7 +55,7 @@ pub enum Task {
     /// Writes the k3s drop-ins that differ (FILE-16). Returns [`TaskOutput::DropIns`].
     WriteDropIns(DropIns),
     /// Reads the add-ons' objects, releases and health without changing them. Returns
-    /// [`TaskOutput::AddonsSeen`] or [`TaskOutput::AddonsPartlySeen`].
+    /// [`TaskOutput::AddonsSeen`], [`TaskOutput::AddonsPartlySeen`] or [`TaskOutput::ApplicationsDeleting`].
     LookAtAddons(AddonQuery),
     /// Makes k3s stop managing any first-start manifests of these add-ons. Durably writes
     /// `pbx-<name>.yaml.skip` next to each, then waits until k3s has rescanned its manifests
@@ -245,7 +245,7 @@ pub enum Task {
 
 impl Task {
     /// Whether the task fails if the Kubernetes API is down.
-    pub(super) fn needs_api(&self) -> bool {
+    pub fn needs_api(&self) -> bool {
         match self {
             Self::SaveSnapshot { .. }
             | Self::ForgetStaleNodes { .. }
@@ -260,6 +260,13 @@ impl Task {
             | Self::PreviewDrain(..)
             | Self::ConfirmGone { .. }
             | Self::DeleteNode { .. }
+            | Self::SealKubeconfig { .. }
+            | Self::WriteSecrets(_)
+            | Self::LookAtAddons(_)
+            | Self::CheckCharts { .. }
+            | Self::ApplyAddon { .. }
+            | Self::EmptyPlatform(_)
+            | Self::DeleteAddon { .. }
             | Self::InspectNode => true,
             Self::MakeKeys(_)
             | Self::ReadServerId
@@ -270,12 +277,10 @@ impl Task {
             | Self::StopK3s(_)
             | Self::RestartK3s
             | Self::WaitApi
-            | Self::WriteSecrets(_)
             | Self::WriteDropIns(_)
             | Self::ConfirmSnapshot { .. }
             | Self::ResetRestore { .. }
             | Self::PromoteKeys { .. }
-            | Self::SealKubeconfig { .. }
             | Self::ListBucket(_)
             | Self::CollectDiagnostics
             | Self::ClearDatastore(_)
@@ -284,12 +289,7 @@ impl Task {
             | Self::Reboot { .. }
             | Self::CheckHealth
             | Self::Commit { .. }
-            | Self::LookAtAddons(_)
-            | Self::CheckCharts { .. }
             | Self::LetGoOfManifests(_)
-            | Self::ApplyAddon { .. }
-            | Self::EmptyPlatform(_)
-            | Self::DeleteAddon { .. }
             | Self::FetchProgram(_)
             | Self::CheckProgram(_)
             | Self::KeepProgram
@@ -467,6 +467,10 @@ pub enum TaskOutput {
     Fenced,
     /// From [`Task::LookAtAddons`], if the Platform or its applications may be missing from the result (ADD-17).
     AddonsPartlySeen(Box<ObservedAddons>, PlatformLookupFailure),
+    /// From [`Task::LookAtAddons`], if there are applications and all of them are being deleted (ADD-15).
+    ApplicationsDeleting(Box<ObservedAddons>),
+    /// From a task that [needs the API](Task::needs_api): it has failed, and the API is down now. The task can be repeated (FAIL-2).
+    ApiDown(TaskFailure),
 }
 
 /// API discovery has failed, or a kind that it found cannot be listed.
@@ -510,6 +514,8 @@ impl TaskOutput {
             Self::Downloading => "downloading",
             Self::Fenced => "fenced",
             Self::AddonsPartlySeen(..) => "add-ons partly seen",
+            Self::ApplicationsDeleting(_) => "applications deleting",
+            Self::ApiDown(_) => "API down",
         }
     }
 }

@@ -36,6 +36,9 @@ use crate::log_event::LogEvent;
 use crate::machine::{Evidence, KeyHandle, LogLine, TaskFailure, Unreachable, Wake, WakeReason};
 use crate::time::Monotonic;
 
+/// How often a step is repeated after it has lost the Kubernetes API. The step itself may be what ends k3s.
+const INTERRUPTIONS_MAX: u32 = 3;
+
 /// The sub-state machine that runs operations. Its persisted state is [`RunningOperation`].
 #[derive(Debug, Default)]
 pub(super) struct OperationRunner {
@@ -55,6 +58,8 @@ struct StepState {
     log: Vec<LogLine>,
     history: RequestHistory,
     wait: Wait,
+    /// How often the step has lost the Kubernetes API.
+    interruptions: u32,
     replacement: Replacement,
     /// The message for the event of the step's success.
     warning: Option<String>,
@@ -298,6 +303,19 @@ impl OperationRunner {
             Wait::Api(until) => now < until,
         };
         is_starting && task.needs_api() && !shared.api_is_up()
+    }
+
+    /// Makes a step that has lost the API wait as it does after a restart of k3s. Returns false if the step has waited enough
+    /// (FAIL-2). The verification of a datastore has its own rules.
+    pub(super) fn wait_for_api(&mut self, shared: &mut Shared) -> bool {
+        if self.is_testing_k3s(shared) || self.step_state().interruptions >= INTERRUPTIONS_MAX {
+            return false;
+        }
+        let state = self.step_state();
+        state.interruptions += 1;
+        state.wait = Wait::Nothing;
+        shared.k3s_restarted_at.get_or_insert(shared.now.monotonic);
+        shared.is_k3s_starting()
     }
 
     /// The time of the step's next poll.

@@ -27,7 +27,7 @@ pub(super) struct Shared {
     pub(super) previous_input_at: Monotonic,
     /// The relevant parts of the last observation; `None` before the first.
     pub(super) conditions: Option<Conditions>,
-    /// When this agent restarted k3s. Cleared once the Kubernetes API is observed to be up.
+    /// When this agent restarted k3s, or a step lost the API to another restart. Cleared once the Kubernetes API is observed to be up.
     pub(super) k3s_restarted_at: Option<Monotonic>,
     /// The portal's time minus the uncorrected clock. Only the pacer changes it (ANS-5).
     pub(super) clock_offset_ms: i64,
@@ -121,7 +121,7 @@ impl Shared {
         self.now.wall.corrected(self.clock_offset_ms)
     }
 
-    /// Whether the Kubernetes API is down because this agent recently restarted k3s.
+    /// Whether the Kubernetes API is down because of a recent restart.
     pub(super) fn is_k3s_starting(&self) -> bool {
         let elapsed_ms = |at| self.now.monotonic.since(at).as_millis();
         // Limited to five minutes, because an operation that waits for the API blocks a restore.

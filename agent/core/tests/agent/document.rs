@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use agent_core::internal::pbx::Task;
+use agent_core::internal::pbx::{Task, TaskOutput};
 use agent_core::journal::Work;
 use agent_core::machine::WakeReason;
 use agent_core::pbx::task::Secrets;
@@ -24,7 +24,7 @@ use serde_json::value::RawValue;
 
 use crate::world::{
     SentRequest, World, api_down, desired, document, enrolled, error_response, facts, failure,
-    manifest, offer, secrets, signed, signed_by,
+    healthy, manifest, offer, secrets, signed, signed_by,
 };
 
 fn raw(json: String) -> RawJson {
@@ -335,6 +335,26 @@ fn sync_7_rejects_document_older_than_pending_one() {
         (reported.applied_generation, reported.result),
         (Generation(3), DocumentResult::StaleDocument)
     );
+}
+
+// rule FAIL-2
+#[test]
+fn document_whose_task_loses_the_api_is_pending_and_not_failed() {
+    let mut world = World::enrolled();
+    world.apply_document(&document(3));
+    world.node.block_on = Some("WriteSecrets");
+    world.sync();
+    world.respond_to_sync(Some(&document(4)), None);
+    world.settle();
+    world.node.observation = api_down();
+    world.unblock(Ok(TaskOutput::ApiDown(failure("connection refused"))));
+    assert_eq!(world.document_report().result, DocumentResult::Pending);
+
+    world.node.observation = healthy();
+    world.respond_ok();
+    world.sync();
+    world.respond_ok();
+    assert_eq!(world.document_report().result, DocumentResult::Applied);
 }
 
 #[test]

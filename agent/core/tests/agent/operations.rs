@@ -594,6 +594,75 @@ fn ops_2_resumed_step_waits_for_api() {
     assert!((1_700..1_900).contains(&waited), "{waited}");
 }
 
+/// A snapshot whose task has just lost the API.
+fn interrupted_save() -> World {
+    let mut world = World::enrolled();
+    world.node.block_on = Some("SaveSnapshot");
+    world.offer(&save("op_1"));
+    world.settle();
+    world.node.observation = api_down();
+    world.unblock(Ok(TaskOutput::ApiDown(failure("connection refused"))));
+    world.tasks();
+    world
+}
+
+// rule FAIL-2
+#[test]
+fn step_that_loses_the_api_is_repeated_once_the_api_is_back() {
+    let mut world = interrupted_save();
+    for _ in 0..3 {
+        world.call();
+        world.respond_ok();
+        assert_eq!(world.tasks(), [""; 0]);
+    }
+    world.node.observation = healthy();
+    let events = world.run_operation();
+    assert_eq!(events.last().unwrap().state, EventState::Succeeded);
+    assert_eq!(world.tasks(), ["SaveSnapshot", "ConfirmSnapshot"]);
+}
+
+// rule FAIL-2: a waiting operation blocks a restore.
+#[test]
+fn step_waits_five_minutes_for_an_api_that_stays_down() {
+    let mut world = interrupted_save();
+    let lost_at = world.now.monotonic;
+    block_next_save(&mut world);
+    let waited = world.now.monotonic.since(lost_at).as_secs();
+    assert!((300..400).contains(&waited), "{waited}");
+
+    world.unblock(Ok(TaskOutput::ApiDown(failure("still refused"))));
+    let last = world.run_operation().pop().unwrap();
+    assert_eq!(last.state, EventState::Failed);
+    assert_eq!(last.message.as_deref(), Some("still refused"));
+}
+
+// rule FAIL-2
+#[test]
+fn step_that_ends_the_api_each_time_fails() {
+    let mut world = interrupted_save();
+    world.node.observation = healthy();
+    for _ in 0..3 {
+        block_next_save(&mut world);
+        world.unblock(Ok(TaskOutput::ApiDown(failure("connection reset"))));
+    }
+    let last = world.run_operation().pop().unwrap();
+    assert_eq!(last.state, EventState::Failed);
+    assert_eq!(last.message.as_deref(), Some("connection reset"));
+}
+
+fn block_next_save(world: &mut World) {
+    world.node.block_on = Some("SaveSnapshot");
+    for _ in 0..30 {
+        world.call();
+        world.respond_ok();
+        world.settle();
+        if world.node.blocked.is_some() {
+            return;
+        }
+    }
+    panic!("the step was not repeated");
+}
+
 // The eleventh restart during an operation fails it.
 // Restarts reset a retry limit: https://github.com/rancher/system-agent/issues/211
 #[test]

@@ -1,7 +1,7 @@
 //! The client for the Kubernetes API of the node's k3s. Each submodule covers one area of the API.
 //!
-//! The client is built from k3s's kubeconfig, and rebuilt after a connection or authentication error because k3s renews its
-//! certificates. `retry` repeats a request for a few seconds while the API server is briefly
+//! The client is built from k3s's kubeconfig. It is rebuilt when k3s renews the certificates in that file, and after a connection or
+//! authentication error. `retry` repeats a request for a few seconds while the API server is briefly
 //! unavailable. The engine owns deadlines and all other retries.
 
 mod access;
@@ -25,11 +25,12 @@ mod saved_node;
 mod secret_values;
 
 use std::fmt::Debug;
+use std::fs;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicI64};
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use agent_core::pbx::task::Uid;
 use agent_drive::files::Root;
@@ -45,12 +46,14 @@ use kube::{Api, Client, Config, Resource, ResourceExt as _};
 use protocol::id::NodeName;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use tokio::time::Instant;
 
 pub(super) use self::drain::{Obstacles, Pods};
 pub(super) use self::nodes::NodeSighting;
 pub(super) use self::revocation::AccountSet;
 pub(super) use self::saved_node::SavedNode;
 use super::download::error_chain;
+use super::support::wait;
 
 pub(super) const KUBECONFIG: &str = "/etc/rancher/k3s/k3s.yaml";
 /// All agents write as one field manager, so that a new leader owns the fields of the previous one.
@@ -62,6 +65,10 @@ const KUBE_SYSTEM: &str = "kube-system";
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Timeout of a deletion that must not hold up others. The API server waits up to 30 s for a webhook.
 pub(super) const ADMISSION_TIMEOUT: Duration = Duration::from_secs(35);
+/// How long a deleted object may wait for its finalizers. A controller that runs removes one within seconds.
+const FINALIZER_TIMEOUT: Duration = Duration::from_secs(10);
+const FINALIZER_POLL_INTERVAL: Duration = Duration::from_millis(500);
+const WAITS_FOR_FINALIZERS: &str = "it waits for its finalizers";
 
 /// The port of k3s's API, unless its configuration sets another.
 pub(super) const DEFAULT_API_PORT: u16 = 6443;
@@ -73,7 +80,7 @@ pub(super) struct Cluster {
     kubeconfig: PathBuf,
     /// Replaces the URL in the kubeconfig.
     server_url: Option<String>,
-    client: Mutex<Option<Client>>,
+    client: Mutex<Option<CachedClient>>,
     /// Whether other servers existed when the API last responded.
     has_peers: AtomicBool,
     /// Initially true, because an earlier process may have taken the restart Lease.
@@ -82,6 +89,11 @@ pub(super) struct Cluster {
     chart_applied_at: AtomicI64,
     /// Whether the charts that wait for Helm were checked since the last observation.
     has_checked_charts: AtomicBool,
+}
+
+struct CachedClient {
+    client: Client,
+    kubeconfig_modified_at: Option<SystemTime>,
 }
 
 /// A failed request.
@@ -247,6 +259,23 @@ impl Cluster {
         }
     }
 
+    /// Waits until a deleted object is gone, so that its name can be used again.
+    async fn wait_until_gone<K: Kind>(&self, api: &Api<K>, deleted: &K) -> Result<()> {
+        let name = deleted.name_any();
+        let deadline = Instant::now() + FINALIZER_TIMEOUT;
+        let is_same = |current: K| uid(&current) == uid(deleted);
+        while self.find(api, &name).await?.is_some_and(is_same) {
+            if Instant::now() >= deadline {
+                return Err(ApiError::Undeleted {
+                    objects: format!("the previous {}/{name}", api.resource_url()),
+                    cause: WAITS_FOR_FINALIZERS.to_owned(),
+                });
+            }
+            wait(FINALIZER_POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+
     fn kubeconfig_error(&self, error: impl std::error::Error) -> ApiError {
         ApiError::Kubeconfig {
             path: self.kubeconfig.clone(),
@@ -259,9 +288,14 @@ impl Cluster {
     }
 
     async fn client(&self) -> Result<Client> {
-        if let Some(client) = &*self.cached() {
-            return Ok(client.clone());
+        let metadata = fs::metadata(&self.kubeconfig);
+        let kubeconfig_modified_at = metadata.and_then(|it| it.modified()).ok();
+        if let Some(cached) = &*self.cached()
+            && kubeconfig_modified_at.is_none_or(|at| Some(at) == cached.kubeconfig_modified_at)
+        {
+            return Ok(cached.client.clone());
         }
+
         let config =
             Config::from_custom_kubeconfig(self.read_kubeconfig()?, &KubeConfigOptions::default())
                 .await;
@@ -298,7 +332,10 @@ impl Cluster {
 
         let client = Client::try_from(config).map_err(|error| self.kubeconfig_error(error))?;
         let client = retry::with_retries(client);
-        *self.cached() = Some(client.clone());
+        *self.cached() = Some(CachedClient {
+            client: client.clone(),
+            kubeconfig_modified_at,
+        });
         Ok(client)
     }
 
@@ -313,7 +350,7 @@ impl Cluster {
         })
     }
 
-    fn cached(&self) -> MutexGuard<'_, Option<Client>> {
+    fn cached(&self) -> MutexGuard<'_, Option<CachedClient>> {
         self.client.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -254,10 +254,18 @@ impl TaskRunner<Agent> for Node<'_> {
             Ok(_) => log.write("done"),
             Err(TaskError(reason)) => log.write(reason),
         }
-        result.map_err(|TaskError(message)| TaskFailure {
+        let result = result.map_err(|TaskError(message)| TaskFailure {
             message,
             log_tail: log.tail(),
-        })
+        });
+        match result {
+            Err(failure)
+                if task.needs_api() && Box::pin(self.0.cluster.version()).await.is_err() =>
+            {
+                Ok(TaskOutput::ApiDown(failure))
+            }
+            result => result,
+        }
     }
 
     async fn probe_task(&self, task: &Recorded<Task>) -> Evidence<TaskOutput> {
@@ -295,6 +303,7 @@ impl port::Host<pbx::Agent> for Node<'_> {
             match self.perform_task(&task, &mut lines).await? {
                 // A released engine expects the task to last as long as the download.
                 TaskOutput::Downloading => {}
+                TaskOutput::ApiDown(failure) => return Err(failure),
                 output => return Ok(output.try_into()?),
             }
         }

@@ -202,6 +202,7 @@ struct Round {
     stage: Stage,
     observed: ObservedAddons,
     lookup_failure: Option<PlatformLookupFailure>,
+    are_applications_deleting: bool,
     /// Whether the Platform add-on counts as present, because that failure may hide its Platform.
     assumes_platform: bool,
     /// The hash of the first observation, set when the cluster is observed again to confirm a
@@ -258,6 +259,7 @@ impl Round {
         let mut hash = DefaultHasher::new();
         self.observed.hash(&mut hash);
         self.lookup_failure.hash(&mut hash);
+        self.are_applications_deleting.hash(&mut hash);
         hash.finish()
     }
 
@@ -310,8 +312,15 @@ impl Round {
         result: Result<TaskOutput, TaskFailure>,
     ) -> TaskEffect {
         let stage = std::mem::take(&mut self.stage);
+        if matches!(stage, Stage::Observe) {
+            self.are_applications_deleting =
+                matches!(result, Ok(TaskOutput::ApplicationsDeleting(_)));
+        }
         let action_result = match (stage, result) {
-            (Stage::Observe, Ok(TaskOutput::AddonsSeen(observed))) => {
+            (
+                Stage::Observe,
+                Ok(TaskOutput::AddonsSeen(observed) | TaskOutput::ApplicationsDeleting(observed)),
+            ) => {
                 self.observed = *observed;
                 self.lookup_failure = None;
                 return TaskEffect::Observed;

@@ -79,6 +79,8 @@ pub(super) struct ReleaseFailure {
 pub(super) struct Platform {
     /// The `SaaSApplication` objects.
     pub(super) applications: Vec<String>,
+    /// There are applications, and all of them are being deleted.
+    pub(super) are_applications_deleting: bool,
     pub(super) removal_blocker: Option<String>,
     pub(super) is_empty: bool,
     pub(super) is_cleared: bool,
@@ -218,10 +220,17 @@ fn decide_disabled(facts: &Facts) -> Decision {
     if let Some(platform) = &cluster_state.platform {
         let Platform {
             applications,
+            are_applications_deleting,
             removal_blocker,
             is_empty,
             is_cleared,
         } = platform;
+        if *are_applications_deleting {
+            let names = list_applications(applications);
+            return pending(format!(
+                "waiting for the deletion of the SaaSApplications {names}"
+            ));
+        }
         if !applications.is_empty() {
             return failed_transiently(applications_exist_message(applications));
         }
@@ -259,13 +268,18 @@ const WAITING_FOR_FLUX: &str = "waiting for Flux to remove the platform's compon
 
 /// The message while applications still exist (ADD-15).
 pub(super) fn applications_exist_message(applications: &[String]) -> String {
+    let names = list_applications(applications);
+    format!("SaaSApplications exist: {names}; delete them first")
+}
+
+fn list_applications(applications: &[String]) -> String {
     const SHOWN_MAX: usize = 20;
     let shown = applications.len().min(SHOWN_MAX);
     let mut names = applications[..shown].join(", ");
     if applications.len() > shown {
         names.push_str(&format!(" and {} more", applications.len() - shown));
     }
-    format!("SaaSApplications exist: {names}; delete them first")
+    names
 }
 
 fn settled(state: AddonState) -> Decision {
@@ -535,6 +549,16 @@ mod tests {
                     p.is_cleared = true;
                 }),
                 "failed: SaaSApplications exist: a/b; delete them first",
+                Nothing,
+            ),
+            (
+                "add_15: applications that are being deleted",
+                OFF,
+                &platform(|p| {
+                    p.applications = vec!["a/b".into()];
+                    p.are_applications_deleting = true;
+                }),
+                "pending: waiting for the deletion of the SaaSApplications a/b",
                 Nothing,
             ),
             (

@@ -112,6 +112,16 @@ impl Agent {
         else {
             return;
         };
+        let result = match result {
+            Ok(TaskOutput::ApiDown(failure)) => {
+                if self.repeat_when_api_returns(&running_task.owner) {
+                    return self.record_interruption(running_task.work, &failure);
+                }
+                Err(failure)
+            }
+            result => result,
+        };
+
         let shared = &mut self.shared;
         if running_task.work.interrupts_k3s() {
             self.election.restart_expiry_wait(shared.now.monotonic);
@@ -166,6 +176,30 @@ impl Agent {
                 shared.duties.stop_running(duty);
             }
         }
+    }
+
+    /// Returns false if a task that has lost the Kubernetes API counts as failed instead (FAIL-2).
+    fn repeat_when_api_returns(&mut self, owner: &TaskOwner) -> bool {
+        match owner {
+            TaskOwner::Document(..) => true,
+            TaskOwner::Operation => self.operate.wait_for_api(&mut self.shared),
+            TaskOwner::Enrollment | TaskOwner::Update(_) => false,
+        }
+    }
+
+    /// The task stays the next one of its work, and waits until an observation finds the API up.
+    fn record_interruption(&mut self, work: Work, failure: &TaskFailure) {
+        let shared = &mut self.shared;
+        if let Some(conditions) = &mut shared.conditions {
+            conditions.api_is_up = false;
+        }
+        if let Some(duty) = Duty::of(&work) {
+            shared.duties.stop_running(duty);
+        }
+        // An interrupted snapshot leaves the bucket's retention switched off.
+        self.converge.handle_api_recovery(shared);
+        let message = format!("{failure}; waiting for the Kubernetes API to try again");
+        shared.log(LogEvent::TaskFailed { work, message });
     }
 
     pub(super) fn handle_probe_result(&mut self, ticket: Ticket, evidence: Evidence<TaskOutput>) {

@@ -13,9 +13,7 @@ use protocol::seal::Secret;
 use protocol::time::Timestamp;
 use serde_json::json;
 
-use super::{
-    AccountSet, ApiError, Cluster, DEFAULT_API_PORT, NAMESPACE, Result, named, post_params, uid,
-};
+use super::{ApiError, Cluster, DEFAULT_API_PORT, NAMESPACE, Result, named, post_params, uid};
 
 pub(super) const LABEL: &str = "pbx.io/access";
 /// When access was requested, in Unix milliseconds. After a restore, agents up to 0.4.0 compare it with their revocations.
@@ -27,16 +25,23 @@ pub(in crate::host) struct Token {
 }
 
 impl Cluster {
-    /// Creates an account unless it exists, and binds it to its role. The `restored` accounts get no bindings.
-    pub(in crate::host) async fn ensure_account(
-        &self,
-        account: &Account,
-        restored: &AccountSet,
-    ) -> Result<()> {
+    /// Returns false only if the API confirms that the ServiceAccount does not exist.
+    pub(in crate::host) async fn has_service_account(&self, name: &AccountName) -> Result<bool> {
+        let api = self.namespaced::<ServiceAccount>(NAMESPACE).await?;
+        Ok(self.find(&api, &name.to_string()).await?.is_some())
+    }
+
+    /// Creates an account unless it exists, and binds it to its role. It binds no other account, which may be a restored one.
+    pub(in crate::host) async fn ensure_account(&self, account: &Account) -> Result<()> {
         let name = account.name.to_string();
         self.ensure_namespace().await?;
-        let api = self.namespaced(NAMESPACE).await?;
-        if self.find(&api, &name).await?.is_none() {
+        let api = self.namespaced::<ServiceAccount>(NAMESPACE).await?;
+        let mut existing = self.find(&api, &name).await?;
+        // Binding a revoked account again would make its tokens work.
+        if let Some(revoked) = existing.take_if(|it| it.metadata.deletion_timestamp.is_some()) {
+            self.wait_until_gone(&api, &revoked).await?;
+        }
+        if existing.is_none() {
             let mut desired = ServiceAccount {
                 metadata: labelled(&name),
                 ..ServiceAccount::default()
@@ -51,7 +56,7 @@ impl Cluster {
         match account.name.role {
             Role::Admin => self.bind_cluster_wide(&name, "cluster-admin").await?,
             Role::View => self.bind_cluster_wide(&name, "view").await?,
-            Role::Edit => self.reconcile_editors(restored).await?,
+            Role::Edit => self.bind_editors(&[name]).await?,
         }
         crash_point!("access.bound");
         Ok(())
@@ -64,6 +69,7 @@ impl Cluster {
             && old.role_ref.name != role
         {
             self.delete(&api, account, &uid(&old)).await?;
+            self.wait_until_gone(&api, &old).await?;
         }
         let binding = ClusterRoleBinding {
             metadata: labelled(account),

@@ -50,14 +50,16 @@ impl Cluster {
             })
             .collect();
         observed.sort_by(|a, b| a.id.cmp(&b.id));
+        let are_applications_deleting = platform.applications.are_being_deleted();
         let addons = Box::new(ObservedAddons {
             objects: observed,
             unavailable: self.unavailable(&query.deployments).await?,
             releases: self.orphaned(&query.releases, &revisions).await?,
-            applications: platform.applications,
+            applications: platform.applications.names,
             offers_retry: self.offers_retry().await?,
         });
         Ok(match platform.failure {
+            None if are_applications_deleting => TaskOutput::ApplicationsDeleting(addons),
             None => TaskOutput::AddonsSeen(addons),
             Some(failure) => TaskOutput::AddonsPartlySeen(addons, failure),
         })
@@ -204,7 +206,7 @@ impl Cluster {
 
     /// Applies a Platform that installs nothing, unless applications exist. Returns those (ADD-15).
     pub(in crate::host) async fn empty_platform(&self, platform: &Object) -> Result<Vec<String>> {
-        let applications = self.applications(&self.discover().await?).await?;
+        let applications = self.applications(&self.discover().await?).await?.names;
         if applications.is_empty() {
             self.overwrite(platform.id.kind(), &to_dynamic(platform, |_| None)?)
                 .await?;

@@ -18,22 +18,29 @@ use super::access::{LABEL, cluster_role, labelled, subject};
 use super::{AccountSet, ApiError, Cluster, KUBE_SYSTEM, NAMESPACE, Result, uid};
 
 impl Cluster {
-    /// Brings the bindings of the `edit` accounts up to date. The `restored` ones get none, because they are to be deleted.
+    /// Brings the bindings of the `edit` accounts up to date. Deleted accounts get none, nor do the `restored` ones, which are to
+    /// be deleted.
     pub(in crate::host) async fn reconcile_editors(&self, restored: &AccountSet) -> Result<()> {
         let api = self.namespaced::<ServiceAccount>(NAMESPACE).await?;
         let accounts = self.list_metadata(&api, "").await?;
         let editors: Vec<String> = accounts
             .into_iter()
+            .filter(|account| account.deletion_timestamp.is_none())
             .filter_map(|account| {
                 let name = account.name?;
                 let is_editor = AccountName::read(&name)?.role == operation::Role::Edit;
                 (is_editor && !restored.includes(&name, account.uid.as_deref())).then_some(name)
             })
             .collect();
+        self.bind_editors(&editors).await
+    }
+
+    /// Brings the bindings of these `edit` accounts up to date, and binds no other account.
+    pub(super) async fn bind_editors(&self, editors: &[String]) -> Result<()> {
         if editors.is_empty() {
             return Ok(());
         }
-        for editor in &editors {
+        for editor in editors {
             self.bind_cluster_wide(editor, "view").await?;
         }
         let namespaces = self.list::<Namespace>(&self.all().await?, "").await?;
@@ -50,7 +57,7 @@ impl Cluster {
             .filter(|it| it.metadata.deletion_timestamp.is_none())
             .map(Namespace::name_any);
         for namespace in active.filter(|it| !withheld.contains(it)) {
-            for editor in &editors {
+            for editor in editors {
                 if bound.contains(&(namespace.clone(), editor.clone())) {
                     continue;
                 }

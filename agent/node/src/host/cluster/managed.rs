@@ -149,6 +149,7 @@ impl Cluster {
             let unblock = Patch::Merge(json!({"metadata": {"finalizers": null}}));
             self.checked(api.patch(&name, &PatchParams::default(), &unblock).await)?;
             self.delete(&api, &name, &uid(&frozen)).await?;
+            self.wait_until_gone(&api, &frozen).await?;
         }
         let mut conflicts = 0;
         loop {

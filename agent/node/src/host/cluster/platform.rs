@@ -22,8 +22,22 @@ const APPLICATION: &str = "SaaSApplication";
 pub(super) struct PlatformState {
     /// Those that have the add-on's labels, or that an agent has applied.
     pub(super) platforms: Vec<(ObjectId, DynamicObject)>,
-    pub(super) applications: Vec<String>,
+    pub(super) applications: Applications,
     pub(super) failure: Option<PlatformLookupFailure>,
+}
+
+#[derive(Default)]
+pub(super) struct Applications {
+    /// As `namespace/name`.
+    pub(super) names: Vec<String>,
+    /// How many of them wait for their finalizers.
+    deleting: usize,
+}
+
+impl Applications {
+    pub(super) fn are_being_deleted(&self) -> bool {
+        self.deleting > 0 && self.deleting == self.names.len()
+    }
 }
 
 impl Cluster {
@@ -75,22 +89,24 @@ impl Cluster {
         Ok(platforms)
     }
 
-    /// The applications of every API group, as `namespace/name`. Fails unless the list is complete.
-    pub(super) async fn applications(&self, discovery: &Discovery) -> Result<Vec<String>> {
+    /// The applications of every API group. Fails unless the list is complete.
+    pub(super) async fn applications(&self, discovery: &Discovery) -> Result<Applications> {
         if !discovery.unavailable.is_empty() {
             return Err(ApiError::Undiscovered(discovery.unavailable.join(", ")));
         }
-        let mut names = Vec::new();
+        let mut applications = Applications::default();
         for kind in discovery.preferred_versions(APPLICATION) {
             for application in self.list_everywhere(&kind.resource).await? {
-                names.push(if kind.is_namespaced {
+                applications.deleting +=
+                    usize::from(application.metadata.deletion_timestamp.is_some());
+                applications.names.push(if kind.is_namespaced {
                     qualified_name(&application)
                 } else {
                     application.name_any()
                 });
             }
         }
-        Ok(names)
+        Ok(applications)
     }
 
     /// Unlike `list`, fails on a 404: the objects may have moved to another version since the discovery.
@@ -139,7 +155,7 @@ impl Cluster {
         targets: &[DeletionTarget],
     ) -> Result<()> {
         let discovery = self.discover().await?;
-        if let Some(application) = self.applications(&discovery).await?.pop() {
+        if let Some(application) = self.applications(&discovery).await?.names.pop() {
             return Err(ApiError::ApplicationExists(application));
         }
         for (id, live) in self.platforms(&discovery).await? {

@@ -11,8 +11,6 @@ use super::addons::condition;
 
 const INVENTORY: &str = "status.inventory.entries";
 const OBSERVED_GENERATION: &str = "status.observedGeneration";
-/// The conditions, each with its status, by which a controller reports that it cannot reconcile a spec.
-const FAILURES: [(&str, &str); 2] = [("Stalled", "True"), ("Ready", "False")];
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Removal {
@@ -43,10 +41,15 @@ impl Removal {
         if !installs_nothing(platform) || status.as_object().is_none_or(Map::is_empty) {
             return Self::Pending;
         }
+        let failure = match Activity::of(platform) {
+            Activity::Working => return Self::Pending,
+            Activity::Failed(message) => Some(message),
+            Activity::Idle => None,
+        };
+
         let observed = status["observedGeneration"].as_i64();
         let is_current = observed.is_some() && observed == platform.metadata.generation;
         let entries = status["inventory"]["entries"].as_array();
-        let failure = current_failure(platform);
         let missing_field = match (observed, entries) {
             // Its deletion has been requested already.
             _ if platform.metadata.deletion_timestamp.is_some() => None,
@@ -97,23 +100,57 @@ impl Removal {
     }
 }
 
-/// The message of a failure that is not known to be about an earlier spec. After a failure, Flux advances only the condition's
-/// own `observedGeneration`.
-fn current_failure(platform: &DynamicObject) -> Option<String> {
+/// What the controller reports about the current spec, by the conventions of Flux.
+enum Activity {
+    Idle,
+    Working,
+    /// With the controller's message.
+    Failed(String),
+}
+
+impl Activity {
+    fn of(platform: &DynamicObject) -> Self {
+        if let Some(stalled) = current_condition(platform, "Stalled", "True") {
+            return Self::failed(stalled, "Stalled=True");
+        }
+        let reconciling = current_condition(platform, "Reconciling", "True");
+        let Some(not_ready) = current_condition(platform, "Ready", "False") else {
+            return reconciling.map_or(Self::Idle, |_| Self::Working);
+        };
+
+        // A Platform is not ready while its controller works. After a failure, the controller keeps reconciling too.
+        let reason = not_ready["reason"].as_str().unwrap_or_default();
+        let is_working = reconciling.is_some() || platform.metadata.deletion_timestamp.is_some();
+        let has_failed = reason.ends_with("Failed")
+            || reconciling.is_some_and(|it| it["reason"] == "ProgressingWithRetry");
+        if reason == "Progressing" || (is_working && !has_failed) {
+            Self::Working
+        } else {
+            Self::failed(not_ready, "Ready=False")
+        }
+    }
+
+    fn failed(condition: &Value, fallback: &str) -> Self {
+        let message = condition["message"].as_str().filter(|it| !it.is_empty());
+        Self::Failed(message.unwrap_or(fallback).to_owned())
+    }
+}
+
+/// A condition that is not known to be about an earlier spec. After a failure, Flux advances only the condition's own
+/// `observedGeneration`.
+fn current_condition<'a>(
+    platform: &'a DynamicObject,
+    kind: &str,
+    value: &str,
+) -> Option<&'a Value> {
     let status = &platform.data["status"];
-    let conditions = status["conditions"].as_array()?;
     let is_current = |condition: &Value| {
         let observed = condition["observedGeneration"].as_i64();
         let observed = observed.or(status["observedGeneration"].as_i64());
         observed.is_none() || observed == platform.metadata.generation
     };
-    FAILURES.into_iter().find_map(|(kind, value)| {
-        let failure = conditions
-            .iter()
-            .find(|it| it["type"] == kind && it["status"] == value && is_current(it))?;
-        let message = failure["message"].as_str().filter(|it| !it.is_empty());
-        Some(message.map_or_else(|| format!("{kind}={value}"), str::to_owned))
-    })
+    let mut conditions = status["conditions"].as_array()?.iter();
+    conditions.find(|it| it["type"] == kind && it["status"] == value && is_current(it))
 }
 
 #[cfg(test)]
@@ -197,6 +234,63 @@ mod tests {
         ];
         for (status, expected) in rows {
             assert_eq!(Removal::of(&platform(&status)), expected, "{status}");
+        }
+    }
+
+    // rule ADD-15
+    #[test]
+    fn controller_that_is_at_work_has_not_failed() {
+        let not_ready = |reason| json!({"type": "Ready", "status": "False", "reason": reason});
+        let reconciling =
+            |reason| json!({"type": "Reconciling", "status": "True", "reason": reason});
+        let stalled = json!({"type": "Stalled", "status": "True"});
+        let mut outdated = reconciling("Progressing");
+        outdated["observedGeneration"] = 1.into();
+        let rows = [
+            (
+                json!([reconciling("Progressing"), not_ready("Progressing")]),
+                None,
+            ),
+            (json!([not_ready("Progressing")]), None),
+            (json!([reconciling("Progressing")]), None),
+            (
+                json!([reconciling("Progressing"), not_ready("Pruning")]),
+                None,
+            ),
+            (
+                json!([reconciling("Progressing"), not_ready("PruneFailed")]),
+                Some("Ready=False"),
+            ),
+            (
+                json!([reconciling("ProgressingWithRetry"), not_ready("Denied")]),
+                Some("Ready=False"),
+            ),
+            (json!([outdated, not_ready("Denied")]), Some("Ready=False")),
+            (
+                json!([stalled, not_ready("Progressing")]),
+                Some("Stalled=True"),
+            ),
+        ];
+        for (conditions, failure) in rows {
+            for entries in [json!([{}]), json!([])] {
+                let status = json!({"observedGeneration": 2, "inventory": {"entries": entries}, "conditions": conditions});
+                let expected = failure.map_or(Removal::Pending, |it| unconfirmed(Some(it), None));
+                assert_eq!(Removal::of(&platform(&status)), expected, "{status}");
+            }
+        }
+    }
+
+    #[test]
+    fn platform_that_is_being_deleted_need_not_be_ready() {
+        for (reason, expected) in [
+            ("Deleting", Removal::Pending),
+            ("PruneFailed", unconfirmed(Some("Ready=False"), None)),
+        ] {
+            let conditions = json!([{"type": "Ready", "status": "False", "reason": reason}]);
+            let mut deleted = platform(&json!({"conditions": conditions}));
+            deleted.metadata.deletion_timestamp =
+                serde_json::from_value(json!("2026-12-01T00:00:00Z")).unwrap();
+            assert_eq!(Removal::of(&deleted), expected, "{reason}");
         }
     }
 

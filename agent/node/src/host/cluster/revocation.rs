@@ -15,7 +15,11 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout_at};
 
 use super::access::LABEL;
-use super::{ADMISSION_TIMEOUT, ApiError, Cluster, NAMESPACE, Result};
+use super::{
+    ADMISSION_TIMEOUT, ApiError, Cluster, FINALIZER_POLL_INTERVAL, FINALIZER_TIMEOUT, NAMESPACE,
+    Result, WAITS_FOR_FINALIZERS,
+};
+use crate::host::support::wait;
 
 const PARALLEL_REQUESTS: usize = 32;
 /// The leader can bind an `edit` account again just before the account is deleted.
@@ -132,6 +136,7 @@ impl Cluster {
         };
         let mut remaining = targets(self.access_objects().await?);
         let mut last_error = None;
+        let mut finalizer_deadline = None;
         for _ in 0..ROUNDS {
             if remaining.is_empty() || last_error.is_some() {
                 break;
@@ -143,7 +148,17 @@ impl Cluster {
             crash_point!("access.deleted");
             last_error = self.delete_each(accounts).await.or(binding_error);
             remaining = targets(self.access_objects().await?);
+
+            let deadline = *finalizer_deadline.get_or_insert(Instant::now() + FINALIZER_TIMEOUT);
+            while last_error.is_none()
+                && remaining.iter().any(|object| object.is_deleting)
+                && Instant::now() < deadline
+            {
+                wait(FINALIZER_POLL_INTERVAL).await;
+                remaining = targets(self.access_objects().await?);
+            }
         }
+
         let Some(first) = remaining.first() else {
             return Ok(());
         };
@@ -154,7 +169,7 @@ impl Cluster {
             },
             cause: match last_error {
                 Some(error) => error.summary(),
-                None if first.is_deleting => "it waits for its finalizers".to_owned(),
+                None if first.is_deleting => WAITS_FOR_FINALIZERS.to_owned(),
                 None => "it is still listed after its deletion".to_owned(),
             },
         })

@@ -86,8 +86,8 @@ impl Cleanup<'_> {
             return Ok(self.cluster.delete_accounts(names).await?);
         };
         let result = self.cluster.delete_account_set(&restored.accounts).await;
-        self.share_after_failure(&restored, result.map_err(TaskError::from))
-            .await
+        let result = result.map_err(|error| TaskError(with_local_access(&error)));
+        self.share_after_failure(&restored, result).await
     }
 
     /// Deletes the other Nodes that have not reported when `grace` is over, and returns their names.
@@ -113,15 +113,30 @@ impl Cleanup<'_> {
 
     /// A restored account of the same name is replaced, because binding it again would make its revoked tokens work.
     pub(in crate::host) async fn issue(&self, account: &Account) -> Result<(), TaskError> {
-        let restored = self.restored_accounts().await?;
-        let namesake = restored.only(&account.name);
-        if let Err(error) = self.cluster.delete_account_set(&namesake).await {
+        self.checkpoints.note_restored_data()?;
+        let restored = match self.own_record().await? {
+            Some(own) => Some(own),
+            None if self.cluster.has_service_account(&account.name).await? => {
+                self.shared_record().await?
+            }
+            // A token works only for the ServiceAccount that it was issued for, and not for a new one of the same name.
+            None => None,
+        };
+
+        if let Some(restored) = restored
+            && let Err(error) = self
+                .cluster
+                .delete_account_set(&restored.accounts.only(&account.name))
+                .await
+        {
             return Err(TaskError(format!(
                 "a restore has brought back an account of this subject and role, whose revoked tokens would work again; \
-                 issue the access once it is deleted: {error}"
+                 issue the access once it is deleted: {}",
+                with_local_access(&error)
             )));
         }
-        Ok(self.cluster.ensure_account(account, &restored).await?)
+        let result = self.cluster.ensure_account(account).await;
+        result.map_err(|error| TaskError(with_local_access(&error)))
     }
 
     /// Updates the bindings of the `edit` accounts, except those of restored ones.
@@ -129,6 +144,17 @@ impl Cleanup<'_> {
         let restored = self.restored_accounts().await?;
         let result = self.cluster.reconcile_editors(&restored).await;
         result.map_err(|error| TaskError(error.summary()))
+    }
+}
+
+/// A webhook that guards accounts can leave no issued access with which to repair it.
+fn with_local_access(error: &ApiError) -> String {
+    match error {
+        ApiError::Status { .. } | ApiError::Undeleted { .. } => format!(
+            "{error}; without issued access, use `k3s kubectl` as root on this server, for example \
+             `k3s kubectl get validatingwebhookconfigurations,mutatingwebhookconfigurations`"
+        ),
+        _ => error.to_string(),
     }
 }
 
@@ -198,9 +224,12 @@ impl Cleanup<'_> {
     async fn finish(&self, restored: &Restored) -> Result<(), TaskError> {
         let accounts = Box::pin(self.cluster.delete_account_set(&restored.accounts));
         let (accounts, nodes) = join(accounts, Box::pin(self.finish_nodes(restored))).await;
-        let access_failure = accounts
-            .err()
-            .map(|error| format!("revoked access may still work: {error}"));
+        let access_failure = accounts.err().map(|error| {
+            format!(
+                "revoked access may still work: {}",
+                with_local_access(&error)
+            )
+        });
         let node_failure = nodes.err().map(|TaskError(cause)| cause);
         let failures: Vec<String> = access_failure.into_iter().chain(node_failure).collect();
         if !failures.is_empty() {

@@ -221,6 +221,7 @@ impl Round {
             cluster_state.lookup_error = self.lookup_failure.as_ref().map(|it| it.cause.clone());
             cluster_state.platform = Some(Platform {
                 applications: self.observed.applications.clone(),
+                are_applications_deleting: self.are_applications_deleting,
                 removal_blocker: None,
                 is_empty: true,
                 is_cleared: true,
