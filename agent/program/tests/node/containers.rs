@@ -241,8 +241,9 @@ fn check_and_restore_agree_on_a_link_that_the_unit_hides() {
     node.lab
         .prepare_snapshot(&node.exec(&["cat", "/etc/rancher/k3s/config.yaml"]));
     node.exec(&["mkdir", "-p", SNAPSHOTS]);
+    node.copy(&node.lab.path("snapshot").display().to_string(), "/");
     let link_into = |directory: &str| {
-        node.copy(&node.lab.path("snapshot").display().to_string(), directory);
+        node.exec(&["cp", "/snapshot", directory]);
         node.exec(&["ln", "-sf", &format!("{directory}/snapshot"), SNAPSHOTS]);
     };
     let check = || {
