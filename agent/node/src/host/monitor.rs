@@ -21,6 +21,7 @@ use serde_json::{Map, Value};
 use super::bucket::{Buckets, current_bucket};
 use super::k3s::datastore::DATA;
 use super::k3s::encryption::{KEY_FILE, KEY_STATE, Keys, stale_key_state};
+use super::k3s::log::K3sLog;
 use super::k3s::supervisor::Supervisor;
 use super::k3s::{DROP_INS, ENCRYPTION, K3sFiles, OUTDATED_TOKEN};
 use super::problems::{HostDuty, Problems};
@@ -74,6 +75,7 @@ pub(super) struct Monitor<'a> {
     pub(super) k3s: &'a K3sFiles,
     pub(super) state: &'a MonitorState,
     pub(super) buckets: Buckets<'a>,
+    pub(super) k3s_log: K3sLog<'a>,
 }
 
 impl Monitor<'_> {
@@ -175,8 +177,9 @@ impl Monitor<'_> {
         let size = tokio::time::timeout(REQUEST_TIMEOUT, bucket.size_of(&snapshot.name)).await;
         if size.map_err(|_| task_error("the bucket does not respond"))?? != Some(snapshot.size) {
             let location = bucket.location(&snapshot.name);
+            let cause = self.k3s_log.upload_failure(&snapshot.name).await;
             return Err(TaskError(format!(
-                "{location} is missing or incomplete; see `journalctl -u k3s`"
+                "{location} is missing or incomplete; {cause}"
             )));
         }
         *uploaded() = Some(snapshot.name.clone());

@@ -249,6 +249,7 @@ impl Node<'_> {
             k3s: &self.0.k3s,
             state: &self.0.monitor_state,
             buckets: self.buckets(),
+            k3s_log: self.k3s_log(),
         }
     }
 
