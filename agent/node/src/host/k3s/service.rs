@@ -27,6 +27,7 @@ pub(in crate::host) const API_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// After this long the agent stops waiting and lets systemd finish the restart, so that a hung k3s
 /// cannot block a restore.
 pub(in crate::host) const RESTART_WAIT: Duration = Duration::from_secs(15);
+const NEXT_START_WAIT: Duration = Duration::from_mins(2);
 
 pub(in crate::host) struct Service<'a> {
     pub(in crate::host) name: &'a NodeName,
@@ -40,7 +41,28 @@ pub(in crate::host) struct Service<'a> {
 impl Service<'_> {
     pub(in crate::host) async fn start_k3s(&self) -> Result<(), TaskError> {
         self.enable_k3s().await?;
-        self.start_enabled_k3s().await
+        let result = self.start_enabled_k3s().await;
+        // A server that exits while it joins can cost the others their quorum, so that is undone at once.
+        if self.k3s.is_joining() {
+            return result;
+        }
+        self.allow_one_exit(result).await
+    }
+
+    /// Turns a failed start into a success if systemd starts k3s again and that start works. k3s can exit once on a busy machine.
+    pub(in crate::host) async fn allow_one_exit(
+        &self,
+        start: Result<(), TaskError>,
+    ) -> Result<(), TaskError> {
+        if start.is_ok() || !self.is_k3s_running().await? {
+            return start;
+        }
+        // The request joins systemd's own restart.
+        let next_start = self.units.start(files::UNIT);
+        match tokio::time::timeout(NEXT_START_WAIT, next_start).await {
+            Ok(Ok(())) => Ok(()),
+            Ok(Err(_)) | Err(_) => start,
+        }
     }
 
     pub(in crate::host) async fn enable_k3s(&self) -> Result<(), TaskError> {

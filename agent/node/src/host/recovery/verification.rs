@@ -192,7 +192,8 @@ impl Verification<'_> {
         }
         self.k3s.end_join(None)?;
         let restart = self.units.restart(k3s::UNIT);
-        self.service.with_exit_reason(restart).await?;
+        let result = self.service.with_exit_reason(restart).await;
+        self.service.allow_one_exit(result).await?;
         Ok(TaskOutput::Plain)
     }
 }
