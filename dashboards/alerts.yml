@@ -435,7 +435,7 @@ groups:
           or ALERTS{alertname="OpensourceAgentServiceFailed", code="service_restarting"})
         labels: { code: service_restarting, severity: critical }
         annotations:
-          summary: "The agent or systemd had to start a daemon again three times within an hour, most recently in the last 30 minutes"
+          summary: "A daemon crashed three times within an hour, most recently in the last 30 minutes, or keeps exiting at its start"
           description: "See the daemon's journal. `opensource-agent status` has the message."
           subjects: >-
             {{ range printf "count_over_time(opensource_agent_condition{code=%q, instance=%q, severity!='info'}[35m:30s]) > 4" $labels.code $labels.instance | query | sortByLabel "subject" -}}
@@ -466,7 +466,7 @@ groups:
         labels: { code: udp_limit_reached, severity: warning }
         annotations:
           summary: "Within the last 15 minutes, nginx dropped datagrams of new clients at its limit of UDP sessions"
-          description: "If the clients are legitimate, raise the limit with the settings in the message. `opensource-agent status` has the message."
+          description: "If the clients are legitimate, shorten their sessions with the setting in the message. `opensource-agent status` has the message."
       - alert: OpensourceAgentChangeNotApplied
         expr: >-
           count_over_time(opensource_agent_condition{code="change_not_applied", severity!="info"}[35m:30s]) > 4

@@ -45,7 +45,7 @@ pub mod nginx;
 pub(crate) mod pass;
 pub mod probe;
 mod render;
-mod reporting;
+pub(crate) mod reporting;
 pub mod services;
 mod site;
 pub mod task;

@@ -35,7 +35,10 @@ pub mod checkin {
     pub use crate::checkin::mail::{dovecot_escape, health_probe, milter_socket};
     pub use crate::checkin::managed::{MANAGED, ManagedService};
     pub use crate::checkin::nginx::capacity::{UDP_DROP_MINUTES, UDP_LIMIT_LOG, UdpDrop};
+    pub use crate::checkin::nginx::directives::setting_names;
+    pub use crate::checkin::nginx::workers::{IncompleteReload, MissingWorkers, WorkerCount};
     pub use crate::checkin::pass::Agent;
     pub use crate::checkin::probe::{ProbeCause, ProbeFailure};
+    pub use crate::checkin::reporting::{add_failure, fits_into_request};
     pub use crate::checkin::unit::{Activity, Enablement, Suspension, UnitStatus};
 }

@@ -10,7 +10,7 @@
 //! - `status`: the result of the last run, and its metrics.
 //! - `revivals`: counts how often a daemon had to be started again.
 //! - `restart_counter`: systemd's count of its own restarts.
-//! - `workers`: finds nginx's old workers.
+//! - `workers`: finds nginx's processes.
 //! - `udp_drops`: the UDP ports at nginx's session limit.
 //! - `nginx_log`: empties the logs that nginx writes for the agent.
 //! - `secrets`: removes secrets from diffs and error messages.

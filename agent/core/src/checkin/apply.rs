@@ -10,6 +10,8 @@
 //!
 //! A service that the operator keeps down goes through the same steps, but its host does not load it.
 //!
+//! An nginx that lacks workers keeps its new files, because a rollback would only add old workers (SVC-19).
+//!
 //! While a failed change waits for its next attempt, the daemon is still checked, and kept running with the installed files.
 //!
 //! The paths are persisted before any file is replaced. A run that finds this rollback record first
@@ -29,6 +31,7 @@ use super::host_task::{HostState, InspectRequest, Task, TaskOutput};
 use super::local_settings::LocalSettings;
 use super::mail::{certificate_warnings, forwarding, health_probe};
 use super::managed::ManagedService;
+use super::nginx::workers::MissingWorkers;
 use super::nginx::{old_workers_warning, udp_limit_problem};
 use super::probe::Probe;
 use super::render::DesiredFiles;
@@ -50,6 +53,8 @@ pub struct Findings {
     pub expired_certificates: BTreeMap<String, String>,
     /// The message if nginx has reached its limit of UDP sessions.
     pub udp_limit: Option<String>,
+    /// nginx loses traffic, although its unit is active.
+    pub lacks_workers: bool,
     /// Those certificates and that limit are the only reasons for its `failure`.
     pub is_otherwise_applied: bool,
     /// Its current problems, while the stored result describes a change that waits.
@@ -113,6 +118,8 @@ pub(super) struct Apply {
     has_own_files: bool,
     expired_certificates: BTreeMap<String, String>,
     udp_limit: Option<String>,
+    missing_workers: Option<MissingWorkers>,
+    has_reloaded_for_workers: bool,
     /// Directories that are missing or have the wrong owner or mode.
     directories: Vec<DirectorySpec>,
     /// The steps that follow once the service runs with its files. Their failure causes no rollback.
@@ -134,6 +141,8 @@ enum Step {
     Load,
     Enable,
     ReleaseLeases,
+    /// Reloads nginx with the installed files, so that it starts these workers.
+    ReloadForWorkers(MissingWorkers),
     /// Checks that the running service works.
     Verify(Probe),
     RollBack,
@@ -257,6 +266,8 @@ impl Apply {
             has_own_files: false,
             expired_certificates: BTreeMap::new(),
             udp_limit: None,
+            missing_workers: None,
+            has_reloaded_for_workers: false,
             directories: Vec::new(),
             follow_ups: VecDeque::new(),
         }
@@ -298,6 +309,7 @@ impl Apply {
         Findings {
             expired_certificates: self.expired_certificates.clone(),
             udp_limit: self.udp_limit.clone(),
+            lacks_workers: self.missing_workers.is_some(),
             awaits_start: self.is_waiting && self.next_attempt() == Some(NextAttempt::Due),
             has_own_files: self.has_own_files,
             ..Findings::default()
@@ -345,9 +357,11 @@ impl Apply {
 
     pub(super) fn work(&self) -> Work {
         match self.step {
-            Step::Inspect(_) | Step::CreateDirectories | Step::ReleaseLeases | Step::Verify(_) => {
-                Work::Anytime
-            }
+            Step::Inspect(_)
+            | Step::CreateDirectories
+            | Step::ReleaseLeases
+            | Step::ReloadForWorkers(_)
+            | Step::Verify(_) => Work::Anytime,
             Step::Sweep(_) | Step::Clear => Work::Clear(self.service()),
             Step::Enable => Work::Enable(self.service()),
             _ => Work::Apply(self.service()),
@@ -373,6 +387,7 @@ impl Apply {
             }),
             Step::Replace => Task::Replace(self.replacements.clone()),
             Step::Load | Step::LoadAgain => Task::Load(self.service(), self.load_method()),
+            Step::ReloadForWorkers(_) => Task::Load(self.service(), Load::Reload),
             Step::RollBack => Task::PutBack(self.replacements.clone()),
             Step::Clear => Task::Clear(self.replacements.clone()),
         }
@@ -394,6 +409,14 @@ impl Apply {
         facts: &BootFacts,
     ) -> Progress {
         let result = result.map_err(|failure| failure.message);
+        if let (Step::Load | Step::LoadAgain | Step::ReloadForWorkers(_), Ok(output)) =
+            (&self.step, &result)
+        {
+            self.missing_workers = match output {
+                TaskOutput::MissingWorkers(missing) => Some(*missing),
+                _ => None,
+            };
+        }
         let result = match (&self.step, result) {
             (Step::Inspect(_), Ok(TaskOutput::Seen(host_state))) => {
                 return self.compare(snapshot, facts, &host_state);
@@ -404,11 +427,18 @@ impl Apply {
                 }
                 return self.follow_up();
             }
-            (Step::Verify(_) | Step::ReleaseLeases, Err(error)) => {
+            (Step::ReloadForWorkers(before), Ok(TaskOutput::Plain)) => {
+                self.warnings.push(before.repair_note());
+                return self.follow_up();
+            }
+            (Step::Verify(_) | Step::ReleaseLeases | Step::ReloadForWorkers(_), Err(error)) => {
                 self.skipped.push(error);
                 return self.follow_up();
             }
-            (Step::Load | Step::Enable | Step::ReleaseLeases, Ok(output)) => {
+            (
+                Step::Load | Step::Enable | Step::ReleaseLeases | Step::ReloadForWorkers(_),
+                Ok(output),
+            ) => {
                 self.suspension = match output {
                     TaskOutput::Suspended(suspension) => Some(suspension),
                     _ => None,
@@ -456,7 +486,9 @@ impl Apply {
             }
             Step::Load if succeeded && !self.is_on => return self.start_enabling(),
             Step::Load | Step::Enable if succeeded => return self.follow_up(),
-            Step::Verify(_) | Step::ReleaseLeases => return self.follow_up(),
+            Step::Verify(_) | Step::ReleaseLeases | Step::ReloadForWorkers(_) => {
+                return self.follow_up();
+            }
             Step::Replace | Step::Settle(_) | Step::Load => Step::RollBack,
 
             Step::RollBack if !succeeded => return self.finish(RemainingWork::Rollback),
@@ -486,6 +518,7 @@ impl Apply {
         host_state: &HostState,
     ) -> Progress {
         self.read_unit(host_state);
+        self.missing_workers = host_state.nginx_missing_workers;
         let desired =
             match snapshot.map(|snapshot| (self.managed.wants)(snapshot, facts, host_state)) {
                 Some(Ok(desired)) => desired,
@@ -603,6 +636,13 @@ impl Apply {
     }
 
     fn follow_up(&mut self) -> Progress {
+        if let Some(missing) = self.missing_workers
+            && missing.can_reload
+            && !self.has_reloaded_for_workers
+        {
+            self.has_reloaded_for_workers = true;
+            self.follow_ups.push_front(Step::ReloadForWorkers(missing));
+        }
         match self.follow_ups.pop_front() {
             Some(step) if self.suspension.is_none() => {
                 self.step = step;
@@ -669,6 +709,7 @@ impl Apply {
             .chain(self.rollback_error)
             .chain(hint)
             .chain(suspension)
+            .chain(self.missing_workers.map(|it| it.to_string()))
             .chain(self.skipped)
             .collect();
         let last = if problems.is_empty() {

@@ -7,8 +7,7 @@ use std::collections::BTreeMap;
 use protocol::checkin::{LastApply, Report, Service, ServiceReport};
 use serde::{Deserialize, Serialize};
 
-use super::apply::with_suffix;
-use super::reporting::fits_into_request;
+use super::reporting::{add_failure, fits_into_request};
 
 /// From this many consecutive failures on, a duty keeps failing. The rarest one is tried every ten minutes.
 const FAILURES_MIN: u32 = 3;
@@ -117,8 +116,7 @@ impl DutyFailures {
             }
             for (service, entry) in &mut report.services {
                 if duty.concerns(*service) {
-                    entry.last_apply = LastApply::Failure;
-                    entry.detail = Some(with_suffix(entry.detail.as_deref(), &message));
+                    add_failure(entry, &message);
                 }
             }
         }

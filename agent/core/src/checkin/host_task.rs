@@ -8,6 +8,7 @@ use protocol::time::Timestamp;
 use super::certificate::certificate_files;
 use super::mailboxes::{CollectionPlan, MailboxScan};
 use super::nginx::capacity::UdpDrop;
+use super::nginx::workers::MissingWorkers;
 use super::probe::{Probe, ProbeFailure};
 use super::task::{DirectorySpec, File, FileReplacement, FileState, Load};
 use super::unit::{Suspension, UnitStatus};
@@ -114,6 +115,7 @@ pub struct HostState {
     pub nginx_runs: bool,
     /// The number of workers that still serve connections from before a reload.
     pub nginx_old_workers: usize,
+    pub nginx_missing_workers: Option<MissingWorkers>,
     /// The output of `nginx -V`.
     pub nginx_build: String,
     /// The file names in nginx's directory of enabled modules.
@@ -245,4 +247,6 @@ pub enum TaskOutput {
     Mailboxes(MailboxScan),
     /// The task left its unit down.
     Suspended(Suspension),
+    /// nginx has loaded its configuration, but could not start all workers.
+    MissingWorkers(MissingWorkers),
 }

@@ -6,9 +6,10 @@
 //! certificate that it loaded.
 
 pub(crate) mod capacity;
-mod directives;
+pub(crate) mod directives;
 pub(super) mod entries;
 mod own_settings;
+pub(crate) mod workers;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,7 +19,7 @@ use serde::Serialize;
 use self::capacity::{Capacity, UDP_LIMIT_LOG};
 pub use self::directives::top_level_directives;
 use self::entries::{Access, Entries, StreamEntry};
-use self::own_settings::OwnSettings;
+use self::own_settings::{OwnSettings, end_of_block};
 pub use super::certificate::certificate_files;
 use super::facts::BootFacts;
 use super::host_task::{HostState, InspectRequest};
@@ -30,13 +31,17 @@ use super::task::{DirectorySpec, File};
 
 /// nginx's main file.
 pub const PATH: &str = "/etc/nginx/nginx.conf";
-/// The systemd drop-in that raises the limit of open files on a site with many stream services.
+/// The systemd drop-in that raises the limit of open files for a master that needs many sockets to start.
 pub const LIMITS: &str = "/etc/systemd/system/nginx.service.d/opensource-agent.conf";
 /// The number of sockets that safely fits into systemd's default limit of 1,024 open files.
 const SOCKETS_WITHOUT_LIMITS_MAX: u64 = 500;
 /// The entry in [`HostState::nginx_tuning`] for the directive that disables all logs of the `http`
 /// block, including that of the last use.
 pub const ACCESS_LOG_OFF: &str = "access_log off";
+/// With these directives of the operator, the agent sends no server name to HTTPS backends. The name would also change which
+/// certificates nginx accepts.
+const BACKEND_NAME_OFF: &str = "proxy_ssl_server_name off";
+const BACKEND_VERIFY_ON: &str = "proxy_ssl_verify on";
 /// The directory of the static pages and the landing page that ship with the agent.
 pub const SHARE: &str = "/usr/share/opensource-agent";
 /// The upstream documentation site. If it is installed, it replaces the landing page.
@@ -98,6 +103,10 @@ pub(super) fn desired_files(
     let (streams, port_problems) = open_ports(&entries, &build, host_state);
     let own = own_settings(host_state)?;
     let capacity = Capacity::new(&streams, &own, host_state);
+    let sends_backend_name = entries.hosts.iter().any(|host| host.is_https)
+        && ![BACKEND_NAME_OFF, BACKEND_VERIFY_ON, "proxy_ssl_name"]
+            .iter()
+            .any(|setting| own.sets("http", setting));
     // Everything in `loaded`, the running configuration, still works even if it could not be loaded
     // again.
     let render = |loaded: &str| -> Result<File, RenderError> {
@@ -127,13 +136,19 @@ pub(super) fn desired_files(
         let context = TemplateContext {
             access_log_is_off: own.sets("http", ACCESS_LOG_OFF),
             stream_log_is_off: own.sets("stream", ACCESS_LOG_OFF),
-            udp_timeout_ms: own.udp_timeout_ms(),
+            sends_backend_name,
+            has_own_redirect: own.sets("http", "proxy_redirect"),
             ..TemplateContext::new(
                 &entries, &streams, build, capacity, host_state, &unusable, &mark,
             )
         };
         let main = render_template("nginx.conf", &own.template(), &context)?;
-        Ok(File::world_readable(PATH, own.merge(main)))
+        let mut main = own.merge(main);
+        // nginx would reject the operator's `map_hash_bucket_size` after this map.
+        if sends_backend_name && let Some(end) = end_of_block(&main, "http") {
+            main.insert_str(end, include_str!("templates/nginx-backend-name.conf"));
+        }
+        Ok(File::world_readable(PATH, main))
     };
     let current = host_state.text(PATH);
     let is_degraded =
@@ -161,7 +176,9 @@ pub(super) fn desired_files(
             .filter_map(|it| host_state.expiry(it)),
     );
     let mut files = vec![render(loaded)?];
-    if capacity.sockets > SOCKETS_WITHOUT_LIMITS_MAX {
+    // The drop-in of an earlier release could lower the operator's limit.
+    if capacity.master_sockets > SOCKETS_WITHOUT_LIMITS_MAX || host_state.files.contains_key(LIMITS)
+    {
         let limits = include_str!("templates/nginx-limits.conf");
         files.push(File::world_readable(LIMITS, limits.to_owned()));
     }
@@ -174,7 +191,7 @@ pub(super) fn desired_files(
 
 fn own_settings(host_state: &HostState) -> Result<OwnSettings, RenderError> {
     let text = LocalSettings::Nginx.read(host_state)?;
-    Ok(OwnSettings::new(text, &host_state.nginx_tuning))
+    Ok(OwnSettings::new(text, &host_state.nginx_tuning)?)
 }
 
 /// The problem to report if nginx has recently dropped datagrams at the limit that it is to have (SVC-18).
@@ -287,7 +304,8 @@ struct TemplateContext<'a> {
     has_stream_ids: bool,
     access_log_is_off: bool,
     stream_log_is_off: bool,
-    udp_timeout_ms: u64,
+    sends_backend_name: bool,
+    has_own_redirect: bool,
     is_new: bool,
     has_ipv6: bool,
     site: String,
@@ -303,7 +321,8 @@ struct Host<'a> {
     certificate: String,
     mark: String,
     key: String,
-    backend: &'a str,
+    is_https: bool,
+    backend: String,
     access: &'static str,
     auth_server: Option<&'a str>,
 }
@@ -350,7 +369,8 @@ impl<'a> TemplateContext<'a> {
                 certificate,
                 mark,
                 key,
-                backend: &host.backend,
+                is_https: host.is_https,
+                backend: host.backend.to_string(),
                 access,
                 auth_server,
             })
@@ -382,7 +402,8 @@ impl<'a> TemplateContext<'a> {
             has_stream_ids,
             access_log_is_off: false,
             stream_log_is_off: false,
-            udp_timeout_ms: own_settings::UDP_TIMEOUT_MS_MAX,
+            sends_backend_name: false,
+            has_own_redirect: false,
             is_new: entries.is_new,
             has_ipv6: host_state.has_ipv6(),
             site: if host_state.files.contains_key(DOCUMENTATION) {

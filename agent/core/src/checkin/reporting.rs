@@ -2,6 +2,7 @@
 
 use protocol::checkin::{LastApply, REPORT_BYTES_MAX, Report, Seconds, ServiceReport};
 
+use super::apply::with_suffix;
 use super::durable::Durable;
 use super::facts::{BootFacts, Observation};
 
@@ -42,6 +43,12 @@ pub fn report(
     report
 }
 
-pub(super) fn fits_into_request(report: &Report) -> bool {
+/// Adds a problem that the result of the service's last apply does not show.
+pub fn add_failure(entry: &mut ServiceReport, message: &str) {
+    entry.last_apply = LastApply::Failure;
+    entry.detail = Some(with_suffix(entry.detail.as_deref(), message));
+}
+
+pub fn fits_into_request(report: &Report) -> bool {
     report.to_json().len() + POSTSRSD_BYTES_MAX <= REPORT_BYTES_MAX
 }

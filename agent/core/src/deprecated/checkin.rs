@@ -88,6 +88,7 @@ released_enum! {
     from {
         internal::TaskOutput::Seen(state) => Self::Seen(Box::new((*state).into())),
         internal::TaskOutput::Suspended(_) => Self::Plain,
+        internal::TaskOutput::MissingWorkers(_) => Self::Plain,
     }
 }
 
@@ -252,6 +253,7 @@ impl From<HostState> for internal::HostState {
             units: BTreeMap::new(),
             owner_aliases: internal::OwnerAliases::default(),
             nginx_old_workers: 0,
+            nginx_missing_workers: None,
             cpus: 0,
             open_files_max: None,
             udp_drops: BTreeSet::new(),

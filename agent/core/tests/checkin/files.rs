@@ -2,8 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use agent_core::checkin::nginx::LIMITS;
 use agent_core::checkin::services::DesiredFiles;
-use agent_core::internal::checkin::{HostState, ManagedService};
+use agent_core::checkin::task::File;
+use agent_core::internal::checkin::{HostState, LocalSettings, ManagedService};
 use protocol::checkin::{RawSnapshot, Service};
 use serde_json::value::RawValue;
 
@@ -104,7 +106,7 @@ fn svc_10_nginx_has_one_server_per_name() {
     let text = &all.files[0].content;
     for line in [
         "proxy_pass http://10.0.0.11:3000;",
-        "proxy_pass https://10.0.0.12:8443;",
+        "server 10.0.0.12:8443 max_fails=0;",
         "auth_request /oauth2/auth;",
         "listen 2222;",
         "listen 2222 udp reuseport;",
@@ -286,12 +288,64 @@ fn entry_of_any_json_type_leaves_all_others_served() {
     }
 }
 
+// rule SVC-20
+#[test]
+fn svc_20_operators_choice_of_the_server_name_stays() {
+    for (settings, sends_name) in [
+        ("", true),
+        ("proxy_ssl_server_name on; proxy_ssl_verify off;", true),
+        ("proxy_ssl_server_name Off;", false),
+        ("proxy_ssl_name backend.internal;", false),
+        ("proxy_ssl_verify on;", false),
+    ] {
+        let own = File::world_readable(
+            LocalSettings::Nginx.path(),
+            format!("http {{ {settings} }}"),
+        );
+        let mut state = host_state(&[]);
+        state.files.insert(own.path.clone(), own.expected_state());
+        let text = nginx(SITE, &state).files.remove(0).content;
+        assert_eq!(
+            text.contains("$opensource_backend_name"),
+            sends_name,
+            "{settings}"
+        );
+        assert_eq!(
+            text.contains("proxy_pass https://10.0.0.12:8443;"),
+            !sends_name
+        );
+    }
+}
+
+// rule SVC-19
+#[test]
+fn svc_19_drop_in_is_written_only_when_needed_and_lowers_no_limit() {
+    let drop_in = |state: &HostState| nginx(SITE, state).files.get(1).map(|it| it.content.clone());
+    let mut state = host_state(&[]);
+    assert_eq!(drop_in(&state), None);
+    let many_workers = HostState {
+        cpus: 256,
+        ..state.clone()
+    };
+    let released = File::world_readable(LIMITS, "[Service]\nLimitNOFILE=65535\n".to_owned());
+    state
+        .files
+        .insert(released.path.clone(), released.expected_state());
+    for state in [many_workers, state] {
+        assert!(
+            drop_in(&state)
+                .unwrap()
+                .ends_with("\nLimitNOFILE=infinity\n")
+        );
+    }
+}
+
 fn corrupt_each_field(json: &str) {
     let entries = [
         ("/nginx/httpServices/0", "proxy_pass http://10.0.0.11:3000;"),
         (
             "/nginx/httpServices/1",
-            "proxy_pass https://10.0.0.12:8443;",
+            "server 10.0.0.12:8443 max_fails=0;",
         ),
         ("/nginx/streamServices/0", "proxy_pass 10.0.0.11:22;"),
         ("/nginx/streamServices/2", "listen 2222 udp reuseport;"),

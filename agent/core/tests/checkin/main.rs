@@ -10,4 +10,5 @@ mod mail;
 mod operator;
 mod retries;
 mod runs;
+mod workers;
 mod world;

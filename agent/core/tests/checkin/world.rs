@@ -12,8 +12,8 @@ use agent_core::checkin::mail::MailSettings;
 use agent_core::checkin::mailboxes::MailboxScan;
 use agent_core::checkin::task::{File, FileState, Load};
 use agent_core::internal::checkin::{
-    Activity, Agent, Enablement, HostState, InspectRequest, MANAGED, ManagedService, Task,
-    TaskOutput, UnitStatus,
+    Activity, Agent, Enablement, HostState, InspectRequest, MANAGED, ManagedService,
+    MissingWorkers, Task, TaskOutput, UnitStatus,
 };
 use agent_core::journal::Recorded;
 use agent_core::machine::{Action, Input, Machine as _, StoreFailure, TaskFailure, Unreachable};
@@ -57,6 +57,9 @@ pub(crate) struct World {
     /// A daemon does not start while a file has this text.
     pub(crate) fatal_text: Option<(Service, &'static str)>,
     pub(crate) no_certificate: BTreeMap<String, String>,
+    pub(crate) missing_workers: Option<MissingWorkers>,
+    /// The workers that are missing after each of nginx's next loads. Later loads start all of them.
+    pub(crate) missing_after_loads: VecDeque<MissingWorkers>,
     pub(crate) mounts: String,
     pub(crate) log_events: Vec<LogEvent>,
     pub(crate) seconds: u64,
@@ -308,6 +311,11 @@ impl World {
                     loaded.extend(before.into_iter().filter(|(path, _)| path == dnsmasq::PATH));
                 }
                 self.loaded.insert(*service, loaded);
+                if *service == Service::Nginx {
+                    self.missing_workers = self.missing_after_loads.pop_front();
+                    let output = self.missing_workers.map(TaskOutput::MissingWorkers);
+                    return Ok(output.unwrap_or(TaskOutput::Plain));
+                }
             }
             Task::Enable(service) if !fails => {
                 self.running.insert(*service);
@@ -360,6 +368,7 @@ impl World {
                 .collect(),
             no_certificate: missing.map(|(a, b)| (a.clone(), b.clone())).collect(),
             nginx_build: "nginx version: nginx/1.26.3\n --with-stream".to_owned(),
+            nginx_missing_workers: self.missing_workers.filter(|_| query.nginx),
             nginx_runs: self.running.contains(&Service::Nginx),
             ..HostState::default()
         }

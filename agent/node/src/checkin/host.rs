@@ -7,10 +7,12 @@ mod certificates;
 mod daemons;
 mod files;
 mod health;
+mod idle_workers;
 mod inspect;
 mod leases;
 mod local_settings;
 mod mail;
+mod missing_workers;
 mod nginx;
 mod ports;
 mod probes;
@@ -93,6 +95,8 @@ struct HostInner<'a> {
     /// Secrets that are in neither the facts nor the snapshot.
     secrets: Mutex<Secrets>,
     revivals: Mutex<BTreeMap<&'static str, Revival>>,
+    /// The latest result of [`Host::restart_counts`].
+    restart_counts: Mutex<BTreeMap<&'static str, u32>>,
 }
 
 /// The error message of a failed task.
@@ -115,6 +119,7 @@ impl<'a> Host<'a> {
             records: Mutex::new(records),
             secrets: Mutex::default(),
             revivals: Mutex::default(),
+            restart_counts: Mutex::default(),
         }))
     }
 
@@ -152,10 +157,17 @@ impl<'a> Host<'a> {
     /// How often systemd has restarted each managed unit, as far as it still knows.
     #[doc(hidden)]
     pub async fn restart_counts(&self, durable: &Durable) -> BTreeMap<&'static str, u32> {
-        match &self.0.units {
+        let counts = match &self.0.units {
             Ok(units) => restart_counter::read_all(units, &self.0.facts, durable).await,
             Err(_) => BTreeMap::new(),
-        }
+        };
+        self.known_restart_counts().clone_from(&counts);
+        counts
+    }
+
+    pub(super) fn known_restart_counts(&self) -> MutexGuard<'_, BTreeMap<&'static str, u32>> {
+        let counts = self.0.restart_counts.lock();
+        counts.unwrap_or_else(PoisonError::into_inner)
     }
 
     fn path(&self, host_path: &str) -> PathBuf {
@@ -259,7 +271,9 @@ impl<'a> Host<'a> {
         match task {
             Task::Look(query) => {
                 let mut udp_drops_error = None;
+                let mut nginx_missing_workers = None;
                 if query.nginx {
+                    nginx_missing_workers = self.tend_workers(None).await;
                     self.cache_nginx_build().await;
                     udp_drops_error = udp_drops::collect(&self.0.root).err().map(|error| {
                         format!("cannot check whether UDP sessions are at their limit: {error}")
@@ -270,6 +284,7 @@ impl<'a> Host<'a> {
                 }
                 let host_state = HostState {
                     udp_drops_error,
+                    nginx_missing_workers,
                     ..self.inspect_state(query).await?
                 };
                 // A run may have ended between starting a unit and removing its marker.

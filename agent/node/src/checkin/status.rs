@@ -23,16 +23,17 @@ use protocol::time::Timestamp;
 use rustix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize};
 
-use super::revivals::{RestartCounters, Revivals};
+use super::revivals::{Revivals, Sample};
 use super::workers::OldWorkers;
 use super::{environment, restart_counter};
 use crate::conditions::{Condition, settle, site as kinds};
+use crate::crashes::uptime;
 use crate::host::systemd::Units;
 
 pub(super) const DIRECTORY: &str = "/run/opensource-agent";
 const LAST_RUN: &str = "/run/opensource-agent/last-run.json";
 /// The unit that performs a run.
-const AGENT_UNIT: &str = "opensource-agent.service";
+pub(super) const AGENT_UNIT: &str = "opensource-agent.service";
 /// The age from which the last run is overdue: four periods of the timer.
 const STALE_SECONDS: i64 = 120;
 /// The same while a run is in progress, which may take ten minutes.
@@ -61,11 +62,11 @@ pub struct Status {
 }
 
 /// What one run passes on to the next.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 struct History {
+    #[serde(flatten)]
     revivals: Revivals,
-    restart_counters: RestartCounters,
     duty_failures: DutyFailures,
 }
 
@@ -122,12 +123,12 @@ impl fmt::Display for NextAttempt {
 }
 
 #[derive(Serialize, Deserialize)]
-struct Stored<S> {
+struct Stored<S, H> {
     /// Unlike the time of day, this cannot jump.
     uptime_seconds: i64,
     status: S,
     #[serde(flatten)]
-    history: History,
+    history: H,
 }
 
 impl Status {
@@ -205,18 +206,25 @@ impl Status {
             };
             self.services.insert(service, status);
         }
-        self.count_restarts(&run.initial_restart_counts);
+        let mut restart_counts = BTreeMap::new();
+        let mut active = BTreeSet::new();
         if let Ok(units) = Units::of(root).await {
             self.observe(root, &units).await;
-            self.count_restarts(&restart_counter::read_all(&units, facts, durable).await);
+            restart_counts = restart_counter::read_all(&units, facts, durable).await;
+            for &unit in restart_counts.keys() {
+                if matches!(units.state(unit).await, Ok(UnitState::Active)) {
+                    active.insert(unit);
+                }
+            }
         }
         for service in facts.services() {
             let status = &self.services[&service];
+            let findings = run.services.get(&service).cloned().unwrap_or_default();
             let is_broken = status.state.is_some_and(is_down)
                 || status.state == Some(UnitState::Deactivating)
                 || health_probe(service, facts, true)
-                    .is_some_and(|probe| run.failed_probes.contains(&probe));
-            let findings = run.services.get(&service).cloned().unwrap_or_default();
+                    .is_some_and(|probe| run.failed_probes.contains(&probe))
+                || findings.lacks_workers;
             let outage = findings.problems_while_waiting.filter(|_| is_broken);
             let kind = match status.last_apply {
                 LastApply::Success => &kinds::NOTICE,
@@ -248,7 +256,11 @@ impl Status {
         for message in run.services.values().flat_map(|it| &it.udp_limit) {
             self.add(kinds::UDP_LIMIT_REACHED.with(message));
         }
-        self.add_revivals(&run.revived_units);
+        self.add_revivals(&Sample {
+            restart_counts: vec![&run.initial_restart_counts, &restart_counts],
+            revived: &run.revived_units,
+            active,
+        });
         for (duty, result) in &run.duties {
             self.history.duty_failures.record(*duty, result);
         }
@@ -283,24 +295,12 @@ impl Status {
         Some(next_attempt(retry, now).map_or(NextAttempt::NextRun, NextAttempt::At))
     }
 
-    fn count_restarts(&mut self, counts: &BTreeMap<&'static str, u32>) {
-        for (unit, count) in counts {
-            for _ in 0..self.history.restart_counters.advance(unit, *count) {
-                self.history.revivals.record(unit, uptime_seconds());
-            }
-        }
-    }
-
-    fn add_revivals(&mut self, units: &[&str]) {
-        let now = uptime_seconds();
-        for unit in units {
-            self.history.revivals.record(unit, now);
-        }
-        for unit in self.history.revivals.frequent_units(now) {
+    fn add_revivals(&mut self, sample: &Sample<'_>) {
+        let now = uptime();
+        self.history.revivals.add(sample, now);
+        for (unit, problem) in self.history.revivals.problems(now) {
             let daemon = unit.trim_end_matches(".service");
-            let message = format!(
-                "{daemon}: was down and had to be started three times within an hour; see `journalctl -u {unit}`"
-            );
+            let message = format!("{daemon}: {problem}");
             self.add(kinds::SERVICE_RESTARTING.about(daemon, message));
         }
     }
@@ -427,7 +427,7 @@ impl Status {
         let json = serde_json::to_vec(&Stored {
             uptime_seconds: uptime_seconds(),
             status: self,
-            history: self.history.clone(),
+            history: &self.history,
         })?;
         fs::create_dir_all(root.path(DIRECTORY))?;
         replace(&root.path(LAST_RUN), 0o600, &json, Durability::ProgramEnd)
@@ -442,11 +442,16 @@ pub fn duty_failures(root: &Root) -> DutyFailures {
         .unwrap_or_default()
 }
 
+/// The crashes up to the last run. A damaged record starts their counts again.
+pub(super) fn revivals(root: &Root) -> Revivals {
+    load(root).map(|it| it.history.revivals).unwrap_or_default()
+}
+
 fn is_down(state: UnitState) -> bool {
     matches!(state, UnitState::Inactive | UnitState::Failed)
 }
 
-fn load(root: &Root) -> io::Result<Stored<Status>> {
+fn load(root: &Root) -> io::Result<Stored<Status, History>> {
     Ok(serde_json::from_slice(&fs::read(root.path(LAST_RUN))?)?)
 }
 

@@ -51,7 +51,7 @@ pub(crate) const SERVICE_RESTARTING: Kind = Kind {
     has_subjects: true,
     severity: Severity::Critical,
     alert: Alert::After("OpensourceAgentServiceFailed", 5),
-    meaning: "The agent or systemd had to start a daemon again three times within an hour, most recently in the last 30 minutes",
+    meaning: "A daemon crashed three times within an hour, most recently in the last 30 minutes, or keeps exiting at its start",
     remedy: "See the daemon's journal",
     ..Kind::DEFAULT
 };
@@ -70,7 +70,7 @@ pub(crate) const UDP_LIMIT_REACHED: Kind = Kind {
     code: "udp_limit_reached",
     alert: Alert::After("OpensourceAgentUdpLimitReached", 5),
     meaning: "Within the last 15 minutes, nginx dropped datagrams of new clients at its limit of UDP sessions",
-    remedy: "If the clients are legitimate, raise the limit with the settings in the message",
+    remedy: "If the clients are legitimate, shorten their sessions with the setting in the message",
     ..Kind::DEFAULT
 };
 

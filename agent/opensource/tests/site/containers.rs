@@ -220,6 +220,11 @@ impl Host {
             .collect()
     }
 
+    /// Makes the agent forget the daemons' crashes, as it would after an hour.
+    pub(crate) fn forget_crashes(&self) {
+        self.sh("rm /run/opensource-agent/last-run.json");
+    }
+
     /// Kills the host, and waits until it has booted again.
     pub(crate) fn reboot(&self) {
         self.container.cut_power();

@@ -95,15 +95,27 @@ fn only_automatic_restarts_raise_a_condition() {
         host.sh("systemctl restart dnsmasq");
         host.run();
     }
-    crash();
+
+    // An outage with ten starts is one crash, although two runs see some of them.
+    for _ in 0..2 {
+        (0..5).for_each(|_| crash());
+        host.run();
+    }
+    host.run();
     crash();
     host.run();
-    host.run();
+    assert_eq!(host.reported_status("dnsmasq"), "success");
     assert_eq!(host.alerting(), [""; 0]);
 
     // The restart for this change resets systemd's counter.
     crash();
     set_range(&host, "10.0.0.100,10.0.0.210");
-    host.run();
-    assert_eq!(host.alerting(), ["service_restarting dnsmasq"]);
+    for _ in 0..2 {
+        host.run();
+        assert_eq!(host.alerting(), ["service_restarting dnsmasq"]);
+        assert_eq!(
+            host.reported_status("dnsmasq"),
+            "failure was down and had to be started three times within an hour; see `journalctl -u dnsmasq.service`"
+        );
+    }
 }

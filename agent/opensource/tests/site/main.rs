@@ -18,6 +18,10 @@ mod failed_starts;
 #[path = "../../../../e2e/fault_injection.rs"]
 mod fault_injection;
 #[cfg(feature = "lab")]
+mod harmless_events;
+#[cfg(feature = "lab")]
+mod https_backends;
+#[cfg(feature = "lab")]
 mod invalid_entries;
 mod lab;
 mod last_use;
@@ -39,6 +43,8 @@ mod unit_results;
 mod upgrade;
 #[cfg(feature = "lab")]
 mod web;
+#[cfg(feature = "lab")]
+mod workers;
 
 use lab::Lab;
 use serde_json::json;

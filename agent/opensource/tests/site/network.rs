@@ -116,8 +116,16 @@ fn addresses_move_and_dead_daemons_return() {
     );
 }
 
+/// Asserts that a connection from [`begin_request`] still works.
+pub(crate) fn finish_request(mut connection: TcpStream) {
+    let mut response = String::new();
+    connection.write_all(b"\r\n").unwrap();
+    connection.read_to_string(&mut response).unwrap();
+    assert!(response.starts_with("HTTP/1.1 200"), "{response}");
+}
+
 /// Opens a connection to a port of the host, and leaves a request unfinished.
-fn begin_request(host: &Host, port: u16) -> TcpStream {
+pub(crate) fn begin_request(host: &Host, port: u16) -> TcpStream {
     let address = host.sh("hostname -I | cut -d ' ' -f 1");
     let mut connection = TcpStream::connect((&*address, port)).unwrap();
     connection.set_read_timeout(Some(TIMEOUT)).unwrap();
@@ -261,12 +269,7 @@ fn old_workers_are_reported_and_can_be_limited() {
 
     // Workers from before the limit keep their connections.
     held.push(begin_request(&host, 2222));
-    for mut connection in held {
-        let mut response = String::new();
-        connection.write_all(b"\r\n").unwrap();
-        connection.read_to_string(&mut response).unwrap();
-        assert!(response.starts_with("HTTP/1.1 200"), "{response}");
-    }
+    held.into_iter().for_each(finish_request);
     wait_for_old_workers(0);
     host.run();
     assert_eq!(host.reported_status("nginx"), "success");

@@ -7,25 +7,32 @@ use std::time::Duration;
 use serde_json::json;
 
 use crate::containers::{Host, IMAGE};
-use crate::lab::TIMEOUT;
+use crate::lab::{SITE, TIMEOUT, site};
+use crate::network::{begin_request, finish_request};
 
 const PORTS: [u16; 2] = [5_353, 5_354];
+pub(crate) const TCP_PORT: u16 = 2_222;
+pub(crate) const WORKER: &str = "worker process";
+pub(crate) const OLD_WORKER: &str = "worker process is shutting down";
 const WEB: &str = "https://web.example.com/";
 /// The configuration that 0.5.0 wrote for one UDP service, without its `http` block.
 const RELEASED: &str = include_str!("../fixtures/nginx-aff4621.conf");
 /// Few enough for any socket buffer.
 const BATCH: usize = 100;
 
-struct Site {
-    host: Host,
+pub(crate) struct Site {
+    pub(crate) host: Host,
     address: IpAddr,
     backend: UdpSocket,
 }
 
 impl Site {
-    fn new(ports: &[u16]) -> Self {
-        let host = Host::new(&IMAGE, "AGENT_SERVICES=nginx\n");
-        host.create_certificate("example.org");
+    pub(crate) fn new(ports: &[u16]) -> Self {
+        Self::with_services("nginx", ports)
+    }
+
+    pub(crate) fn with_services(services: &str, ports: &[u16]) -> Self {
+        let host = Host::new(&IMAGE, &format!("AGENT_SERVICES={services}\n"));
         host.sh("mkdir /etc/opensource-agent");
         let backend = UdpSocket::bind((host.backend.ip(), 0)).unwrap();
         let address = host.sh("hostname -I | cut -d ' ' -f 1").parse().unwrap();
@@ -38,17 +45,37 @@ impl Site {
         site
     }
 
-    fn configure(&self, names: &[&str], ports: &[u16]) {
-        let backend_port = self.backend.local_addr().unwrap().port();
-        let services: Vec<_> = ports
+    pub(crate) fn configure(&self, names: &[&str], ports: &[u16]) {
+        let udp_port = self.backend.local_addr().unwrap().port();
+        let tcp_port = self.host.backend.port();
+        let udp = ports
             .iter()
-            .map(|port| json!({"type": "udp", "port": backend_port, "external_port": port}))
-            .collect();
-        self.host.configure_site(names, &services);
+            .map(|port| json!({"type": "udp", "port": udp_port, "external_port": port}));
+        let http = names.iter().map(|name| {
+            let (host, domain) = name.split_once('.').unwrap();
+            json!({"type": "http", "port": tcp_port, "host": host, "domain": domain})
+        });
+        // The IDs count from 1.
+        let mut services: Vec<_> = udp.chain(http).collect();
+        services.push(json!({"type": "tcp", "port": tcp_port, "external_port": TCP_PORT}));
+        let mut site = site();
+        site["domains"] = json!([{"name": "example.com"}]);
+        site["nodes"][0]["containers"] = json!([{"hostname": "web", "ipv4_address": self.host.backend.ip(), "services": services}]);
+        let site = serde_json::from_value(site).unwrap();
+        self.host.portal.manager.put_site(SITE, site).unwrap();
+    }
+
+    /// The number of nginx's processes with this title.
+    pub(crate) fn count(&self, title: &str) -> usize {
+        let titles = self.host.sh("ps -o args= -C nginx");
+        let titles = titles.lines().map(str::trim);
+        titles
+            .filter(|it| it.strip_prefix("nginx: ") == Some(title))
+            .count()
     }
 
     /// Runs the agent with these settings of the operator, and waits until only the new workers take datagrams.
-    fn apply(&self, workers: usize, settings: &str) {
+    pub(crate) fn apply(&self, workers: usize, settings: &str) {
         let settings = format!("worker_processes {workers}; {settings}");
         self.host
             .write("/etc/opensource-agent/nginx.conf", &settings);
@@ -61,10 +88,8 @@ impl Site {
 
     fn wait_for_workers(&self, count: usize) {
         self.host
-            .wait_until("the old workers have stopped listening", |host| {
-                let titles = host.sh("ps -o args= -C nginx");
-                let titles = titles.lines().map(str::trim);
-                titles.filter(|it| *it == "nginx: worker process").count() == count
+            .wait_until("the old workers have stopped listening", |_| {
+                self.count(WORKER) == count
             });
     }
 
@@ -91,7 +116,7 @@ impl Site {
     }
 
     /// Sends one datagram from each of `count` different ports, and returns how many arrive.
-    fn burst(&self, count: usize, port: u16) -> usize {
+    pub(crate) fn burst(&self, count: usize, port: u16) -> usize {
         // Below the range from which the kernel assigns ports.
         let mut clients = (10_000..32_000)
             .filter_map(|source| UdpSocket::bind((self.host.backend.ip(), source)).ok());
@@ -142,7 +167,7 @@ fn udp_client_stays_on_one_worker_after_the_upgrade_of_a_running_nginx() {
     let master = host.sh("cat /run/nginx.pid");
 
     // Each worker has 50 sessions.
-    site.apply(4, "events { worker_connections 201; }");
+    site.apply(4, "events { worker_connections 202; }");
     assert_eq!(host.sh("cat /run/nginx.pid"), master);
     assert_eq!(sockets(), 4);
     assert_eq!(site.peers_of(&client, PORTS[0]).len(), 1);
@@ -185,12 +210,12 @@ fn udp_burst_leaves_the_web_up_and_is_reported() {
 
 // rule SVC-18
 #[test]
-fn udp_limit_covers_all_services_and_workers_and_can_be_raised() {
+fn udp_limit_covers_all_services_and_workers_and_its_advice_ends_the_condition() {
     let site = Site::new(&PORTS);
     // Each worker has 100 sessions, and 75 for one service.
     site.apply(
         2,
-        "events { worker_connections 402; } stream { access_log off; }",
+        "events { worker_connections 403; } stream { access_log off; }",
     );
     assert_eq!(site.burst(400, PORTS[0]), 150);
     let report = site.assert_limit_is_reported();
@@ -200,6 +225,17 @@ fn udp_limit_covers_all_services_and_workers_and_can_be_raised() {
     site.apply(2, report.split('`').nth(1).unwrap());
     assert_eq!(site.host.alerting(), [""; 0]);
     assert_eq!(site.burst(200, PORTS[0]), 200);
+
+    // Idle sessions make room, and a TCP session outlasts their timeout.
+    site.apply(1, "events { worker_connections 803; } udp_timeout 1s;");
+    let connection = begin_request(&site.host, TCP_PORT);
+    for _ in 0..2 {
+        assert_eq!(site.burst(100, PORTS[0]), 100);
+        site.host.wait_until("the sessions have ended", |host| {
+            host.sh("ss -Hun state established").is_empty()
+        });
+    }
+    finish_request(connection);
 
     // The operator's own limit still applies, and is not reported as the agent's.
     site.apply(

@@ -60,6 +60,7 @@ fn only_a_requested_stop_keeps_nginx_down() {
             "{status}"
         );
         host.sh(r"printf '[Unit]\nStartLimitIntervalSec=0\n' | systemctl edit --stdin nginx");
+        host.forget_crashes();
         host.run();
         assert_eq!(host.reported_status("nginx"), "success", "{result}");
         assert_eq!(host.status("https://web.example.com/"), 200, "{result}");

@@ -8,11 +8,12 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use super::entries::StreamEntry;
-use super::own_settings::{MAIN, OwnSettings};
+use super::own_settings::{MAIN, OwnSettings, UDP_TIMEOUT};
+use super::workers::FILES_PER_CHILD;
 use crate::checkin::host_task::HostState;
 use crate::checkin::local_settings::LocalSettings;
 
-/// nginx appends a line with the port and the limit per worker for each datagram that it drops at the limit.
+/// nginx appends a line with the port, the limit per worker and the timeout for each datagram that it drops at the limit.
 pub const UDP_LIMIT_LOG: &str = "/var/log/nginx/udp-limit.log";
 /// A drop is reported for this long.
 pub const UDP_DROP_MINUTES: u32 = 15;
@@ -30,20 +31,28 @@ const SESSIONS_PER_HOST: u64 = 16_384;
 /// The highest value of `limit_conn`.
 const SESSIONS_MAX: u64 = 65_535;
 const LISTED_PORTS_MAX: usize = 10;
+/// The timeout in the advice at the limit. It is how long Linux's connection tracking keeps a short UDP exchange.
+const ADVISED_TIMEOUT_SECONDS: u64 = 30;
+/// A worker's HTTP/3 sockets, for IPv4 and IPv6.
+const HTTP3_SOCKETS: u64 = 2;
 
 /// A line of [`UDP_LIMIT_LOG`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct UdpDrop {
     pub port: u16,
     pub limit: u64,
+    /// The configuration of 0.6.0 does not log it.
+    #[serde(default)]
+    timeout_ms: Option<u64>,
 }
 
 impl UdpDrop {
     pub fn parse(line: &str) -> Option<Self> {
-        let (port, limit) = line.split_once(' ')?;
+        let mut words = line.split(' ');
         Some(Self {
-            port: port.parse().ok()?,
-            limit: limit.parse().ok()?,
+            port: words.next()?.parse().ok()?,
+            limit: words.next()?.parse().ok()?,
+            timeout_ms: words.next().map(str::parse).transpose().ok()?,
         })
     }
 }
@@ -53,6 +62,8 @@ pub(super) struct UdpLimit {
     per_worker: u64,
     /// With several services, a burst for one leaves sessions for the others.
     per_service: Option<u64>,
+    /// The idle time that ends a session.
+    timeout_ms: u64,
 }
 
 #[derive(Debug, Clone, Copy, Serialize)]
@@ -62,12 +73,8 @@ pub(super) struct Capacity {
     default_open_files: u64,
     /// `None` without a UDP service.
     udp: Option<UdpLimit>,
-    /// The stream services' sockets. A UDP service has one for each worker.
-    pub(super) sockets: u64,
-    /// The effective limits of a worker and of the host.
-    open_files: u64,
-    host_open_files: u64,
-    ports: u64,
+    /// The sockets that the master opens at its start.
+    pub(super) master_sockets: u64,
 }
 
 impl Capacity {
@@ -76,6 +83,7 @@ impl Capacity {
         let workers = workers.unwrap_or(host_state.cpus).max(1);
         let ports = streams.len() as u64;
         let udp_ports = streams.iter().filter(|it| it.is_udp).count() as u64;
+        // A UDP service has one socket for each worker.
         let sockets = udp_ports.saturating_mul(workers - 1).saturating_add(ports);
 
         let host_open_files = host_state.open_files_max.unwrap_or(u64::MAX);
@@ -95,27 +103,29 @@ impl Capacity {
         let udp = (udp_ports > 0).then_some(UdpLimit {
             per_worker,
             per_service: (udp_ports > 1).then_some(per_worker - per_worker / 4),
+            timeout_ms: own.udp_timeout_ms(),
         });
         let udp_connections = udp.map_or(0, |it| it.per_worker * CONNECTIONS_PER_SESSION);
         Self {
             connections: OTHER_CONNECTIONS + udp_connections + ports,
             default_open_files,
             udp,
-            sockets,
-            open_files,
-            host_open_files,
-            ports,
+            master_sockets: workers
+                .saturating_mul(HTTP3_SOCKETS + FILES_PER_CHILD)
+                .saturating_add(sockets),
         }
     }
 
-    /// Describes the recent drops at the current limit, and how to raise it.
+    /// Describes the recent drops with the current limit and timeout, and how to avoid them.
     pub(super) fn udp_problem(&self, drops: &BTreeSet<UdpDrop>) -> Option<String> {
         let limit = self.udp?;
-        let ports: Vec<String> = drops
+        let ports: BTreeSet<u16> = drops
             .iter()
             .filter(|it| it.limit == limit.per_worker)
-            .map(|it| it.port.to_string())
+            .filter(|it| it.timeout_ms.is_none_or(|ms| ms == limit.timeout_ms))
+            .map(|it| it.port)
             .collect();
+        let ports: Vec<String> = ports.iter().map(u16::to_string).collect();
         let port_list = match ports.len() {
             0 => return None,
             1 => format!("port {}", ports[0]),
@@ -126,30 +136,16 @@ impl Capacity {
         if let Some(per_service) = limit.per_service {
             sessions += &format!(", {per_service} for one service");
         }
-        Some(format!(
-            "within the last {UDP_DROP_MINUTES} minutes, nginx dropped datagrams of new clients on UDP {port_list} at its limit ({sessions}); {}",
-            self.remedy(limit)
-        ))
-    }
-
-    fn remedy(&self, limit: UdpLimit) -> String {
         let path = LocalSettings::Nginx.path();
-        let sessions = SESSIONS_MAX.min(2 * limit.per_worker);
-        if sessions == limit.per_worker {
-            return format!("nginx allows no more, so shorten `proxy_timeout` in {path}");
-        }
-        let connections = 2 * CONNECTIONS_PER_SESSION * sessions + self.ports;
-        let files = self.sockets.saturating_add(2 * sessions);
-        let mut settings = format!("events {{ worker_connections {connections}; }}");
-        if files > self.open_files {
-            settings += &format!(" worker_rlimit_nofile {files};");
-        }
-        let mut remedy = format!("for {sessions} per worker, set `{settings}` in {path}");
-        if files > self.host_open_files {
-            let current = self.host_open_files;
-            remedy += &format!(", after raising the host's limit of {current} open files");
-        }
-        remedy
+        let remedy = if limit.timeout_ms > ADVISED_TIMEOUT_SECONDS * 1_000 {
+            format!("set `{UDP_TIMEOUT} {ADVISED_TIMEOUT_SECONDS}s;`")
+        } else {
+            format!("shorten `{UDP_TIMEOUT}`")
+        };
+        Some(format!(
+            "within the last {UDP_DROP_MINUTES} minutes, nginx dropped datagrams of new clients on UDP {port_list} at its limit ({sessions}); \
+             to end idle sessions sooner, {remedy} in {path}"
+        ))
     }
 }
 
@@ -172,7 +168,7 @@ mod tests {
             open_files_max: Some(open_files_max),
             ..HostState::default()
         };
-        let own = OwnSettings::new(settings.to_owned(), &BTreeSet::new());
+        let own = OwnSettings::new(settings.to_owned(), &BTreeSet::new()).unwrap();
         Capacity::new(&streams.iter().collect::<Vec<_>>(), &own, &host_state)
     }
 
@@ -205,25 +201,24 @@ mod tests {
         }
         assert_eq!(capacity(0, 1, PLENTY, "").connections, 16_385);
         assert_eq!(capacity(1, 1, PLENTY, "").connections, 32_770);
-        assert_eq!(capacity(100, 16, PLENTY, "").sockets, 1_601);
+        assert_eq!(capacity(100, 16, PLENTY, "").master_sockets, 1_665);
     }
 
     // rule SVC-18
     #[test]
-    fn svc_18_settings_in_the_message_double_the_limit_and_end_the_problem() {
-        for (services, cpus, settings) in [
-            (1, 1, ""),
-            (3, 16, ""),
-            (2, 2, "worker_rlimit_nofile 2000;"),
-            (1, 2, "events { worker_connections 100000; }"),
-        ] {
-            let before = capacity(services, cpus, PLENTY, settings);
+    fn svc_18_setting_in_the_message_keeps_the_limits_and_ends_the_problem() {
+        for (services, cpus) in [(1, 1), (1, 4), (3, 16)] {
+            let before = capacity(services, cpus, PLENTY, "");
             let limit = before.udp.unwrap().per_worker;
-            let drops = [UdpDrop { port: 2_001, limit }].into();
-            let problem = before.udp_problem(&drops).unwrap();
+            let drop_at = |ms| [UdpDrop::parse(&format!("2001 {limit} {ms}")).unwrap()].into();
+            let problem = before.udp_problem(&drop_at(600_000)).unwrap();
+
             let after = capacity(services, cpus, PLENTY, problem.split('`').nth(1).unwrap());
-            assert_eq!(after.udp.unwrap().per_worker, 2 * limit, "{problem}");
-            assert_eq!(after.udp_problem(&drops), None);
+            assert_eq!(after.udp.unwrap().per_worker, limit);
+            assert_eq!(after.connections, before.connections);
+            assert_eq!(after.udp_problem(&drop_at(600_000)), None);
+            let problem = after.udp_problem(&drop_at(30_000)).unwrap();
+            assert!(problem.contains("shorten `udp_timeout`"), "{problem}");
         }
     }
 }

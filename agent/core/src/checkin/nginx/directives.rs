@@ -1,7 +1,10 @@
 //! Finds the directives in an operator's nginx file. nginx rejects most duplicates, so the template
 //! omits these.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
+
+use super::{ACCESS_LOG_OFF, BACKEND_NAME_OFF, BACKEND_VERIFY_ON};
 
 /// A directive outside all blocks.
 pub(super) struct Directive {
@@ -16,6 +19,19 @@ pub(super) struct Directive {
 pub fn top_level_directives(text: &str) -> Vec<Vec<String>> {
     let simple = top_level(text).into_iter().filter(|it| it.body.is_none());
     simple.map(|it| it.words).collect()
+}
+
+/// The names of these directives, and the whole directive where its value affects the template.
+pub fn setting_names(directives: &[Vec<String>]) -> BTreeSet<String> {
+    let mut names = BTreeSet::new();
+    for words in directives {
+        let whole = words.join(" ").to_ascii_lowercase();
+        if [ACCESS_LOG_OFF, BACKEND_NAME_OFF, BACKEND_VERIFY_ON].contains(&whole.as_str()) {
+            names.insert(whole);
+        }
+        names.extend(words.first().cloned());
+    }
+    names
 }
 
 /// An unfinished directive is left out.

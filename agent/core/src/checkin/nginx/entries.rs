@@ -23,7 +23,8 @@ pub(crate) struct HostEntry {
     pub(crate) id: Option<u64>,
     pub(crate) name: String,
     pub(crate) domain: String,
-    pub(crate) backend: String,
+    pub(crate) is_https: bool,
+    pub(crate) backend: SocketAddr,
     pub(crate) access: Access,
 }
 
@@ -120,11 +121,8 @@ fn host(service: &Field<'_>, skipped: &mut Skipped) -> Option<HostEntry> {
         )
         .map(str::to_owned)
     });
-    let backend = format!(
-        "{}://{}",
-        skipped.ok_for(&name, scheme)?,
-        skipped.ok_for(&name, backend(service))?
-    );
+    let is_https = skipped.ok_for(&name, scheme)? == "https";
+    let backend = skipped.ok_for(&name, backend(service))?;
     let access = skipped
         .ok_for(&name, access(service))
         .unwrap_or(Access::Closed);
@@ -132,6 +130,7 @@ fn host(service: &Field<'_>, skipped: &mut Skipped) -> Option<HostEntry> {
         id: id(service),
         name,
         domain,
+        is_https,
         backend,
         access,
     })

@@ -5,9 +5,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::ACCESS_LOG_OFF;
-use super::directives::{top_level, top_level_directives};
+use super::directives::{setting_names, top_level, top_level_directives};
 use crate::checkin::local_settings::LocalSettings;
+use crate::checkin::values::InvalidValue;
 
 const TEMPLATE: &str = include_str!("../templates/nginx.conf");
 const BLOCKS: [&str; 3] = ["events", "http", "stream"];
@@ -26,26 +26,25 @@ const REPEATABLE: [&str; 8] = [
 ];
 
 /// nginx's default. Only the timeout ends a UDP session, and their number is limited.
-pub(super) const UDP_TIMEOUT_MS_MAX: u64 = 10 * 60 * 1_000;
+const UDP_TIMEOUT_MS_DEFAULT: u64 = 10 * 60 * 1_000;
+/// The agent's own directive, at the top level. nginx's `proxy_timeout` would also apply to TCP.
+pub(super) const UDP_TIMEOUT: &str = "udp_timeout";
 
 pub(super) struct OwnSettings {
     text: String,
     /// The names of the directives in each context.
     names: BTreeMap<&'static str, BTreeSet<String>>,
+    udp_timeout_ms: Option<u64>,
 }
 
 impl OwnSettings {
     /// `tuning` has the names of the directives in `conf.d`, which belongs to `http`.
-    pub(super) fn new(text: String, tuning: &BTreeSet<String>) -> Self {
+    pub(super) fn new(mut text: String, tuning: &BTreeSet<String>) -> Result<Self, InvalidValue> {
+        let udp_timeout_ms = take_udp_timeout_ms(&mut text)?;
         let mut names = BTreeMap::from([("http", tuning.clone())]);
         let mut add = |context, text: &str| {
-            let names = names.entry(context).or_default();
-            for words in top_level_directives(text) {
-                if words.join(" ") == ACCESS_LOG_OFF {
-                    names.insert(ACCESS_LOG_OFF.to_owned());
-                }
-                names.extend(words.into_iter().next());
-            }
+            let found = setting_names(&top_level_directives(text));
+            names.entry(context).or_default().extend(found);
         };
         add(MAIN, &text);
         for directive in top_level(&text) {
@@ -54,7 +53,11 @@ impl OwnSettings {
                 add(block, &text[body]);
             }
         }
-        Self { text, names }
+        Ok(Self {
+            text,
+            names,
+            udp_timeout_ms,
+        })
     }
 
     pub(super) fn sets(&self, context: &str, name: &str) -> bool {
@@ -89,12 +92,14 @@ impl OwnSettings {
         self.values(context, name).first()?.parse().ok()
     }
 
-    /// The operator's `proxy_timeout` for streams can shorten this, but not extend it.
+    /// Without [`UDP_TIMEOUT`], the operator's `proxy_timeout` for streams can shorten the default, but not extend it.
     pub(super) fn udp_timeout_ms(&self) -> u64 {
-        self.values("stream", "proxy_timeout")
-            .iter()
-            .filter_map(|time| parse_short_time_ms(time))
-            .fold(UDP_TIMEOUT_MS_MAX, u64::min)
+        self.udp_timeout_ms.unwrap_or_else(|| {
+            self.values("stream", "proxy_timeout")
+                .iter()
+                .filter_map(|time| parse_short_time_ms(time))
+                .fold(UDP_TIMEOUT_MS_DEFAULT, u64::min)
+        })
     }
 
     fn replaces(&self, context: &str, name: &str) -> bool {
@@ -151,6 +156,30 @@ impl OwnSettings {
     }
 }
 
+/// Removes each [`UDP_TIMEOUT`], which nginx would reject, and returns the last one.
+fn take_udp_timeout_ms(text: &mut String) -> Result<Option<u64>, InvalidValue> {
+    let mut last = None;
+    for directive in top_level(text).into_iter().rev() {
+        let Some((name, arguments)) = directive.words.split_first() else {
+            continue;
+        };
+        if name != UDP_TIMEOUT {
+            continue;
+        }
+        let value = arguments.join(" ");
+        let Some(ms) = parse_short_time_ms(&value).filter(|ms| *ms > 0) else {
+            return Err(InvalidValue {
+                field: format!("{UDP_TIMEOUT} in {}", LocalSettings::Nginx.path()),
+                value: format!("{value:.40}"),
+                expected: "time, such as 30s, 5m or 1h",
+            });
+        };
+        last.get_or_insert(ms);
+        text.replace_range(directive.range, "");
+    }
+    Ok(last)
+}
+
 /// A time in nginx's syntax, such as `1m 30s`. `None` if it is invalid, or has a unit above hours.
 fn parse_short_time_ms(text: &str) -> Option<u64> {
     let mut rest = text.trim();
@@ -178,7 +207,7 @@ fn parse_short_time_ms(text: &str) -> Option<u64> {
 }
 
 /// The position of the brace that closes a main block. All others are indented.
-fn end_of_block(managed: &str, name: &str) -> Option<usize> {
+pub(super) fn end_of_block(managed: &str, name: &str) -> Option<usize> {
     let start = managed.find(&format!("\n{name} {{\n"))?;
     Some(start + managed[start..].find("\n}\n")? + 1)
 }
@@ -188,7 +217,19 @@ mod tests {
     use super::*;
 
     fn own(text: &str) -> OwnSettings {
-        OwnSettings::new(text.to_owned(), &BTreeSet::new())
+        OwnSettings::new(text.to_owned(), &BTreeSet::new()).unwrap()
+    }
+
+    // rule SVC-18
+    #[test]
+    fn udp_timeout_is_read_and_hidden_from_nginx() {
+        let settings = own("udp_timeout 5s;\na;\nstream { proxy_timeout 1s; }\nudp_timeout 1h;\n");
+        assert_eq!(settings.udp_timeout_ms(), 3_600_000);
+        assert_eq!(settings.text, "\na;\nstream { proxy_timeout 1s; }\n");
+        for value in ["", "0", "soon", "-1s", "5s\nworker_processes 2"] {
+            let error = OwnSettings::new(format!("udp_timeout {value};"), &BTreeSet::new()).err();
+            assert!(error.unwrap().field.starts_with("udp_timeout in /etc/"));
+        }
     }
 
     // rule SVC-15

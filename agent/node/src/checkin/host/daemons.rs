@@ -9,6 +9,7 @@ use std::path::PathBuf;
 use std::sync::{MutexGuard, PoisonError};
 use std::{fs, io};
 
+use agent_core::checkin::nginx::LIMITS;
 use agent_core::checkin::task::Load;
 use agent_core::internal::checkin::{
     Activity, Enablement, MANAGED, ManagedService, POSTSRSD_UNIT, Suspension, TaskOutput,
@@ -279,7 +280,8 @@ impl Host<'_> {
         let unit = managed.unit;
         let units = self.units(unit)?;
         match service {
-            Service::Nginx => self.raise_nginx_file_limit(units, unit).await?,
+            // The drop-in may be new, and applies from the next start.
+            Service::Nginx if self.path(LIMITS).exists() => units.reload().await?,
             Service::Postfix => {
                 self.test_postfix_values().await?;
                 self.start_postsrsd(JobKind::Restart).await?;
@@ -294,12 +296,16 @@ impl Host<'_> {
         // A unit that is still starting may have no process to signal.
         let is_active =
             status.activity == Activity::Running && units.state(unit).await? == UnitState::Active;
+        let mut missing_workers = None;
         match method {
             Load::Hangup if is_active => units.hang_up(unit).await?,
-            Load::Reload if is_active => self.reload_nginx(units, unit).await?,
+            Load::Reload if is_active => missing_workers = self.reload_nginx(units, unit).await?,
             Load::Restart => self.restart(unit).await?,
             Load::Hangup | Load::Reload | Load::Command => {
                 self.bring_up(JobKind::Reload, unit).await?;
+                if service == Service::Nginx {
+                    missing_workers = self.tend_workers(None).await;
+                }
             }
         }
         if let Some(command) = managed.after {
@@ -308,6 +314,6 @@ impl Host<'_> {
             let _ = tokio::time::timeout(super::probes::DEADLINE, self.run(&command)).await;
         }
         crash_point!("site.loaded");
-        Ok(TaskOutput::Plain)
+        Ok(missing_workers.map_or(TaskOutput::Plain, TaskOutput::MissingWorkers))
     }
 }

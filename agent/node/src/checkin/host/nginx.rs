@@ -1,5 +1,5 @@
 //! Detects problems that would make nginx reject a whole configuration: certificates, host names,
-//! ports, duplicate settings and its limit of open files.
+//! ports and duplicate settings.
 //!
 //! Certificates and names are tested by nginx itself, because the result depends on its TLS library
 //! and the system's resolver.
@@ -10,14 +10,13 @@ use std::net::IpAddr;
 use std::path::Path;
 use std::time::Duration;
 
-use agent_core::checkin::nginx::{ACCESS_LOG_OFF, LIMITS, PATH, top_level_directives};
-use agent_core::internal::checkin::{HostState, InspectRequest};
+use agent_core::checkin::nginx::{PATH, top_level_directives};
+use agent_core::internal::checkin::{HostState, InspectRequest, setting_names};
 use futures_util::future::join;
 use futures_util::stream::{self, StreamExt as _};
-use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
 use tokio::time::{Instant, timeout_at};
 
-use super::{Doubt, Host, TaskError, Units, ports, read_regular_file};
+use super::{Doubt, Host, TaskError, ports, read_regular_file};
 use crate::checkin::udp_drops;
 use crate::checkin::workers::OldWorkers;
 
@@ -51,11 +50,7 @@ impl Host<'_> {
         host_state.open_files_max = self.open_files_max();
         let mut tuning = Vec::new();
         self.read_tuning("conf.d/*.conf", INCLUDE_DEPTH_MAX, &mut tuning);
-        let names = tuning.iter().filter_map(|directive| directive.first());
-        host_state.nginx_tuning = names.cloned().collect();
-        if tuning.iter().any(|it| it.join(" ") == ACCESS_LOG_OFF) {
-            host_state.nginx_tuning.insert(ACCESS_LOG_OFF.to_owned());
-        }
+        host_state.nginx_tuning = setting_names(&tuning);
         if self.0.root.is_system_root() && !query.ports.is_empty() {
             host_state.busy_ports = ports::busy(&query.ports, host_state.nginx_runs);
         }
@@ -88,34 +83,7 @@ impl Host<'_> {
 
     /// systemd raises its own hard limit as far as it can, so no service can exceed it. In a container, that can be low.
     fn open_files_max(&self) -> Option<u64> {
-        let limits = fs::read_to_string(self.path("/proc/1/limits")).ok()?;
-        let (_, soft_and_hard) = limits.split_once("Max open files")?;
-        soft_and_hard.split_whitespace().nth(1)?.parse().ok()
-    }
-
-    /// Applies the drop-in with the limit of open files, if there is one, to future starts and to
-    /// the running processes, because a restart would drop all connections.
-    pub(super) async fn raise_nginx_file_limit(
-        &self,
-        units: &Units,
-        unit: &str,
-    ) -> Result<(), TaskError> {
-        if !self.0.root.is_system_root() || !self.path(LIMITS).exists() {
-            return Ok(());
-        }
-        units.reload().await?;
-        let hard_limit = getrlimit(Resource::Nofile).maximum;
-        let limit = Rlimit {
-            current: hard_limit,
-            maximum: hard_limit,
-        };
-        for pid in units.processes(unit).await? {
-            if let Some(pid) = pid.try_into().ok().and_then(Pid::from_raw) {
-                // A worker may have exited. If the master's limit stays too low, the reload fails.
-                let _ = prlimit(Some(pid), Resource::Nofile, limit);
-            }
-        }
-        Ok(())
+        Some(self.file_limits(1)?.hard)
     }
 
     /// Tests named `server` bodies with a certificate. These tests only use the CPU, so each batch gets its own deadline:

@@ -1,27 +1,62 @@
 //! Reloads nginx, and finds out whether it accepted the configuration.
 
-use std::collections::BTreeSet;
 use std::fs;
 use std::io::{Read as _, Seek as _, SeekFrom};
 use std::path::Path;
+use std::time::Duration;
+
+use agent_core::internal::checkin::MissingWorkers;
 
 use super::{Host, POLL_INTERVAL, POLLS_MAX, TaskError, Units, wait};
+use crate::checkin::workers::NginxProcesses;
 
 /// The log in which nginx explains a rejected configuration, and the limit for reading it.
 const ERROR_LOG: &str = "/var/log/nginx/error.log";
 const LOG_BYTES_MAX: u64 = 64 * 1024;
+/// An old worker changes its title before it closes its listeners and its idle connections.
+const CLOSING_TIME: Duration = Duration::from_millis(100);
 
 impl Host<'_> {
     /// Signals the master process. The unit's reload command sends the same signal, but first parses
     /// the whole configuration once more.
-    pub(super) async fn reload_nginx(&self, units: &Units, unit: &str) -> Result<(), TaskError> {
+    pub(super) async fn reload_nginx(
+        &self,
+        units: &Units,
+        unit: &str,
+    ) -> Result<Option<MissingWorkers>, TaskError> {
+        let before = NginxProcesses::find(&self.0.root, units).await?;
+        self.raise_file_limit(&before);
+        self.signal_master(units, unit, before.master).await?;
+
+        // Until the previous workers have handled the master's signal, they would count as running.
+        for _ in 0..POLLS_MAX {
+            let now = NginxProcesses::find(&self.0.root, units).await?;
+            if !now.workers.iter().any(|pid| before.workers.contains(pid)) {
+                if !now.old_workers.is_empty() {
+                    wait(CLOSING_TIME).await;
+                }
+                break;
+            }
+            wait(POLL_INTERVAL).await;
+        }
+        let workers_before = before.workers.len() + before.old_workers.len();
+        Ok(self.tend_workers(Some(workers_before as u64)).await)
+    }
+
+    /// Succeeds once the master has accepted its configuration.
+    async fn signal_master(
+        &self,
+        units: &Units,
+        unit: &str,
+        master: Option<u32>,
+    ) -> Result<(), TaskError> {
         let log = self.path(ERROR_LOG);
         let offset = fs::metadata(&log).map_or(0, |it| it.len());
         let old_processes = units.processes(unit).await?;
         units.hang_up(unit).await?;
         for _ in 0..POLLS_MAX {
             // The task's deadline limits this.
-            while self.is_reloading(&old_processes) {
+            while master.is_some_and(|pid| self.is_reloading(pid)) {
                 wait(POLL_INTERVAL).await;
             }
             if !units.processes(unit).await?.is_subset(&old_processes) {
@@ -29,7 +64,13 @@ impl Host<'_> {
             }
             wait(POLL_INTERVAL).await;
         }
+
         let reason = rejection_since(&log, offset).map(|it| self.secrets().redact(&it));
+        // A rejection leaves the workers running, so this master has ended them and could start none.
+        let count = self.count_workers(units).await?;
+        if reason.is_none() && count.is_some_and(|it| it.running == 0 && !it.is_complete()) {
+            return Ok(());
+        }
         let reason = reason.unwrap_or_else(|| format!("see {ERROR_LOG}"));
         Err(TaskError(format!(
             "{unit} rejected its new configuration and still uses the old one: {reason}"
@@ -37,14 +78,8 @@ impl Host<'_> {
     }
 
     /// The master process blocks its signals, except while it waits for one. SIGHUP is bit 0 (proc_pid_status(5)).
-    fn is_reloading(&self, processes: &BTreeSet<u32>) -> bool {
+    pub(super) fn is_reloading(&self, master: u32) -> bool {
         let blocks_sighup = || {
-            let master = fs::read_to_string(self.path("/run/nginx.pid")).ok()?;
-            let master = master
-                .trim()
-                .parse()
-                .ok()
-                .filter(|it| processes.contains(it))?;
             let status = fs::read_to_string(self.path(&format!("/proc/{master}/status"))).ok()?;
             let mask = status.lines().find_map(|it| it.strip_prefix("SigBlk:"))?;
             Some(u64::from_str_radix(mask.trim(), 16).ok()? & 1 == 1)
