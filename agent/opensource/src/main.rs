@@ -3,6 +3,7 @@
 
 mod cli;
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::io::{self, IsTerminal as _, Write as _};
 use std::path::Path;
@@ -76,31 +77,70 @@ fn main() -> ExitCode {
             result => result.map(drop),
         },
         Some(Command::Check { json }) => {
-            read_settings(&EnvironmentFiles::read(&root)).and_then(|it| check(&root, it, json))
+            let variables = Variables::OfProcess(EnvironmentFiles::read(&root));
+            read_settings(&variables).and_then(|it| check(&root, it, json))
         }
-        Some(Command::Retry) => run_and_publish(&root, Retries::Now),
-        None => run_and_publish(&root, Retries::WhenDue),
+        Some(Command::Retry) => {
+            Variables::of_unit(&root).and_then(|it| run_and_publish(&root, &it, Retries::Now))
+        }
+        None => {
+            let variables = Variables::OfProcess(EnvironmentFiles::read(&root));
+            run_and_publish(&root, &variables, Retries::WhenDue)
+        }
     };
     exit_code(result)
 }
 
-/// Looks up a variable in the environment, and then in the host's files.
-fn variables(files: &EnvironmentFiles) -> impl Fn(&str) -> Option<String> {
-    #[expect(
-        clippy::disallowed_methods,
-        reason = "the settings come from the environment"
-    )]
-    let from_env = |name: &str| std::env::var(name).ok();
-    move |name| files.resolve(name, from_env(name))
+/// The source of a run's settings.
+enum Variables {
+    /// The process's environment, and then the host's files.
+    OfProcess(EnvironmentFiles),
+    OfUnit(BTreeMap<String, String>),
+}
+
+impl Variables {
+    fn of_unit(root: &Root) -> anyhow::Result<Self> {
+        let files = EnvironmentFiles::read(root);
+        let of_unit = runtime()?.block_on(files.of_unit(root))?;
+        Ok(of_unit.map_or(Self::OfProcess(files), Self::OfUnit))
+    }
+
+    /// Looks up a variable. A run by hand prints a warning if its own value overrides a file.
+    fn get(&self, name: &str) -> Option<String> {
+        let files = match self {
+            Self::OfProcess(files) => files,
+            Self::OfUnit(variables) => return variables.get(name).cloned(),
+        };
+        let is_unit = of_process("SYSTEMD_EXEC_PID") == Some(std::process::id().to_string());
+        if !is_unit && let Some(warning) = files.override_warning(name, of_process(name)) {
+            // The log level must not hide this. A failure to write to stderr cannot be reported.
+            let _ = writeln!(io::stderr(), "opensource-agent: {warning}");
+        }
+        files.resolve(name, of_process(name))
+    }
+}
+
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the settings come from the environment"
+)]
+fn of_process(name: &str) -> Option<String> {
+    std::env::var(name).ok()
 }
 
 /// Reads the settings and sets up logging.
-fn read_settings(files: &EnvironmentFiles) -> anyhow::Result<Settings> {
-    files.ensure_readable()?;
-    let variable = variables(files);
-    let settings = Settings::read(&variable)?;
+fn read_settings(variables: &Variables) -> anyhow::Result<Settings> {
+    if let Variables::OfProcess(files) = variables {
+        files.ensure_readable()?;
+    }
+    // A second lookup would repeat its warning.
+    let level = variables.get("LOG_LEVEL");
+    let settings = Settings::read(|name| match name {
+        "LOG_LEVEL" => level.clone(),
+        _ => variables.get(name),
+    })?;
     init_logging(settings.level);
-    if let Some(level) = variable("LOG_LEVEL").filter(|it| settings::log_level(it).is_none()) {
+    if let Some(level) = level.filter(|it| settings::log_level(it).is_none()) {
         tracing::warn!("LOG_LEVEL {level:?} is not error, warn, info or debug; using info");
     }
     Ok(settings)
@@ -135,11 +175,9 @@ fn status(root: &Root, json: bool) -> anyhow::Result<bool> {
 }
 
 /// Performs one run, and writes its status and metrics even if it fails.
-fn run_and_publish(root: &Root, retries: Retries) -> anyhow::Result<()> {
-    let files = EnvironmentFiles::read(root);
-    let variable = variables(&files);
+fn run_and_publish(root: &Root, variables: &Variables, retries: Retries) -> anyhow::Result<()> {
     let recorder = Recorder::default();
-    let settings = read_settings(&files);
+    let settings = read_settings(variables);
     let facts = settings.as_ref().ok().map(|it| it.facts.clone());
     let result = settings.and_then(|it| run(root, it, retries, &recorder));
     let error = result.as_ref().err();
@@ -164,7 +202,7 @@ fn run_and_publish(root: &Root, retries: Retries) -> anyhow::Result<()> {
         if let Some((facts, durable)) = facts.zip(durable) {
             status.add_findings(root, &facts, &durable, &findings).await;
         }
-        let metrics = variable("METRICS_DIR").unwrap_or_default();
+        let metrics = variables.get("METRICS_DIR").unwrap_or_default();
         let metrics = Some(metrics.trim()).filter(|it| !it.is_empty());
         status.publish(root, metrics.map(Path::new));
     });
@@ -195,6 +233,9 @@ fn run(
     recorder.lock().durable = Some(Arc::clone(&durable));
     let outcome = runtime()?.block_on(async {
         let host = open_host(root, records, facts.clone(), &settings).await;
+        if retries == Retries::Now {
+            host.forget_incomplete_reload()?;
+        }
         let restart_counts = host.restart_counts(&durable).await;
         recorder.lock().findings.initial_restart_counts = restart_counts;
         let world = World {

@@ -3,7 +3,9 @@
 //! PAM reads `/etc/environment` as root and exports it to every login, whatever its mode. Secrets belong in the private file.
 //!
 //! The agent recognizes a variable of the container by its value, which equals that of process 1. This works in the unit and under
-//! `docker exec`.
+//! `docker exec`. A login from before a change of the files cannot be recognized, so `retry` ignores the process's variables.
+
+mod unit;
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt as _;
@@ -12,11 +14,14 @@ use std::{fs, io};
 use agent_drive::files::Root;
 
 use super::settings::ValidationErrors;
+use super::status::AGENT_UNIT;
 
 const SHARED: &str = "/etc/environment";
 const PRIVATE: &str = "/etc/opensource-agent/environment";
 /// In a container, the image's `ENV` and the options of `docker run`, which `docker exec` also gives to its command.
 const OF_INIT: &str = "/proc/1/environ";
+/// This directory exists if systemd has booted the host (sd_booted(3)).
+const SYSTEMD_RUNS: &str = "/run/systemd/system";
 const SECRETS: [&str; 3] = [
     "API_KEY",
     "MAIL_POSTFIX_DB_PASSWORD",
@@ -74,6 +79,46 @@ impl EnvironmentFiles {
             Some(of_file) if is_inherited || of_process.is_none() => Some(of_file.clone()),
             _ => of_process,
         }
+    }
+
+    /// A warning if the process's own value replaces that of a file. It omits both values, which may be secrets.
+    pub fn override_warning(&self, name: &str, of_process: Option<String>) -> Option<String> {
+        let private = self.private.as_ref().ok().and_then(|it| it.get(name));
+        let (path, of_file) = match private {
+            Some(value) => (PRIVATE, value),
+            None => (SHARED, self.shared.get(name)?),
+        };
+        (self.resolve(name, of_process)? != *of_file).then(|| {
+            format!("{name} from this shell overrides the value in {path}; to use the file's, run `unset {name}`")
+        })
+    }
+
+    /// The variables that the timer's runs get. Without the unit, they are those of the files and the container. `None` if they
+    /// name no site, so that only the process's variables can configure the agent.
+    ///
+    /// # Errors
+    /// Fails if the unit or one of its files cannot be read.
+    pub async fn of_unit(
+        &self,
+        root: &Root,
+    ) -> Result<Option<BTreeMap<String, String>>, ValidationErrors> {
+        self.ensure_readable()?;
+        let of_systemd = if root.is_system_root() && root.path(SYSTEMD_RUNS).exists() {
+            unit::variables(&self.of_init).await.map_err(|error| {
+                ValidationErrors(vec![format!(
+                    "cannot read the settings of {AGENT_UNIT}: {error}"
+                )])
+            })?
+        } else {
+            None
+        };
+        let variables = of_systemd.unwrap_or_else(|| {
+            let sources = [&self.of_init, &self.shared]
+                .into_iter()
+                .chain(&self.private);
+            sources.flat_map(Variables::clone).collect()
+        });
+        Ok(variables.contains_key("SITE_ID").then_some(variables))
     }
 }
 

@@ -47,6 +47,40 @@ fn files_override_the_environment_of_a_container_but_not_a_value_set_by_hand() {
 
 // rule ENV-2
 #[test]
+fn variable_of_an_older_login_is_ignored_by_retry_and_named_by_a_plain_run() {
+    let lab = Lab::new();
+    let run = |arguments: &[&str], services: &str| {
+        let mut command = lab.command();
+        command.args(arguments).env("AGENT_SERVICES", services);
+        let output = command.env("LOG_LEVEL", "error").output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8(output.stderr).unwrap()
+    };
+    let manages_dnsmasq = || lab.report().get("dnsmasq").is_some();
+    // Without files, the process's variables are the only settings.
+    assert_eq!(run(&["retry"], "nginx"), "");
+    assert!(!manages_dnsmasq());
+
+    let site = format!("SITE_ID=1\nMANAGER_URL={}\n", lab.portal.manager_url);
+    for settings in ["", "AGENT_SERVICES=nginx,dnsmasq\n"] {
+        lab.write(PRIVATE, &format!("{site}{settings}"));
+        assert!(!run(&["retry"], "nginx").contains("overrides"));
+        assert!(manages_dnsmasq());
+    }
+
+    assert_eq!(run(&[], "nginx,dnsmasq"), "");
+    for arguments in [&["check"][..], &[]] {
+        assert_eq!(
+            run(arguments, "nginx"),
+            "opensource-agent: AGENT_SERVICES from this shell overrides the value in \
+             /etc/opensource-agent/environment; to use the file's, run `unset AGENT_SERVICES`\n"
+        );
+    }
+    assert!(!manages_dnsmasq());
+}
+
+// rule ENV-2
+#[test]
 fn unreadable_private_file_prevents_the_run() {
     let lab = Lab::new();
     let assert_rejected = || {

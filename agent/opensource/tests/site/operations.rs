@@ -48,6 +48,49 @@ fn guide_keeps_the_key_from_other_logins() {
     assert!(!status().contains("API_KEY"));
 }
 
+// rule ENV-2
+#[test]
+fn retry_has_the_variables_of_the_units_drop_ins() {
+    let host = web_host("");
+    let managed = || {
+        let status = host.sh("opensource-agent status; true");
+        ["nginx", "dnsmasq"].map(|name| status.contains(&format!("\n{name} ")))
+    };
+    let retry = || host.sh("AGENT_SERVICES=, SITE_ID=9 opensource-agent retry 2>&1");
+    let edit_unit = |settings: &str| {
+        host.sh(&format!(
+            "printf '[Service]\\n{settings}\\n' | systemctl edit --stdin opensource-agent"
+        ));
+    };
+    assert!(!retry().contains("overrides"));
+    assert_eq!(managed(), [true, true]);
+
+    edit_unit("Environment=AGENT_SERVICES=nginx");
+    retry();
+    assert_eq!(managed(), [true, false]);
+
+    // The unit's own runs print no warning for a file that its drop-in overrides.
+    host.sh(
+        "echo AGENT_SERVICES=nginx >> /etc/environment; echo AGENT_SERVICES=dnsmasq > /srv/own",
+    );
+    edit_unit("EnvironmentFile=/srv/own");
+    retry();
+    assert_eq!(managed(), [false, true]);
+    host.run();
+    assert!(
+        !host
+            .sh("journalctl --sync; journalctl -u opensource-agent")
+            .contains("overrides")
+    );
+
+    let output = host.sh("rm /srv/own; opensource-agent retry 2>&1; echo $?");
+    assert!(
+        output.contains("/srv/own: No such file") && output.ends_with('2'),
+        "{output}"
+    );
+    assert_eq!(managed(), [false, true]);
+}
+
 // rule SVC-15
 #[test]
 fn long_timeout_for_ssh_does_not_apply_to_udp() {
@@ -97,6 +140,8 @@ fn crashes_and_expiry_reach_the_metrics_on_a_full_disk_until_the_removal() {
         host.run();
     }
     assert_eq!(host.alerting(), ["service_restarting nginx"]);
+    let report = host.reported_status("nginx");
+    assert!(report.starts_with("failure was down"), "{report}");
 
     host.sh("systemctl reset-failed; openssl req -x509 -key /etc/ssl/private/example.com.key -subj /CN=example.com \
          -not_before 20200101000000Z -not_after 20200201000000Z -out /etc/ssl/certs/example.com.crt");
