@@ -142,7 +142,7 @@ fn recovery_can_be_required_after_each_repetition() {
 }
 
 #[test]
-fn check_warns_of_faults_that_do_more_than_they_seem_to() {
+fn check_warns_of_a_repeated_fault_that_never_stops() {
     let endless = FLAP.replace(r#", times = 1, lasts = "1m""#, "");
     run(
         &text(&[&endless], ENROLLED),
@@ -150,13 +150,24 @@ fn check_warns_of_faults_that_do_more_than_they_seem_to() {
         0,
         "repeats without `lasts`",
     );
-    let too_old = CUT.replace(r#""partition""#, r#"{ problem.code = "protocol_too_old" }"#);
-    run(
-        &text(&[&too_old], ENROLLED),
-        &["check"],
-        0,
-        "the request for the manifest",
+}
+
+#[test]
+fn agents_can_follow_a_426_without_an_endpoint() {
+    let release = r#"at = "1m", do.release = { version = "2026.12.1", agent_version = "1.5.0" }"#;
+    let too_old = r#"at = "4m", do.inject = { name = "old", fault = 426, lasts = "5m" }"#;
+    let updated = r#"updated = { to = "1.5.0", exactly = "all" }"#;
+    run(&text(&[release, too_old], updated), &["sim"], 0, "PASS");
+
+    let manifest = r#"at = "4m", do.inject = { name = "also", fault = 426, when.endpoint = "manifest", lasts = "until_cleared" }"#;
+    let dir = run(
+        &text(&[release, too_old, manifest], updated),
+        &["sim"],
+        1,
+        "FAIL",
     );
+    let checked = dir.call(&["check", "s.toml"]);
+    assert!(!format!("{checked:?}").contains("hides"), "{checked:?}");
 }
 
 #[test]

@@ -406,7 +406,7 @@ impl ActiveRule {
     fn matches(&self, context: &FaultContext<'_>) -> bool {
         let FaultRule { when, fault, .. } = &*self.rule;
         fault.site() == context.site
-            && (context.site != FaultSite::Request || fault.applies_to(context.endpoint))
+            && (context.site != FaultSite::Request || self.rule.affects(context.endpoint))
             && self.from_ms <= context.at_ms
             && !self.is_expired(context.at_ms)
             && when.matches(context)
@@ -656,6 +656,51 @@ mod tests {
                 expected,
                 "{extra}"
             );
+        }
+    }
+
+    #[test]
+    fn only_a_426_without_an_endpoint_spares_the_manifest() {
+        let spared = |text: &str| {
+            let mut fault_rules = rules_from([format!("name = 'x'\n{text}").as_str()]);
+            let is_spared = |endpoint: &Endpoint| {
+                let request = FaultContext {
+                    endpoint: Some(*endpoint),
+                    ..sync_request("n-1", 1)
+                };
+                fault_rules.trigger(&request, |_| true).is_empty()
+            };
+            Endpoint::ALL
+                .iter()
+                .copied()
+                .filter(is_spared)
+                .collect::<Vec<_>>()
+        };
+
+        for fault in [
+            "426",
+            "'protocol_too_old'",
+            "{ status = 426 }",
+            "{ problem = 426 }",
+            "{ problem = { code = 'protocol_too_old', release = '2026.12.1', empty = true } }",
+            "{ page = 426 }",
+        ] {
+            assert_eq!(
+                spared(&format!("fault = {fault}")),
+                [Endpoint::Manifest],
+                "{fault}"
+            );
+            let explicit = spared(&format!("fault = {fault}\nwhen.endpoint = 'manifest'"));
+            assert!(!explicit.contains(&Endpoint::Manifest), "{fault}");
+        }
+        for fault in [
+            "429",
+            "503",
+            "502",
+            "{ page = 425 }",
+            "{ reset = 'before' }",
+        ] {
+            assert!(spared(&format!("fault = {fault}")).is_empty(), "{fault}");
         }
     }
 

@@ -2,16 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use protocol::problem::ProblemCode;
 use record::micros::Window;
 use record::{Micros, Outcome, RunResult};
 
-use super::catalog::Fault;
 use super::lifetime::{Ending, Lifetime, lifetimes};
 use super::names::FleetNames;
 use super::overlap;
 use super::rule::DEFAULT_DURATION;
-use super::rule::FaultRule;
 use crate::form::leaf::duration_text;
 use crate::scenario::validated::Scenario;
 use crate::timeline::entry::Action;
@@ -88,9 +85,8 @@ impl Scenario {
                     .never_active
                     .entry(name.clone())
                     .or_insert_with(|| late_start(lifetime));
-            } else if let Some(warning) = early_end(lifetime)
-                .or_else(|| blocks_update(lifetime.rule()))
-                .or_else(|| names.as_ref()?.unknown_in(lifetime.rule()))
+            } else if let Some(warning) =
+                early_end(lifetime).or_else(|| names.as_ref()?.unknown_in(lifetime.rule()))
                 && warned.insert(name)
             {
                 audit.warnings.push(format!("fault `{name}` {warning}"));
@@ -182,11 +178,4 @@ fn early_end(lifetime: &Lifetime<'_>) -> Option<String> {
         )),
         _ => None,
     }
-}
-
-/// Warns of a 426 that agents cannot follow.
-fn blocks_update(rule: &FaultRule) -> Option<String> {
-    let is_too_old =
-        matches!(&rule.fault, Fault::Problem(it) if it.code == ProblemCode::ProtocolTooOld);
-    (is_too_old && rule.when.endpoint.is_none() && rule.times != Some(1)).then(|| "also rejects the request for the manifest, so agents cannot update while it is active; set `when = { endpoint = \"sync\" }`".to_owned())
 }

@@ -299,8 +299,7 @@ table! {
         /// became active. `rfc850_date` and `asctime_date` do the same in the older date formats. Default: 30 s for the codes that
         /// require the header.
         retry_after: Option<RetryAfter> as RetryAfter, maybe;
-        /// For `protocol_too_old`, the release to which the agent must update. Default: the latest release. Set `when.endpoint` to
-        /// `enroll` or `sync`, or the rule also rejects the agent's request for that release's manifest.
+        /// For `protocol_too_old`, the release to which the agent must update. Default: the latest release.
         release: Option<ReleaseVersion> as ReleaseVersion, maybe;
         /// For `clock_skew`, how far the error's `portal_time` is ahead: milliseconds, or a duration such as "-5m". Default 0.
         portal_time_offset_ms: i64 as Offset, or(0);

@@ -123,14 +123,11 @@ fn may_select_same_event(a: &FaultRule, b: &FaultRule, populations: &[Population
             .zip(b.as_ref())
             .is_none_or(|(a, b)| intersect(a, b))
     }
-    let affects = |rule: &FaultRule, endpoint: Endpoint| {
-        rule.when.endpoint.is_none_or(|it| it == endpoint) && rule.fault.applies_to(Some(endpoint))
-    };
     let a_when = a.when_by_names();
     let b_when = b.when_by_names();
     Endpoint::ALL
         .iter()
-        .any(|it| affects(a, *it) && affects(b, *it))
+        .any(|it| a.affects(Some(*it)) && b.affects(Some(*it)))
         && agree(&a_when.step, &b_when.step, |a, b| a == b)
         && agree(&a_when.agent, &b_when.agent, |a, b| a == b)
         && agree(

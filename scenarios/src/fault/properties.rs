@@ -1,6 +1,7 @@
 //! What each kind of fault affects: where it is injected, at which endpoints, and which other faults it hides.
 
 use protocol::endpoint::Endpoint;
+use protocol::problem::ProblemCode;
 
 use super::catalog::{Bit, Cut, Document, Fault, Http, Json};
 use crate::form::Keyed as _;
@@ -279,6 +280,16 @@ impl Fault {
             | Self::Disk(_)
             | Self::BootDelay(_)
             | Self::NodeClock(_) => true,
+        }
+    }
+
+    /// Whether the fault responds with HTTP 426.
+    pub(super) fn is_upgrade_required(&self) -> bool {
+        let code = ProblemCode::ProtocolTooOld;
+        match self {
+            Self::Problem(problem) => problem.code == code,
+            Self::Page(status) => *status == u64::from(code.status()),
+            _ => false,
         }
     }
 

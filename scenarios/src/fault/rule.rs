@@ -53,7 +53,7 @@ table! {
     /// The conditions under which a rule triggers. All that are set must match.
     #[derive(Debug, Clone, PartialEq, Default)]
     pub struct When {
-        /// Selects the requests to this endpoint.
+        /// Selects the requests to this endpoint. Default: all, except that a 426 spares `manifest`, which agents need to update.
         endpoint: Option<Endpoint> as Endpoint, maybe;
         /// Selects the tasks of this operation step, such as `save`, in any kind of operation.
         step: Option<Step> as Step, maybe;
@@ -161,6 +161,16 @@ impl FaultRule {
         let fraction = |share: &Option<Share>| share.map_or(1.0, Share::get);
         let miss_probability = 1.0 - fraction(share) * fraction(probability);
         miss_probability.powf(agents as f64) > NEGLIGIBLE_PROBABILITY
+    }
+
+    /// Whether the rule can affect requests to `endpoint`. `None` is a request that matches no endpoint.
+    pub(crate) fn affects(&self, endpoint: Option<Endpoint>) -> bool {
+        let is_selected = match self.when.endpoint {
+            Some(selected) => endpoint == Some(selected),
+            // An agent needs the manifest to follow a 426 (ANS-6).
+            None => !(endpoint == Some(Endpoint::Manifest) && self.fault.is_upgrade_required()),
+        };
+        is_selected && self.fault.applies_to(endpoint)
     }
 
     /// The protocol of the agents that the rule can affect, or `None` if it can affect both.

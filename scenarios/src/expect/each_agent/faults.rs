@@ -41,9 +41,6 @@ impl FaultRule {
         };
         let has_outcome = !self.fault.fails_requests()
             || self.fault.effects().outcomes.contains(&request.outcome);
-        self.when.endpoint.is_none_or(|it| it == request.endpoint)
-            && self.fault.applies_to(Some(request.endpoint))
-            && has_version
-            && has_outcome
+        self.affects(Some(request.endpoint)) && has_version && has_outcome
     }
 }
