@@ -7,8 +7,10 @@ use clap::Args;
 use console::Usage;
 use console::options::yes_or_no;
 use console::output::{one_line, print_diagnostic, print_line};
+use record::internal::RunResult;
 use record::{Decision, Exit};
-use report::compare::{BaselineComparison, ComparedRun, Limits, Statistic};
+use report::compare::{BaselineComparison, ComparedRun, Limits, LoadComparison, Statistic};
+use scenario::internal::load_differences;
 use scenario::read_duration;
 use serde_json::json;
 
@@ -72,12 +74,19 @@ pub(crate) fn compare(options: &Options) -> Result<Exit, Usage> {
         baselines.push(latest);
         latest = (read(path)?, path.to_string_lossy());
     }
-    let baselines: Vec<_> = baselines
-        .iter()
-        .map(|(result, file)| ComparedRun::new(result, file))
-        .collect();
+
     let (result, file) = &latest;
     let candidate = ComparedRun::new(result, file);
+    let loads: Vec<_> = baselines
+        .iter()
+        .map(|(baseline, _)| compare_load(baseline, result))
+        .collect();
+    let baselines: Vec<_> = baselines
+        .iter()
+        .zip(&loads)
+        .map(|((result, file), load)| ComparedRun::new(result, file).with_load(load))
+        .collect();
+
     let compared = BaselineComparison::of_runs(&baselines, candidate, &options.fail_on);
     let decision = options.threshold.map(|percent| {
         let mut limits = Limits::new(percent, options.error_threshold);
@@ -85,6 +94,7 @@ pub(crate) fn compare(options: &Options) -> Result<Exit, Usage> {
         limits.fail_on.clone_from(&options.fail_on);
         compared.decide(&limits)
     });
+
     if options.json {
         let mut output = json!(compared.comparison);
         output["baselines"] = json!(compared.baselines);
@@ -98,6 +108,13 @@ pub(crate) fn compare(options: &Options) -> Result<Exit, Usage> {
         decision.iter().for_each(console::run::print_verdict);
     }
     Ok(decision.map_or(Exit::Held, |it| it.exit))
+}
+
+fn compare_load(baseline: &RunResult, candidate: &RunResult) -> LoadComparison {
+    match load_differences(&baseline.released.run, &candidate.released.run) {
+        Ok(parts) => LoadComparison::Differences(parts),
+        Err(error) => LoadComparison::Unknown(error.to_string()),
+    }
 }
 
 fn print(compared: &BaselineComparison) {

@@ -11,6 +11,7 @@ pub use crate::fault::drops::Drops;
 pub use crate::fault::rule::{FaultRule, Injection, When};
 pub use crate::obstacles::Obstacles;
 pub use crate::response_checks::{CheckedResponse, CompiledChecks, ResponseCheck};
+pub use crate::scenario::load::{UnreadableScenario, load_differences};
 pub use crate::scenario::ramp::{InvalidRamp, Ramp};
 pub use crate::scenario::short_duration::DurationAdvice;
 pub use crate::scenario::tempo::{InvalidTempo, Tempo};

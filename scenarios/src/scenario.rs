@@ -2,6 +2,7 @@
 
 mod adaptation;
 pub(crate) mod client;
+pub(crate) mod load;
 pub(crate) mod ramp;
 mod real_pace;
 pub(crate) mod short_duration;

@@ -22,7 +22,7 @@ use self::steps::Steps;
 pub use self::{
     baselines::BaselineComparison,
     limits::{Limits, Statistic},
-    run::ComparedRun,
+    run::{ComparedRun, LoadComparison},
 };
 use crate::distribution;
 use crate::tables::is_virtual;
@@ -111,14 +111,38 @@ fn unreliability(name: &str, run: &RunResult) -> Option<String> {
         .then(|| format!("the {name} ended as {}", run.verdict.capitals()))
 }
 
+/// Why the scenarios do not describe the same load, if they do not.
+fn scenario_difference(baseline: ComparedRun<'_>, candidate: ComparedRun<'_>) -> Option<String> {
+    let one = &baseline.result.run;
+    let other = &candidate.result.run;
+    let difference = match baseline.load {
+        Some(LoadComparison::Differences(parts)) if parts.is_empty() => return None,
+        Some(LoadComparison::Differences(parts)) => format!("different {}", parts.join(", ")),
+        _ if one.scenario_sha256 == other.scenario_sha256 => return None,
+        Some(LoadComparison::Unknown(reason)) => format!("different text, and {reason}"),
+        None => "different text".to_owned(),
+    };
+    Some(if one.scenario == other.scenario {
+        format!("scenario: {difference}")
+    } else {
+        format!(
+            "scenario: {} in the baseline, {} in the candidate, with {difference}",
+            one.scenario, other.scenario
+        )
+    })
+}
+
 /// Whether `baseline` suits `candidate`, as a comparison without rows.
 fn setup_differences(baseline: ComparedRun<'_>, candidate: ComparedRun<'_>) -> Comparison {
     // The expectations about an incomplete step are skipped too, but that is a result and not part of the setup.
     let completed_all_steps = [baseline, candidate]
         .iter()
         .all(|run| run.incomplete_steps().is_empty());
+    let scenario = scenario_difference(baseline, candidate);
     let baseline = baseline.result;
     let candidate = candidate.result;
+    // Only with the same expectations do the skipped ones stand for the skipped steps.
+    let has_same_text = baseline.run.scenario_sha256 == candidate.run.scenario_sha256;
     let differs = |property: &str, get: fn(&RunResult) -> String| {
         let a = get(baseline);
         let b = get(candidate);
@@ -135,13 +159,7 @@ fn setup_differences(baseline: ComparedRun<'_>, candidate: ComparedRun<'_>) -> C
                 .as_ref()
                 .map_or("all".to_owned(), |shard| shard.id.to_string())
         }),
-        differs("scenario", |result| {
-            format!(
-                "{} ({:.8})",
-                result.run.scenario,
-                result.run.scenario_sha256.to_string()
-            )
-        }),
+        scenario,
         differs("agents", |it| it.fleet.agents.to_string()),
         differs("--real-pace", |result| {
             let is_given = result.run.overrides.contains_key("--real-pace");
@@ -171,7 +189,7 @@ fn setup_differences(baseline: ComparedRun<'_>, candidate: ComparedRun<'_>) -> C
                 .filter(|step| step.became == StepStatus::LeftOut);
             skipped.count().to_string()
         })
-        .filter(|_| !completed_all_steps),
+        .filter(|_| !completed_all_steps || !has_same_text),
         unreliability("baseline", baseline),
     ];
     let warnings = [

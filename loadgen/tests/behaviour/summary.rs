@@ -289,3 +289,22 @@ fn incidents_of_the_previous_format_are_still_shown() {
         );
     }
 }
+
+#[test]
+fn result_of_0_6_is_shown_with_its_incident_and_its_reactions() {
+    let dir = TestDir::new();
+    dir.write(
+        "result.json",
+        include_str!("../fixtures/result-542f69a.json"),
+    );
+    for command in [
+        &["view", "."][..],
+        &["report", ".", "--format=html"],
+        &["report", ".", "--format=markdown"],
+    ] {
+        let output = dir.call(command);
+        for part in ["HTTP 502", "2 of 2", "99.9 %"] {
+            assert!(output.stdout.contains(part), "{part}: {output:#?}");
+        }
+    }
+}

@@ -175,7 +175,11 @@ fn released_results_round_trip() {
         RunResult::read(first.as_bytes()).unwrap().to_text(),
         first.trim_end()
     );
-    let with_incidents = include_str!("../fixtures/result-aff4621.json");
-    let result = record::internal::RunResult::read(with_incidents.as_bytes()).unwrap();
-    assert_eq!(result.to_text(), with_incidents.trim_end());
+    for with_details in [
+        include_str!("../fixtures/result-aff4621.json"),
+        include_str!("../fixtures/result-542f69a.json"),
+    ] {
+        let result = record::internal::RunResult::read(with_details.as_bytes()).unwrap();
+        assert_eq!(result.to_text(), with_details.trim_end());
+    }
 }

@@ -37,11 +37,18 @@ impl ClientSettings {
 impl Scenario {
     /// The client that the population's simulated agents use in a live run.
     pub fn client_of(&self, population: &Population) -> HttpClient {
-        let written = self.clients.by_population.get(&population.name).copied();
-        self.clients
-            .option
-            .or(written)
-            .unwrap_or(HttpClient::Default)
+        let written = self.written_client(population);
+        self.clients.option.unwrap_or(written)
+    }
+
+    /// Each population's client according to the file, whatever `--client` says.
+    pub(super) fn written_clients(&self) -> impl Iterator<Item = HttpClient> {
+        self.populations.iter().map(|it| self.written_client(it))
+    }
+
+    fn written_client(&self, population: &Population) -> HttpClient {
+        let written = self.clients.by_population.get(&population.name);
+        written.copied().unwrap_or(HttpClient::Default)
     }
 
     /// The populations whose simulated agents use Go's client.

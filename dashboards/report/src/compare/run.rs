@@ -7,6 +7,16 @@ use record::timeline::StepStatus;
 
 static NO_STEPS: BTreeSet<usize> = BTreeSet::new();
 
+/// How a baseline's scenario relates to the candidate's. The caller finds that out, because this crate cannot parse a scenario.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum LoadComparison {
+    /// The parts of the load that differ. None do if the scenarios are equivalent.
+    Differences(Vec<&'static str>),
+    /// Why the scenarios could not be compared.
+    Unknown(String),
+}
+
 /// The parts of a result that a comparison uses.
 #[derive(Debug, Clone, Copy)]
 pub struct ComparedRun<'a> {
@@ -14,6 +24,8 @@ pub struct ComparedRun<'a> {
     /// The name by which warnings refer to it.
     pub(super) file: Option<&'a str>,
     cancelled_steps: &'a BTreeSet<usize>,
+    /// Without it, a baseline must have the same scenario text as the candidate.
+    pub(super) load: Option<&'a LoadComparison>,
 }
 
 impl<'a> ComparedRun<'a> {
@@ -22,6 +34,16 @@ impl<'a> ComparedRun<'a> {
             result: &result.released,
             file: Some(file),
             cancelled_steps: &result.details.cancelled_steps,
+            load: None,
+        }
+    }
+
+    /// Says how this baseline's scenario relates to the candidate's.
+    #[must_use]
+    pub fn with_load(self, load: &'a LoadComparison) -> Self {
+        Self {
+            load: Some(load),
+            ..self
         }
     }
 
@@ -30,6 +52,7 @@ impl<'a> ComparedRun<'a> {
             result,
             file: None,
             cancelled_steps: &NO_STEPS,
+            load: None,
         }
     }
 
