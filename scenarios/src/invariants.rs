@@ -4,6 +4,7 @@
 //! must also be checked at least once, or the verdict is NO_DATA. If the scenario names none, it
 //! requires those of [`InvariantId::BY_DEFAULT`] that it exercises.
 
+use std::cell::LazyCell;
 use std::collections::BTreeSet;
 
 use record::internal::{Invariant, Precondition};
@@ -17,7 +18,7 @@ use crate::fault::catalog::Fault;
 use crate::form::leaf::Count;
 use crate::form::{FromToml, Node, Reader};
 use crate::internal::shipped;
-use crate::scenario::validated::Scenario;
+use crate::scenario::validated::{Overrides, Scenario};
 use crate::skip::selection::{Skip, Skips};
 use crate::timeline::entry::Action;
 
@@ -219,11 +220,27 @@ impl Scenario {
     /// Whether the user chose the required invariants. The default and the list of a shipped scenario serve every target and
     /// kind of agent, so they apply only as far as those allow.
     pub(crate) fn has_own_invariants(&self) -> bool {
-        let original = shipped::find(&self.name)
-            .ok()
-            .and_then(|it| Scenario::parse(it.name, it.text).ok());
         matches!(&self.referees, InvariantSet::Named(named) if !named.is_empty())
-            && original.is_none_or(|it| it.referees != self.referees)
+            && !self.has_shipped_invariants()
+    }
+
+    /// Whether the list came with the timeline from a shipped scenario. The list alone does not show that, because a user may choose
+    /// the same invariants.
+    fn has_shipped_invariants(&self) -> bool {
+        let Some(written) = self.reparsed(Overrides::default()) else {
+            return false;
+        };
+        // The released API offers earlier versions of some scenarios.
+        let earlier = crate::shipped::SHIPPED
+            .iter()
+            .filter(|it| !shipped::SHIPPED.contains(it));
+        let originals = shipped::SHIPPED.iter().chain(earlier);
+        originals
+            .filter_map(|it| Scenario::parse(it.name, it.text).ok())
+            .filter(|original| original.referees == self.referees)
+            // Both timelines must have their secrets redacted.
+            .filter_map(|original| original.reparsed(Overrides::default()))
+            .any(|original| original.has_same_timeline(&written))
     }
 
     /// Marks the required invariants in `result`, apart from those that failed as declared, and describes the unchecked ones.
@@ -241,7 +258,8 @@ impl Scenario {
         };
         unchecked.caveats.extend(self.untested_on_node());
         required.retain(|it| !expected_to_fail.contains(&it.get()));
-        let is_own = self.has_own_invariants();
+        // This parses the shipped scenarios, and most runs skip nothing.
+        let is_own = LazyCell::new(|| self.has_own_invariants());
         let mut waived = Vec::new();
         let reports = &mut result.referees;
         for report in reports.iter_mut() {
@@ -262,7 +280,7 @@ impl Scenario {
                 report.judged = 0;
             }
             let skip = skips.invariant(id);
-            report.owed = skip.is_none_or(|it| is_own && !it.is_optional);
+            report.owed = skip.is_none_or(|it| !it.is_optional && *is_own);
             if report.judged == 0 && report.owed {
                 let reason = match self.referees {
                     InvariantSet::Named(_) => "the scenario requires it",
@@ -310,4 +328,36 @@ pub(crate) struct UncheckedInvariants {
     pub(crate) problems: Vec<String>,
     /// Clauses that qualify a PASS.
     pub(crate) caveats: Vec<String>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn is_own(text: &str) -> bool {
+        let overrides = Overrides {
+            agents: Some(6),
+            ..Overrides::default()
+        };
+        let scenario = Scenario::parse_with("s", text, overrides).unwrap();
+        scenario.has_own_invariants()
+    }
+
+    #[test]
+    fn list_of_a_shipped_scenario_is_recognized_under_any_name() {
+        for original in shipped::SHIPPED.iter().chain(crate::shipped::SHIPPED) {
+            let name = format!("name = \"{}\"", original.name);
+            let copy = original.text.replacen(&name, "name = \"copy\"", 1);
+            assert_ne!(copy, original.text);
+            assert!(!is_own(&copy), "{}", original.name);
+        }
+    }
+
+    #[test]
+    fn list_is_the_users_own_with_other_invariants_or_another_timeline() {
+        let original = shipped::find("portal-outage").unwrap().text;
+        assert!(is_own(&original.replace("\"pacing\", ", "")));
+        assert!(is_own(&original.replace("\"refuse\"", "503")));
+        assert!(!is_own(&original.replace("99.9%", "99%")));
+    }
 }

@@ -10,12 +10,10 @@ use record::internal::{HttpClient, NodeEffects, StepTasks, pluralize};
 use record::result::{Protocol, RunResult};
 use record::timeline::StepStatus;
 
-use crate::internal::shipped;
 use crate::invariants::PortalKind;
 use crate::node::why_not_simulated;
 use crate::population::Population;
 use crate::portal::SiteSpec;
-use crate::scenario::short_duration::SMOKE;
 use crate::scenario::validated::Scenario;
 use crate::share::Share;
 use crate::skip::selection::Skips;
@@ -49,6 +47,13 @@ impl fmt::Display for UnusedSetting {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} has no effect: {}", self.name, self.reason)
     }
+}
+
+/// The settings for which a population has too few agents.
+struct SettingsForLargerFleet {
+    /// Those that have an effect at the file's own size, which `--agents` has changed.
+    lost_by_scaling: Vec<UnusedSetting>,
+    never_effective: Vec<UnusedSetting>,
 }
 
 /// An entry of `step_cost` or `failure_share`.
@@ -142,10 +147,7 @@ impl Scenario {
 
     /// Describes the settings without effect that only qualify a PASS, because the command line caused that.
     pub(crate) fn waived_settings(&self) -> Vec<String> {
-        let mut unused = Vec::new();
-        if self.is_scaled_shipped() {
-            unused.extend(self.populations.iter().flat_map(settings_for_more_agents));
-        }
+        let mut unused = self.settings_for_larger_fleet().lost_by_scaling;
         let populations = self.populations.iter();
         for population in populations.filter(|it| self.processes.populations.contains(&it.name)) {
             for key in cost_keys(population) {
@@ -166,18 +168,35 @@ impl Scenario {
         unused.iter().map(ToString::to_string).collect()
     }
 
-    /// A shipped scenario serves every fleet size, so its shares apply only as far as `--agents` allows.
-    fn is_scaled_shipped(&self) -> bool {
-        // Many users have a `smoke` of their own, and the shipped one has no shares.
-        self.overrides.agents.is_some() && self.name != SMOKE && shipped::find(&self.name).is_ok()
+    fn settings_for_larger_fleet(&self) -> SettingsForLargerFleet {
+        let of_fleet = |scenario: &Self| -> Vec<UnusedSetting> {
+            let populations = scenario.populations.iter();
+            populations.flat_map(settings_for_more_agents).collect()
+        };
+        let unused = of_fleet(self);
+
+        let mut adjustments = self.adjustments();
+        let is_scaled = adjustments.overrides.agents.take().is_some();
+        let at_own_size = if is_scaled && !unused.is_empty() {
+            self.reparsed(adjustments).as_ref().map(of_fleet)
+        } else {
+            None
+        };
+
+        let (lost_by_scaling, never_effective) = unused.into_iter().partition(|setting| {
+            at_own_size
+                .as_ref()
+                .is_some_and(|unused| unused.iter().all(|it| it.name != setting.name))
+        });
+        SettingsForLargerFleet {
+            lost_by_scaling,
+            never_effective,
+        }
     }
 
     /// The settings for which the fleet has no agents.
     fn inapplicable_settings(&self) -> Vec<UnusedSetting> {
-        let mut unused = Vec::new();
-        if !self.is_scaled_shipped() {
-            unused.extend(self.populations.iter().flat_map(settings_for_more_agents));
-        }
+        let mut unused = self.settings_for_larger_fleet().never_effective;
         for population in &self.populations {
             if population.protocol == Protocol::CheckIn && population.node.task_cost.is_some() {
                 let reason = "the tasks of check-in hosts have fixed durations; remove it";

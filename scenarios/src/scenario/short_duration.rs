@@ -19,7 +19,7 @@ use crate::timeline::entry::Action;
 use crate::validation::{SourceLocation, ValidationError, ValidationErrors};
 
 /// The shortest shipped scenario.
-pub(crate) const SMOKE: &str = "smoke";
+const SMOKE: &str = "smoke";
 
 // How long agents may take at the real pace. Each time includes the wait for the next sync, which is up to 35 s.
 

@@ -29,7 +29,7 @@ fn released_parser_accepts_the_released_shipped_scenarios() {
         assert_eq!(scenario.name, name);
         // Every released function that runs a scenario starts with this conversion.
         let successor = scenario.successor().unwrap();
-        // Other invariants than the current version's would count as the user's own choice.
+        // Both versions require the same invariants.
         let current = internal::shipped::find(name).unwrap();
         assert_eq!(
             successor.referees,

@@ -237,16 +237,22 @@ fn check_rejects_a_setting_for_a_step_that_does_no_work() {
 }
 
 #[test]
-fn fewer_agents_only_qualify_the_pass_of_a_shipped_scenario() {
+fn fewer_agents_only_qualify_a_pass_if_the_setting_works_at_the_files_size() {
     let shipped = scenario::internal::shipped::find("wrong-key-lockout").unwrap();
-    let own = shipped.text.replace("wrong-key-lockout", "own");
-    for (text, code) in [(shipped.text, 0), (&own, 5)] {
+    let renamed = |name| shipped.text.replace("wrong-key-lockout", name);
+    let too_rare = shipped.text.replace("\"1%\"", "\"0.001%\"");
+    for (text, code) in [
+        (renamed("wrong-key-lockout"), 0),
+        (renamed("own"), 0),
+        (renamed("smoke"), 0),
+        (too_rare, 5),
+    ] {
         let overrides = Overrides {
             agents: Some(6),
             ..Overrides::default()
         };
-        let decision = simulate(&Scenario::parse_with("s", text, overrides).unwrap()).decision;
+        let decision = simulate(&Scenario::parse_with("s", &text, overrides).unwrap()).decision;
         assert_eq!(decision.exit.code(), code, "{}", decision.reason);
-        assert!(decision.reason.contains("1 % of 6 agents is none"));
+        assert!(decision.reason.contains("% of 6 agents is none"));
     }
 }

@@ -69,6 +69,12 @@ impl Scenario {
         Ok(scenario)
     }
 
+    /// The scenario of the same text with other options, and with its secrets redacted. `None` if the text is invalid with those, or
+    /// if the scenario was built in code.
+    pub(crate) fn reparsed(&self, adjustments: impl Into<Adjustments>) -> Option<Self> {
+        Self::parse_redacted(&self.name, &self.text, adjustments).ok()
+    }
+
     /// Parses and validates a scenario, and reports all errors at once. `file` is the name used in
     /// errors.
     pub fn parse(file: &str, text: &str) -> Result<Self, ValidationErrors> {
