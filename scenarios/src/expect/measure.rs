@@ -480,10 +480,8 @@ impl Expected {
         outcomes: &ByLabel<Outcome, u64>,
         window: Window,
     ) -> Option<Quantity> {
-        // Requests aborted by the end of the run have no real outcome.
-        let completed = outcomes.total() - outcomes[Outcome::Aborted];
-        let succeeded = outcomes.iter().filter(|(outcome, _)| outcome.is_success());
-        let succeeded: u64 = succeeded.map(|(_, count)| count).sum();
+        let completed = completed(outcomes);
+        let succeeded = successes(outcomes);
         match self {
             // A count of zero is meaningful only if some requests ended.
             Expected::Count { outcome, .. } => {
@@ -544,6 +542,15 @@ impl Expected {
         // It only matters that they are not successes.
         counts[Outcome::TimedOutAnswer] += self.later_failures(evidence);
         Some(counts)
+    }
+
+    /// The number of requests that `retries` counts, if none succeeded. Its value is then only a lower bound.
+    pub(super) fn attempts_without_success(&self, evidence: &Evidence<'_>) -> Option<u64> {
+        let Expected::Retries { .. } = self else {
+            return None;
+        };
+        let counts = self.outcome_counts(evidence)?;
+        (successes(&counts) == 0).then(|| completed(&counts))
     }
 
     /// The requests that count against it although they failed only after its time range.
@@ -682,6 +689,16 @@ impl Expected {
     }
 }
 
+/// Leaves out the requests that the end of the run aborted, which have no real outcome.
+pub(super) fn completed(outcomes: &ByLabel<Outcome, u64>) -> u64 {
+    outcomes.total() - outcomes[Outcome::Aborted]
+}
+
+pub(super) fn successes(outcomes: &ByLabel<Outcome, u64>) -> u64 {
+    let succeeded = outcomes.iter().filter(|(outcome, _)| outcome.is_success());
+    succeeded.map(|(_, count)| count).sum()
+}
+
 /// The amount by which a count is below its limit, if it is.
 fn shortfall_of(bound: &Bound, value: Quantity) -> Option<u64> {
     match (bound.limit(), value) {
@@ -706,7 +723,7 @@ impl Evidence<'_> {
         results.once + results.repeated + results.missing.max(stalled) + cut_off
     }
 
-    fn unfinished_operations(&self) -> u64 {
+    pub(super) fn unfinished_operations(&self) -> u64 {
         self.fleet
             .operations
             .values()

@@ -3,17 +3,25 @@
 //!
 //! The fleet is busy for a while after its start and after each step. An expectation is at risk if it measures during such a period,
 //! and that activity can change its value. The periods are generous, because a failure must not be blamed on the target in error.
+//!
+//! A fault that lasts until the end is no such period, because more time would not help.
 
 use std::time::Duration;
 
 use protocol::endpoint::Endpoint;
+use record::agents::AgentName;
 use record::internal::pluralize;
-use record::{Evaluation, Micros, Outcome, Verdict};
+use record::micros::Window;
+use record::{Evaluation, Micros, Verdict};
 
 use super::each_agent::{Timing, Trigger};
 use super::expectation::{Expectation, Expected};
+use super::measure::{completed, successes};
 use super::{Evidence, Limit, PeakLimit};
 use crate::fault::RuleDuration;
+use crate::fault::catalog::Fault;
+use crate::fault::effects::Silence;
+use crate::fault::rule::FaultRule;
 use crate::scenario::validated::Scenario;
 use crate::share::Share;
 use crate::timeline::entry::{Action, TimelineEntry};
@@ -29,6 +37,9 @@ const SYNC_GAP: Duration = Duration::from_secs(45);
 const RECOVERY_TIME: Duration = Duration::from_mins(7);
 /// The longest operation or update, with its reboots.
 const OPERATION_TIME: Duration = Duration::from_mins(30);
+
+/// The endpoints that a working agent calls regularly.
+const PERIODIC: [Endpoint; 2] = [Endpoint::Sync, Endpoint::CheckIn];
 
 /// What keeps agents from syncing steadily.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -52,11 +63,42 @@ struct BusyPeriod {
     until: Micros,
 }
 
+/// A time from which agents cannot sync for the rest of the run.
+struct Outage<'a> {
+    from: Micros,
+    /// The names of the affected populations.
+    populations: Vec<&'a str>,
+}
+
+impl FaultRule {
+    /// Whether an agent gets past the rule while it is still active. A slower agent does so later.
+    fn can_be_overcome(&self) -> bool {
+        self.times.is_some()
+            || self.when.to.is_some()
+            || self.when.agent_version.is_some()
+            || matches!(self.fault, Fault::Clock(_) | Fault::NodeClock(_))
+    }
+
+    /// Whether it fails every sync or check-in of the agents that it selects.
+    fn blocks_syncs(&self) -> bool {
+        let fails_requests = self.fault.silence() == Some(Silence::Drops)
+            || matches!(
+                self.fault,
+                Fault::Pause | Fault::Problem(_) | Fault::Page(_) | Fault::Redirect(_)
+            );
+        fails_requests
+            && self.when.probability.is_none_or(|it| it == Share::ALL)
+            && self.when.every.is_none_or(|it| it == 1)
+            && PERIODIC.into_iter().any(|it| self.affects(Some(it)))
+    }
+}
+
 /// The busy periods of a run at the tempo of `--tempo`.
 struct Outlook<'a> {
     scenario: &'a Scenario,
     tempo: f64,
     periods: Vec<BusyPeriod>,
+    outages: Vec<Outage<'a>>,
 }
 
 impl<'a> Outlook<'a> {
@@ -67,6 +109,7 @@ impl<'a> Outlook<'a> {
             scenario,
             tempo: scenario.populations.first()?.tempo,
             periods: Vec::new(),
+            outages: Vec::new(),
         };
         for population in &scenario.populations {
             let arrival = population.arrival.length();
@@ -82,13 +125,9 @@ impl<'a> Outlook<'a> {
                 outlook.add_fault(Duration::ZERO, scenario.duration);
             }
         }
-        if !scenario
-            .portal
-            .profile
-            .initial_rules(scenario.portal.chance)
-            .is_empty()
-        {
-            outlook.add_fault(Duration::ZERO, scenario.duration);
+        let portal = &scenario.portal;
+        for injection in portal.profile.initial_rules(portal.chance) {
+            outlook.add_rule(&injection.rule, Duration::ZERO, scenario.duration);
         }
         for step in &scenario.timeline {
             outlook.add_step(step);
@@ -116,18 +155,55 @@ impl<'a> Outlook<'a> {
             Action::Operation(_) | Action::Release(_) => {
                 self.add(Activity::Operation, step.at, wait, OPERATION_TIME);
             }
-            Action::Inject(injection) => {
-                let lasts = match injection.rule.lasts {
-                    RuleDuration::For(lasts) => lasts,
-                    RuleDuration::UntilCleared => whole_run,
-                };
-                self.add_fault(step.at, wait + lasts);
+            Action::Inject(injection) => self.add_rule(&injection.rule, step.at, wait),
+            Action::Crash { share, lasts } if step.at + *lasts >= whole_run => {
+                let populations = self.scenario.populations.iter().enumerate();
+                let crashed = populations
+                    .filter(|(index, _)| share.population().is_none_or(|it| it == *index));
+                self.outages.push(Outage {
+                    from: step.at.into(),
+                    populations: crashed.map(|(_, it)| it.name.as_str()).collect(),
+                });
             }
             Action::Crash { lasts, .. } => self.add_fault(step.at, wait + *lasts),
             Action::Revoke { .. } | Action::ResetPortal | Action::RestartPortal { .. } => {
                 self.add_fault(step.at, wait);
             }
             Action::Clear(_) => {}
+        }
+    }
+
+    /// Adds a rule that starts at `at`, or up to `wait` later.
+    fn add_rule(&mut self, rule: &FaultRule, at: Duration, wait: Duration) {
+        let scenario = self.scenario;
+        let lasts = match rule.lasts {
+            RuleDuration::For(lasts) => lasts,
+            RuleDuration::UntilCleared => scenario.duration,
+        };
+        let may_end_it = |step: &TimelineEntry| {
+            let ends_it = match &step.action {
+                Action::Clear(name) => name.as_ref().is_none_or(|it| *it == rule.name),
+                action => *action == Action::ResetPortal,
+            };
+            ends_it && (step.at >= at || step.once.is_some())
+        };
+        let may_end = at + lasts < scenario.duration || scenario.timeline.iter().any(may_end_it);
+
+        if may_end || rule.can_be_overcome() {
+            self.add_fault(at, wait + lasts);
+        } else if rule.blocks_syncs() {
+            let names = scenario.populations.iter().map(|it| it.name.as_str());
+            let is_selected = |name: &&str| {
+                let first = AgentName {
+                    cluster: format!("clu_{name}-1"),
+                    node: format!("{name}-1"),
+                };
+                scenario.may_select(rule, &first)
+            };
+            self.outages.push(Outage {
+                from: (at + rule.when.after).into(),
+                populations: names.filter(is_selected).collect(),
+            });
         }
     }
 
@@ -231,7 +307,55 @@ impl<'a> Outlook<'a> {
                 measures(ANY)
             }
         };
-        is_at_risk && !self.scenario.is_declared(expectation)
+        is_at_risk
+            && !self.scenario.is_declared(expectation)
+            && !self.meets_injected_outage(expectation)
+    }
+
+    /// Whether the expectation measures after `from`, when an outage starts that lasts until the end.
+    fn meets_outage(&self, expectation: &Expectation, from: Micros) -> bool {
+        match &expectation.expected {
+            // An agent can react correctly to an outage, and needs its time for that.
+            Expected::EachAgent(_) => false,
+            Expected::Recovery { after, within, .. } => {
+                let last = expectation.each.last().unwrap_or(after);
+                from < Micros::from(*last + *within)
+            }
+            other => from < other.window(self.scenario.window()).until,
+        }
+    }
+
+    fn meets_injected_outage(&self, expectation: &Expectation) -> bool {
+        let population = expectation.population.as_deref();
+        self.outages.iter().any(|outage| {
+            population.is_none_or(|name| outage.populations.contains(&name))
+                && self.meets_outage(expectation, outage.from)
+        })
+    }
+
+    /// Whether the target itself stopped serving the agents for good: since their last success, they failed once each on average,
+    /// and no passing fault can have caused that.
+    fn meets_observed_outage(&self, expectation: &Expectation, evidence: &Evidence<'_>) -> bool {
+        expectation.within_population(evidence, |evidence| {
+            let run = Window {
+                from: Micros::ZERO,
+                ..evidence.window
+            };
+            let mut from = run.from;
+            let mut failures = 0;
+            for step in evidence.series.steps(run) {
+                let counts = PERIODIC.map(|it| evidence.series.ended_during(step, Some(it)));
+                if counts.iter().any(|it| successes(it) > 0) {
+                    from = step.until;
+                    failures = 0;
+                } else {
+                    failures += counts.iter().map(completed).sum::<u64>();
+                }
+            }
+            failures >= evidence.agents.max(2)
+                && !self.is_busy(&[Activity::Fault], run.until, run.until)
+                && self.meets_outage(expectation, from)
+        })
     }
 
     /// Whether failed requests alone violate a minimum share of successes, although no fault can have caused them.
@@ -250,11 +374,7 @@ impl<'a> Outlook<'a> {
             return false;
         }
         let counts = expectation.within_population(evidence, |it| expected.outcome_counts(it));
-        counts.is_some_and(|counts| {
-            let successes = counts[Outcome::Ok] + counts[Outcome::NotModified];
-            let total = counts.total() - counts[Outcome::Aborted];
-            (successes as f64) < minimum.get() * total as f64
-        })
+        counts.is_some_and(|it| (successes(&it) as f64) < minimum.get() * completed(&it) as f64)
     }
 }
 
@@ -289,7 +409,10 @@ impl Scenario {
         let Some(outlook) = Outlook::of(self) else {
             return false;
         };
-        if !outlook.is_at_risk(expectation) || outlook.fails_by_errors(expectation, evidence) {
+        if !outlook.is_at_risk(expectation)
+            || outlook.fails_by_errors(expectation, evidence)
+            || outlook.meets_observed_outage(expectation, evidence)
+        {
             return false;
         }
         let measured = evaluation.formatted_value();

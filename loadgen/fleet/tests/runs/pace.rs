@@ -114,3 +114,75 @@ fn slower_tempo_excuses_only_what_it_can_cause() {
     assert_eq!(scenario.tempo_warning(), None);
     assert_eq!(simulate(&scenario).verdict, Verdict::Fail);
 }
+
+/// A run of 30 minutes at `--tempo 1`, whose file has tempo 0.2.
+fn slowed(steps: &str, expectation: &str) -> Scenario {
+    let text = format!(
+        "name = 's'\nduration = '30m'\npopulation = [{{ name = 'n', count = 10, tempo = 0.2 }}]\n\
+         timeline = [{steps}]\nexpect = [{{ {expectation} }}]"
+    );
+    let scenario = Scenario::parse("s", &text).unwrap();
+    scenario.with_tempo(Some(1.0.try_into().unwrap()))
+}
+
+const ALL_OK: &str = "share = { endpoint = 'sync', outcome = 'ok', at_least = 0.999 }";
+const DOWN: &str =
+    "{ at = '5m', do.inject = { name = 'down', fault = 502, lasts = 'until_cleared' } }";
+
+#[test]
+fn slower_tempo_does_not_excuse_a_permanent_outage() {
+    for expectation in [
+        ALL_OK,
+        "retries.at_most = 1.1",
+        "sync_deficit.at_most = 0.05",
+        "staleness.at_most = '40s'",
+        "recovery = { after = '10m', within = '30s' }",
+        "throughput = { endpoint = 'sync', at_least = 0.2 }",
+    ] {
+        let result = simulate(&slowed(DOWN, expectation));
+        assert_eq!(result.verdict, Verdict::Fail, "{}", result.reason);
+    }
+
+    let earlier = "{ at = '2m', do.inject = { name = 'blip', fault = 503, lasts = '30s' } }";
+    for steps in [
+        DOWN.replace("'until_cleared'", "'25m'"),
+        DOWN.replace("502", "'refuse'"),
+        DOWN.replace("502", "502, when.share = 0.5"),
+        DOWN.replace("502", "502, when.probability = 0.5"),
+        format!("{earlier}, {DOWN}"),
+    ] {
+        let result = simulate(&slowed(&steps, ALL_OK));
+        assert_eq!(result.verdict, Verdict::Fail, "{steps}: {}", result.reason);
+    }
+}
+
+#[test]
+fn slower_tempo_does_not_excuse_a_target_that_stays_down() {
+    let deficit = "sync_deficit.at_most = 0.05";
+    let mut result = record::internal::RunResult::from(simulate(&slowed(DOWN, deficit)));
+    // Without its step, the outage is the target's own.
+    result.released.timeline.clear();
+    let decision = slowed("", deficit).evaluate(&mut result);
+    assert_eq!(decision.exit.code(), 1, "{}", decision.reason);
+}
+
+#[test]
+fn slower_tempo_still_excuses_a_fault_that_agents_get_past() {
+    for steps in [
+        DOWN.replace("'until_cleared'", "'1m'"),
+        DOWN.replace("502", "502, times = 1"),
+        format!("{DOWN}, {{ at = '6m', do.clear = 'down' }}"),
+    ] {
+        let result = simulate(&slowed(&steps, ALL_OK));
+        assert_eq!(
+            result.verdict,
+            Verdict::NoData,
+            "{steps}: {}",
+            result.reason
+        );
+    }
+
+    let before_outage = "staleness = { at_most = '10s', to = '4m' }";
+    let result = simulate(&slowed(DOWN, before_outage));
+    assert_eq!(result.verdict, Verdict::NoData, "{}", result.reason);
+}
