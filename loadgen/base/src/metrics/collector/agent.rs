@@ -201,9 +201,17 @@ pub(super) struct PendingDocument {
     pub(super) since: Micros,
     /// Whether the agent could not apply it. Applying a later document then does not count for this one.
     pub(super) has_failed: bool,
+    /// When it was set, until the agent has synced since then and has reported it as applied. An earlier report is about another
+    /// document, even if a fault gave that one the same generation.
+    pub(super) unconfirmed_since: Option<Micros>,
 }
 
 impl PendingDocument {
+    /// Whether a report of the generation `applied` includes this document.
+    pub(super) fn is_applied(&self, applied: Generation) -> bool {
+        self.generation <= applied && self.unconfirmed_since.is_none()
+    }
+
     /// Checks a failed document that will not be applied any more, and so exceeds every limit.
     pub(super) fn check_abandoned(
         &self,

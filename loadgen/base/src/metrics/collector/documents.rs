@@ -38,11 +38,14 @@ impl MetricsCollector {
             return self.waive_documents(index, at);
         }
         self.fleet.convergence.record_expected(number);
+        // A host reports a tag, which identifies the content.
+        let may_have_other_document = agent.last_sync.is_some() && agent.site.is_none();
         agent.documents.push(PendingDocument {
             generation,
             number,
             since: at.max(self.convergence_from),
             has_failed: false,
+            unconfirmed_since: may_have_other_document.then_some(at),
         });
         agent.has_document = true;
         self.update_converged(index);
@@ -54,7 +57,7 @@ impl MetricsCollector {
         self.agents[index].documents_set += 1;
     }
 
-    /// Marks the document that a report names as rejected or failed.
+    /// Marks the documents that a report names as applied, rejected or failed.
     pub(super) fn note_document_result(&mut self, index: usize, report: &DocumentReport) {
         let has_failed = match report.result {
             // A stale document is not one that the agent is expected to apply.
@@ -66,9 +69,20 @@ impl MetricsCollector {
             | DocumentResult::UnopenableSecret
             | DocumentResult::Failed => true,
         };
-        let mut documents = self.agents[index].documents.iter_mut();
+        let agent = &mut self.agents[index];
+        let mut documents = agent.documents.iter_mut();
         if let Some(document) = documents.rfind(|it| it.generation <= report.seen_generation) {
             document.has_failed |= has_failed;
+        }
+
+        if report.result == DocumentResult::Applied {
+            for document in &mut agent.documents {
+                if document.generation <= report.applied_generation
+                    && document.unconfirmed_since <= agent.last_sync
+                {
+                    document.unconfirmed_since = None;
+                }
+            }
         }
     }
 

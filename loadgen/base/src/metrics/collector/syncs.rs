@@ -103,10 +103,10 @@ impl MetricsCollector {
             recovery.record(|| agent.name(), at.since(recovery.after));
         }
         let applied = agent.reported_generation;
-        let generations = agent.documents.iter().map(|it| it.generation);
-        let newest_applied = generations.filter(|it| *it <= applied).max();
+        let applied_documents = agent.documents.iter().filter(|it| it.is_applied(applied));
+        let newest_applied = applied_documents.map(|it| it.generation).max();
         agent.documents.retain(|document| {
-            let is_applied = document.generation <= applied;
+            let is_applied = document.is_applied(applied);
             if is_applied && at < self.convergence_from {
                 self.fleet
                     .convergence
