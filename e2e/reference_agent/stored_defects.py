@@ -1,4 +1,4 @@
-"""An agent that stores everything that its duties need: `python FILE [KEY-restart | KEY-update]`.
+"""An agent that stores everything that its duties need: `python FILE [KEY-restart | KEY-update | stores-applied-only]`.
 
 Each defect loses one KEY of the stored state. Unlike `pbx.py`, this agent goes on syncing and updating while an operation or
 its result is stuck.
@@ -99,6 +99,14 @@ class Agent(pbx.Agent):
         save(self.state)
 
 
+class AppliedOnlyAgent(Agent):
+    """Breaks no rule: it stores a document's generation only once it has applied the document."""
+
+    def install(self, agent: Json) -> str:
+        self.state["accepted"] = self.state["applied"]
+        return super().install(agent)
+
+
 def forget(defect: str) -> None:
     """Removes the key that the defect names from the stored state, if this start follows its interruption."""
     key, _, interruption = defect.rpartition("-")
@@ -115,6 +123,8 @@ def forget(defect: str) -> None:
 
 
 def main(defect: str = "") -> NoReturn:
+    if defect == "stores-applied-only":
+        AppliedOnlyAgent().run()
     if defect:
         forget(defect)
     Agent().run()

@@ -250,6 +250,11 @@ def test_lost_state(lab, key: str, duty: str, cause: str, interruption: str) -> 
     assert cause in lab.finding(f"stored-{duty}-{interruption}", *agent, tempo=0.03)
 
 
+def test_storing_only_the_applied_generation_passes(lab) -> None:
+    agent = lab.python("stored_defects.py", "stores-applied-only")
+    lab.check("--case", "stored-generation-update", *agent, exits=0, tempo=0.03)
+
+
 def test_lost_attempts(lab) -> None:
     agent = lab.python("stored_defects.py", "attempts-restart")
     assert "at most three attempts" in lab.finding("stored-attempts-restart", *agent, tempo=0.03)

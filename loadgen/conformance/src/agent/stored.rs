@@ -144,7 +144,11 @@ async fn generation(bench: &mut Bench, interruption: Interruption) -> Check {
         }
         Planned::UpdateTo(target) => {
             let when = json!({"endpoint": Sync, "agent_version": target});
-            bench.add_rule(json!({"fault": stale, "when": when}))?;
+            // The document that causes the update is not applied yet, and an agent may store only an applied generation. Each rule
+            // lowers the generation by one, so two get below that.
+            for name in ["stale", "older"] {
+                bench.add_rule(json!({"name": name, "fault": stale, "when": when}))?;
+            }
             bench.roll_out(&bench.new_release(target)?)?;
         }
     }
