@@ -126,6 +126,14 @@ fn command_line_errors_show_a_form_that_works() {
 }
 
 #[test]
+fn percentage_above_100_is_out_of_range() {
+    let output = Lab::start().run("fault add x 426 --when share=130%");
+    let error = String::from_utf8(output.stderr).unwrap();
+    assert_eq!(output.status.code(), Some(2), "{error}");
+    assert!(error.contains("130% is out of range"), "{error}");
+}
+
+#[test]
 fn commands_work_without_the_base_path() {
     let lab = Lab::start();
     let tokens = lab.stdout_of("token --cluster c1 --node n1 --count 2");

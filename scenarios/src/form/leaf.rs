@@ -140,6 +140,19 @@ impl<const MIN: i64, const MAX: i64> From<Offset<MIN, MAX>> for i64 {
 
 impl FromToml for crate::share::Share {
     fn read(node: &Node<'_>, reader: &mut Reader) -> Option<Self> {
+        // A percentage within the range has already been expanded to a number.
+        if let DeValue::String(text) = node.value
+            && let Some(Ok(percent)) = text
+                .strip_suffix('%')
+                .map(|it| it.trim_end().parse::<f64>())
+            && percent.is_finite()
+            && !(0.0..=100.0).contains(&percent)
+        {
+            let message = format!("{percent}% is out of range: a share is from 0% to 100%");
+            reader.report(node, message, None);
+            return None;
+        }
+
         let share = number(node).and_then(crate::share::Share::new);
         if share.is_none() {
             let message = format!(

@@ -253,7 +253,15 @@ fn guesses_get_one_error_that_shows_the_working_form() {
             "outcome = \"error\", at_most = \"1%\"",
         ),
         (expect("sync_deficit.at_most = 95"), "write \"95%\""),
-        (expect("sync_deficit.at_most = '101%'"), "0.95 or \"95%\""),
+        (
+            expect("sync_deficit.at_most = '101%'"),
+            "101% is out of range",
+        ),
+        (
+            expect("sync_deficit.at_most = '-5 %'"),
+            "-5% is out of range",
+        ),
+        (expect("sync_deficit.at_most = 'half'"), "0.95 or \"95%\""),
         (expect("sync_deficit.at_most = '-5%'"), "0.95 or \"95%\""),
         (
             expect("enrolled.at_least = '95%'"),
