@@ -24,6 +24,13 @@ use crate::response_checks::ResponseCheck;
 use crate::scenario::validated::Scenario;
 use crate::{diagnosis, failures, worst_failure};
 
+/// A reason for `NO_DATA` that quotes a step or an expectation, and so may not fit into the last line.
+pub(crate) struct Reason {
+    pub(crate) whole: String,
+    /// The same cause and remedy, without the quotation.
+    pub(crate) short: String,
+}
+
 impl Scenario {
     /// Evaluates a run of this scenario, writes each expectation's evaluation and the verdict into
     /// `result`, and returns the verdict. Any earlier evaluation is replaced.
@@ -129,7 +136,8 @@ impl Scenario {
         let mut step_problems: Vec<String> = required_steps.map(|(text, _)| text).collect();
         step_problems.extend(self.untested_clock_changes());
         step_problems.extend(self.premature_jumps(result));
-        step_problems.extend(self.ineffective_steps(result, details, &audit));
+        let ineffective_steps = self.ineffective_steps(result, details, &audit);
+        step_problems.extend(ineffective_steps.iter().map(|it| it.whole.clone()));
         step_problems.extend(self.unused_settings(
             portal_kind_of(result),
             result,
@@ -153,7 +161,10 @@ impl Scenario {
             no_data: step_problems.clone(),
             ..Findings::default()
         };
-        findings.no_data.extend(self.too_few_agents());
+        let too_few_agents = self.too_few_agents();
+        findings
+            .no_data
+            .extend(too_few_agents.iter().map(|it| it.whole.clone()));
         findings.no_data.extend(unchecked.problems);
         let has_documents = result.fleet.responses.agents_with_document > 0;
         let mut skipped = 0;
@@ -225,6 +236,7 @@ impl Scenario {
         }
         if decision.exit == Exit::NotHeld {
             clauses.extend(too_short.map(|it| format!("also, {it}")));
+            clauses.extend(self.outgrown_limit(&evaluations));
         }
         if decision.exit == Exit::NothingToJudge {
             clauses.extend(self.remedy_for_incomplete_run(result).map(str::to_owned));
@@ -245,14 +257,18 @@ impl Scenario {
                 conclusion
             }
             exit => {
-                let failed =
-                    self.failure_wordings(&evaluations, result.run.window, details, &explanations);
+                let evidence = Evidence::from(&*result);
+                let failed = self.failure_wordings(&evaluations, &evidence, details, &explanations);
                 let problems = self.problem_wordings(exit, &findings, &evaluations, failed);
                 let mut conclusion = Conclusion::of_failures(exit, &problems, &clauses);
                 // A shorter form has more room for the cause. The whole message is then in a remark.
+                let mut reasons = ineffective_steps.into_iter().chain(too_few_agents);
                 if let Some([whole]) = problems.first().map(Vec::as_slice)
                     && conclusion.sentence != *whole
-                    && let Some(short) = self.short_form(whole, result, details)
+                    && let Some(short) = reasons
+                        .find(|it| it.whole == *whole)
+                        .map(|it| it.short)
+                        .or_else(|| self.short_form(whole, result, details))
                 {
                     conclusion.sentence = Conclusion::new(exit, &[short]).sentence;
                 }

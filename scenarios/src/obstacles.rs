@@ -8,6 +8,7 @@ use record::result::Protocol;
 use record::series::Gauge;
 use record::timeline::Unavailable;
 
+use crate::evaluation::Reason;
 use crate::expect::expectation::{Expectation, Expected};
 use crate::expect::{Headcount, Limit};
 use crate::fault::catalog::Fault;
@@ -44,7 +45,7 @@ impl Scenario {
     pub fn obstacles(&self, portal: PortalKind, unavailable: &Unavailable) -> Obstacles {
         let skips = self.skips(unavailable);
         let mut reasons = skips.required();
-        reasons.extend(self.too_few_agents());
+        reasons.extend(self.too_few_agents().into_iter().map(|it| it.whole));
         reasons.extend(self.ineffective_settings(portal, skips));
         // An external target may publish releases and queue operations by itself.
         if portal == PortalKind::Embedded {
@@ -78,7 +79,7 @@ impl Scenario {
     }
 
     /// Describes each statistical expectation that cannot be decided with so few agents.
-    pub(crate) fn too_few_agents(&self) -> Vec<String> {
+    pub(crate) fn too_few_agents(&self) -> Vec<Reason> {
         let describe = |expectation: &Expectation| {
             let populations = self.populations.iter().filter(|population| {
                 expectation
@@ -93,11 +94,14 @@ impl Scenario {
                 .expected
                 .agents_needed(agents, rates.sum(), self.window())?;
             let in_all = (needed * self.agents()).div_ceil(agents);
-            Some(format!(
-                "too few agents: {} (with {}, any peak could be random; pass --agents {in_all} or more)",
-                expectation.text(),
+            let advice = format!(
+                "with {}, any peak could be random; pass --agents {in_all} or more",
                 pluralize(agents, "agent")
-            ))
+            );
+            Some(Reason {
+                whole: format!("too few agents: {} ({advice})", expectation.text()),
+                short: format!("too few agents to judge the `peak` expectation: {advice}"),
+            })
         };
         let required = self
             .expect
@@ -218,9 +222,22 @@ impl Scenario {
             .releases()
             .filter(|release| release.agent_version == *version)
             .collect();
+        let is_named = self.actions().any(|action| match action {
+            Action::SetDocument { document, .. } => document.agent_version == *version,
+            Action::Operation(operation) => operation.kind == OperationKind::ClusterUpgrade,
+            _ => false,
+        });
         if releases.is_empty() {
+            let may_be_demanded = self.has_fault(
+                |fault| matches!(fault, Fault::Problem(it) if it.code == ProblemCode::ProtocolTooOld),
+            );
+            let next_step = if is_named || may_be_demanded {
+                ""
+            } else {
+                ", and name it in a document"
+            };
             return Some(format!(
-                "no release has agent version {version}; publish one with a `release` step"
+                "no release has agent version {version}; publish one with a `release` step{next_step}"
             ));
         }
         if must_succeed && releases.iter().all(|release| release.defect.is_some()) {
@@ -228,11 +245,6 @@ impl Scenario {
                 "every release of agent version {version} has a `defect`; publish one without"
             ));
         }
-        let is_named = self.actions().any(|action| match action {
-            Action::SetDocument { document, .. } => document.agent_version == *version,
-            Action::Operation(operation) => operation.kind == OperationKind::ClusterUpgrade,
-            _ => false,
-        });
         let is_demanded =
             self.has_fault(|fault| releases.iter().any(|release| demands(fault, release)));
         (!is_named && !is_demanded).then(|| {

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use record::internal::{Details, Origin};
-use record::micros::Window;
-use record::{Evaluation, Verdict};
+use record::{Evaluation, Micros, Verdict};
 
 use crate::expect::expectation::Expected;
 use crate::expect::failure::value_and_limit;
+use crate::expect::{Evidence, Limit};
 use crate::scenario::validated::Scenario;
 
 impl Scenario {
@@ -16,7 +16,7 @@ impl Scenario {
     pub(crate) fn failure_wordings(
         &self,
         evaluations: &[Evaluation],
-        window: Window,
+        evidence: &Evidence<'_>,
         details: &Details,
         explanations: &BTreeMap<usize, String>,
     ) -> Vec<Vec<String>> {
@@ -28,7 +28,8 @@ impl Scenario {
         failed.sort_by_key(|(index, _)| self.rank(*index, details));
         let word = |(index, evaluation): (usize, &Evaluation)| {
             let explanation = explanations.get(&index).map(String::as_str);
-            let subjects = self.subjects(index, evaluation, window);
+            let evidence = self.evidence_for(index, evidence, &details.cohorts);
+            let subjects = self.subjects(index, evaluation, &evidence);
             let reasons = reasons(evaluation, explanation, index >= self.expect.len());
             // A reason is worth more than a longer subject.
             let wordings = reasons.iter().flat_map(|reason| {
@@ -40,6 +41,40 @@ impl Scenario {
             wordings.chain(duty).collect()
         };
         failed.into_iter().map(word).collect()
+    }
+
+    /// Says that a failed limit on a number of successes was written for a shorter run than that of `--duration`.
+    pub(crate) fn outgrown_limit(&self, evaluations: &[Evaluation]) -> Option<String> {
+        let limits_successes = |expected: &Expected| match expected {
+            Expected::Count {
+                outcome,
+                limit: Limit::AtMost(1..),
+                during,
+                ..
+            }
+            | Expected::CountPerAgent {
+                outcome, during, ..
+            } => outcome.is_success() && during.to.is_none(),
+            _ => false,
+        };
+        let (_, failed) = self
+            .expect
+            .iter()
+            .zip(evaluations)
+            .find(|(it, evaluation)| {
+                evaluation.verdict == Verdict::Fail && limits_successes(&it.expected)
+            })?;
+
+        let mut adjustments = self.adjustments();
+        adjustments.overrides.duration.take()?;
+        let written = self.reparsed(adjustments)?.duration;
+        (written < self.duration).then(|| {
+            format!(
+                "the limit of {} has no `to`, so it also counts the time that --duration added to the file's {}; omit --duration, or add a `to`",
+                failed.bound.limit(),
+                Micros::from(written).format_elapsed()
+            )
+        })
     }
 
     /// The lower, the worse.
@@ -60,13 +95,18 @@ impl Scenario {
     }
 
     /// What was measured and what was expected, from the longest wording to the shortest.
-    fn subjects(&self, index: usize, evaluation: &Evaluation, window: Window) -> Vec<String> {
+    fn subjects(
+        &self,
+        index: usize,
+        evaluation: &Evaluation,
+        evidence: &Evidence<'_>,
+    ) -> Vec<String> {
         let expectation = self.expect.get(index);
         let check = index
             .checked_sub(self.expect.len())
             .and_then(|it| self.checks.get(it));
         let measured = expectation
-            .and_then(|it| it.failure_text(evaluation, window))
+            .and_then(|it| it.failure_text(evaluation, evidence))
             .or_else(|| check?.failure_text(evaluation))
             .unwrap_or_else(|| format!("not met: {}", evaluation.text));
         let title = expectation.and_then(|it| it.title.as_ref());

@@ -24,6 +24,7 @@
 //! | [`versions`] | faults, expectations and charts by agent version |
 //! | [`each_agent`], [`agent_duties`] | the expectation about each agent, and the protocol's tables written with it |
 //! | [`outcome_classes`] | classes and statuses as an `outcome` |
+//! | [`advice`] | the remedies that `NO_DATA` names |
 //! | [`obstacles`] | runs that cannot pass, or that did not test what they say |
 //! | [`dropped_events`] | operations that end although the portal rejected some events |
 //! | [`explore`] | searching for failures, and shrinking them |
@@ -31,7 +32,7 @@
 //! | [`check_in`] | check-in hosts in virtual time, compared with live runs |
 //! | [`shards`] | a fleet in several processes, and the loss of one |
 //! | [`merge`] | shards on several machines, and their merged result |
-//! | [`compare`] | failed and outlying baselines |
+//! | [`compare`] | failed and outlying baselines, and those of other files and releases |
 //! | [`capacity`] | the search for the largest fleet |
 //! | [`abort`] | `--abort-on-failure` |
 //! | [`statistics`] | percentiles and verdict lines that must not mislead |
@@ -48,6 +49,7 @@
 )]
 
 mod abort;
+mod advice;
 mod agent_duties;
 mod bad_input;
 mod capacity;

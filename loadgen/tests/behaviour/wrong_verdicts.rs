@@ -283,3 +283,70 @@ fn k3s_that_the_operator_stops_is_not_blamed_on_an_earlier_operation() {
         dir.call(&[command, "s.toml"]).assert_verdict(0, "PASS");
     }
 }
+
+#[test]
+fn earlier_document_with_the_same_generation_is_not_convergence() {
+    let converges = r#"convergence = { share = 1, within = "2m" }"#;
+    let document = format!(r#"at = "6m", do.set_document = {DOCUMENT}"#);
+    let rejected = r#"at = "6m", do.inject = { name = "clear", fault.document = "clear_secret", lasts = "20m" }"#;
+    // With the second and third, agents have not reported the wrong generation yet when the document is set.
+    for (at, lasts) in [("4m", "40s"), ("5m20s", "40s"), ("4m", "2m")] {
+        let ahead = format!(
+            r#"at = "{at}", do.inject = {{ name = "ahead", fault.document = "ahead", lasts = "{lasts}" }}"#
+        );
+        let failing = text(&[&ahead, rejected, &document], converges);
+        run(&failing, &["sim"], 1, "FAIL only 0 %");
+        run(&text(&[&ahead, &document], converges), &["sim"], 0, "PASS");
+    }
+}
+
+#[test]
+fn retries_without_a_success_say_so() {
+    let down = r#"at = "4m", do.inject = { name = "down", fault = "refuse", lasts = "20m" }"#;
+    let limit = |from| format!(r#"retries = {{ at_most = 1.1, from = "{from}" }}"#);
+    let none = "FAIL no request succeeded in ";
+    run(&text(&[down], &limit("5m")), &["sim"], 1, none);
+    run(
+        &text(&[down], &limit("3m")),
+        &["sim"],
+        1,
+        "FAIL there were ",
+    );
+}
+
+#[test]
+fn last_line_of_a_small_fleet_is_a_whole_sentence() {
+    let dir = TestDir::new();
+    for (scenario, expected) in [
+        (
+            "portal-outage",
+            "NO_DATA too few agents to judge the `peak` expectation: with 5 agents, any peak could be random; pass --agents 10 or more",
+        ),
+        (
+            "api-down",
+            "NO_DATA fault `api` never triggered: it is random and may have missed; try more `--agents` or another `--seed`",
+        ),
+    ] {
+        let output = dir.call(&["sim", scenario, "--agents=5"]);
+        assert_eq!(output.assert_verdict(5, "NO_DATA"), expected);
+        let more = dir.call(&["sim", scenario, "--agents=10"]);
+        more.assert_verdict(0, "PASS");
+    }
+}
+
+#[test]
+fn failed_count_says_if_duration_has_lengthened_its_range() {
+    let dir = TestDir::new();
+    let note = "the limit of 66 has no `to`";
+    let output = dir.call(&["sim", "flapping-etag", "--agents=10", "--duration=15m"]);
+    output.assert_verdict(1, "FAIL");
+    assert!(output.stdout.contains(note), "{output:#?}");
+
+    let limit = r#"count = { endpoint = "sync", outcome = "ok", at_most = 5 }"#;
+    let dir = TestDir::with_scenario(&text(&[], limit));
+    for options in [&[][..], &["--duration=10m"]] {
+        let output = dir.call(&[&["sim", "s.toml"], options].concat());
+        output.assert_verdict(1, "FAIL");
+        assert!(!output.stdout.contains("has no `to`"), "{output:#?}");
+    }
+}

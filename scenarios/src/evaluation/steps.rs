@@ -8,6 +8,7 @@ use record::micros::{Micros, Window};
 use record::result::RunResult;
 use record::timeline::StepStatus;
 
+use super::Reason;
 use crate::fault::Audit;
 use crate::fault::rule::FaultRule;
 use crate::scenario::validated::Scenario;
@@ -111,7 +112,7 @@ impl Scenario {
         result: &RunResult,
         details: &Details,
         audit: &Audit,
-    ) -> Vec<String> {
+    ) -> Vec<Reason> {
         let steps = self.timeline.iter().zip(&result.timeline).enumerate().map(
             |(number, (entry, step))| (entry, step, details.cancelled_steps.contains(&number)),
         );
@@ -124,31 +125,39 @@ impl Scenario {
             let had_no_effect = step.became.had_no_effect() && !self.is_cut_off(&entry.action);
             (had_no_effect || is_partial || *is_cancelled) && !ended_early
         });
-        let messages = ineffective.map(|(entry, step, is_cancelled)| match &step.became {
-            _ if is_cancelled => format!(
-                "the run ended before a timeline step had finished: {}; \
-                 move it earlier, or run longer",
-                step.what
-            ),
-            StepStatus::Done(execution) if execution.refused > 0 => {
-                format!("timeline: {}: {execution}", step.what)
-            }
-            StepStatus::Done(execution) if execution.meant == 0 => describe_empty_step(&step.what),
-            StepStatus::Done(_) => {
-                let reason = match &entry.action {
-                    Action::Inject(it) => {
-                        format!(": {}", self.no_trigger_reason(&it.rule, audit, result))
+        let reasons = ineffective.map(|(entry, step, is_cancelled)| {
+            let due = format!("the step at {}", step.due.format_elapsed());
+            let describe = |step_text: &str| match &step.became {
+                _ if is_cancelled => format!(
+                    "the run ended before a timeline step had finished: {step_text}; move it earlier, or run longer"
+                ),
+                StepStatus::Done(execution) if execution.refused > 0 => {
+                    format!("timeline: {step_text}: {execution}")
+                }
+                StepStatus::Done(execution) if execution.meant == 0 => describe_empty_step(step_text),
+                StepStatus::Done(_) => format!("a fault never triggered: {step_text}"),
+                _ => format!(
+                    "a timeline step was never reached: {step_text}; relax its `once`, or run longer"
+                ),
+            };
+            let whole = describe(&step.what);
+            match (&entry.action, &step.became) {
+                (Action::Inject(injection), StepStatus::Done(execution))
+                    if !is_cancelled && execution.refused == 0 && execution.meant > 0 =>
+                {
+                    let cause = self.no_trigger_reason(&injection.rule, audit, result);
+                    Reason {
+                        whole: format!("{whole}: {cause}"),
+                        short: format!("fault `{}` never triggered: {cause}", injection.rule.name),
                     }
-                    _ => String::new(),
-                };
-                format!("a fault never triggered: {}{reason}", step.what)
+                }
+                _ => Reason {
+                    whole,
+                    short: describe(&due),
+                },
             }
-            _ => format!(
-                "a timeline step was never reached: {}; relax its `once`, or run longer",
-                step.what
-            ),
         });
-        messages.collect()
+        reasons.collect()
     }
 }
 

@@ -38,6 +38,12 @@ impl Expected {
 
     /// Counts the requests that a reader might not expect in the measured value.
     pub(super) fn explain_value(&self, evidence: &Evidence<'_>) -> Option<String> {
+        if let Some(attempts) = self.attempts_without_success(evidence) {
+            return Some(format!(
+                "; a lower bound, because {}",
+                self.no_success_text(attempts)
+            ));
+        }
         if let count @ 1.. = self.later_failures(evidence) {
             return Some(format!(
                 "; including {} that started in this time and failed later",

@@ -131,8 +131,12 @@ impl Expectation {
         } = &self.expected
         {
             let states = &evidence.fleet.operations[Kind::from(kind)];
-            return (states[OperationEnd::Unfinished] == states.total())
-                .then_some("none of them finished; run longer, or expect `succeeded`");
+            // More time helps only an operation that the end of the run cut off.
+            let reason = match evidence.fleet.cut_off[Kind::from(kind)] {
+                0 => "none of them finished; expect `succeeded`, or remove what stalls them",
+                _ => "none of them finished; run longer, or expect `succeeded`",
+            };
+            return (states[OperationEnd::Unfinished] == states.total()).then_some(reason);
         }
         (self.selected_nobody(evidence) && !self.expects_absence())
             .then_some("no agent reported such a version; make agents update to it earlier, or change `agent_version`")

@@ -4,19 +4,28 @@
 //! order in which they failed, except that `at_most_per_agent` always starts with the worst. An overloaded run names no agents.
 
 use record::evaluation::{Bound, Quantity};
-use record::internal::request_noun;
-use record::micros::Window;
+use record::internal::{pluralize, request_noun};
 use record::{Endpoint, Evaluation, Label as _, Micros, Outcome};
 
 use super::concern::{is_too_low, number};
 use super::expectation::{Expectation, Expected, Outcomes};
-use super::{PeakLimit, Time};
+use super::{Evidence, PeakLimit, Time};
 use crate::response_checks::ResponseCheck;
 
 impl Expectation {
     /// Such as `only 83.9 % of syncs succeeded (expected 99.9 %)`. `None` without a value.
-    pub(crate) fn failure_text(&self, evaluation: &Evaluation, run: Window) -> Option<String> {
-        let mut text = self.expected.measurement(&Value::of(evaluation)?);
+    pub(crate) fn failure_text(
+        &self,
+        evaluation: &Evaluation,
+        evidence: &Evidence<'_>,
+    ) -> Option<String> {
+        let value = Value::of(evaluation)?;
+        let attempts =
+            self.within_population(evidence, |it| self.expected.attempts_without_success(it));
+        let mut text = match attempts {
+            Some(attempts) => self.expected.no_success_text(attempts),
+            None => self.expected.measurement(&value),
+        };
         if self.state_of_lost_agents().is_some() {
             text += " or had given up";
         }
@@ -34,12 +43,13 @@ impl Expectation {
             text += &format!(", counting {versions}");
         }
         if !self.expected.during().is_unbounded() {
-            let window = self.expected.window(run);
+            let window = self.expected.window(evidence.window);
             let from = window.from.format_elapsed();
             let until = window.until.format_elapsed();
             text += &format!(" between {from} and {until}");
         }
-        Some(format!("{text} (expected {})", expected(evaluation)))
+        let unit = attempts.map_or("", |_| " as many requests as successes");
+        Some(format!("{text} (expected {}{unit})", expected(evaluation)))
     }
 }
 
@@ -111,6 +121,15 @@ fn expected(evaluation: &Evaluation) -> String {
 }
 
 impl Expected {
+    /// Such as `no sync succeeded in 136 attempts`.
+    pub(super) fn no_success_text(&self, attempts: u64) -> String {
+        let request = self.endpoint().map_or("request", request_noun);
+        format!(
+            "no {request} succeeded in {}",
+            pluralize(attempts, "attempt")
+        )
+    }
+
     fn measurement(&self, value: &Value) -> String {
         let amount = &value.text;
         let request = self.endpoint().map_or("request", request_noun);

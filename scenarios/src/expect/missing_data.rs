@@ -4,7 +4,8 @@ use protocol::endpoint::Endpoint;
 use record::series::Gauge;
 use record::{Evaluation, Verdict};
 
-use super::expectation::{Expectation, Expected};
+use super::expectation::{Expectation, Expected, Outcomes};
+use super::measure::{completed, successes};
 use super::{Evidence, Time};
 use crate::scenario::validated::Scenario;
 
@@ -37,9 +38,9 @@ impl Scenario {
             Some(EarlyEnd::Stopped) => "the run stopped early".to_owned(),
             // The evaluation has discarded its value, and says why.
             None if expectation.has_measurement(evidence) => return,
-            None => self
-                .impossibility(expectation)
-                .unwrap_or_else(|| expectation.missing_data()),
+            None => self.impossibility(expectation).unwrap_or_else(|| {
+                expectation.within_population(evidence, |it| expectation.missing_data(it))
+            }),
         };
         evaluation.place += &format!("; {explanation}");
     }
@@ -53,29 +54,34 @@ impl Expectation {
     }
 
     /// The cause, and then the remedy.
-    fn missing_data(&self) -> String {
+    fn missing_data(&self, evidence: &Evidence<'_>) -> String {
+        // A cohort has no requests either if its agents have other versions.
+        let is_silent = evidence.account.total().started == 0 && self.agent_version.is_none();
         let fixed = match &self.expected {
+            Expected::EachAgent(rule) => return rule.untriggered_text(),
+            Expected::Agents {
+                state: Gauge::Connected,
+                ..
+            } if evidence
+                .series
+                .shares_during(evidence.window, Gauge::Connected)
+                .next()
+                .is_none() =>
+            {
+                "no connection was observed; use `loadgen run`, because virtual time has none"
+            }
+            _ if is_silent => "these agents sent no request; start them earlier, or run longer",
             Expected::Latency {
                 of: Time::Connect, ..
             } => {
                 "no connection was opened; use `loadgen run`, and a time range with the agents' start"
             }
-            Expected::Latency {
-                outcome: Some(outcome),
-                ..
-            } => {
-                return format!(
-                    "no {} ended as `{outcome}`; inject a fault that causes it, or change `outcome`",
-                    self.request_noun()
-                );
-            }
-            Expected::Latency { .. } | Expected::Retries { .. } => {
-                return self.missing_requests("succeeded");
-            }
+            Expected::Latency { outcome, .. } => return self.missing_outcome(*outcome, evidence),
+            Expected::Retries { .. } => return self.missing_outcome(None, evidence),
             Expected::Count { .. }
             | Expected::CountPerAgent { .. }
             | Expected::Share { .. }
-            | Expected::Throughput { .. } => return self.missing_requests("ended"),
+            | Expected::Throughput { .. } => return self.missing_requests(evidence),
             Expected::Updated { to, .. } => {
                 return format!(
                     "no agent tried to update to {to}; demand it earlier, or set `allow_empty = true` if none should"
@@ -108,7 +114,6 @@ impl Expectation {
             Expected::Enrolled { .. } | Expected::Agents { .. } => {
                 "no agent was observed; widen the time range, or run longer"
             }
-            Expected::EachAgent(rule) => return rule.untriggered_text(),
             Expected::DuplicateIdentities { .. } => {
                 "no agent enrolled; start the agents earlier, or fix their enrollment"
             }
@@ -123,17 +128,50 @@ impl Expectation {
         }
     }
 
-    fn missing_requests(&self, verb: &str) -> String {
-        let remedy = match self.expected.endpoint() {
-            _ if self.agent_version.is_some() => "widen the time range or `agent_version`",
+    /// For an expectation that needs requests with `outcome`, or else successful ones.
+    fn missing_outcome(&self, outcome: Option<Outcomes>, evidence: &Evidence<'_>) -> String {
+        let counts = self.expected.outcome_counts(evidence).unwrap_or_default();
+        let request = self.request_noun();
+        match outcome {
+            _ if completed(&counts) == 0 => self.missing_requests(evidence),
+            Some(outcome) if !outcome.is_success() || successes(&counts) > 0 => format!(
+                "no {request} ended as `{outcome}`; inject a fault that causes it, or change `outcome`"
+            ),
+            _ if successes(&counts) == 0 => {
+                format!("no {request} succeeded; end their failures before the time range ends")
+            }
+            _ => format!("no {request} was timed; widen the time range"),
+        }
+    }
+
+    fn missing_requests(&self, evidence: &Evidence<'_>) -> String {
+        let endpoint = self.expected.endpoint();
+        let all = evidence.account.total();
+        let mut remedy = match endpoint {
+            _ if all.started == 0 => "change `agent_version`, or make agents update to it earlier",
             Some(Endpoint::Enroll) => "include the agents' start with `from = \"0s\"`",
+            _ if all.successes() == 0 => "no other request succeeded, so end those failures first",
             Some(Endpoint::Events) => "add an `operation` step in that time",
             Some(Endpoint::RotateKey) => "queue `agent.rotate_key` in that time",
-            Some(Endpoint::Manifest) => "set a document with a new release in that time",
+            Some(Endpoint::Manifest) => "publish and set a new release in that time",
+            _ if self.agent_version.is_some() => "widen the time range or `agent_version`",
             Some(Endpoint::Sync | Endpoint::CheckIn) | None => {
                 "widen the time range, or start the agents earlier"
             }
-        };
-        format!("no {} {verb}; {remedy}", self.request_noun())
+        }
+        .to_owned();
+
+        // Only a sync tells an agent to send these.
+        let follows_sync = matches!(
+            endpoint,
+            Some(Endpoint::Events | Endpoint::RotateKey | Endpoint::Manifest)
+        );
+        let window = self.expected.window(evidence.window);
+        let syncs = evidence.series.ended_during(window, Some(Endpoint::Sync));
+        let may_lack_syncs = successes(&syncs) == 0 || evidence.unfinished_operations() > 0;
+        if follows_sync && all.successes() > 0 && may_lack_syncs {
+            remedy += ", and let the agents sync afterwards";
+        }
+        format!("no {} ended; {remedy}", self.request_noun())
     }
 }

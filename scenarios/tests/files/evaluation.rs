@@ -442,7 +442,7 @@ const OUTAGE_CASES: &[(&str, &str, &str)] = &[
     (
         "retries = { at_most = 1.3 }",
         r#"retries = { at_most = 40, from = "40s", to = "60s" }"#,
-        "from 40 s to 60 s, there are at most 40 times as many requests as successes: 41 times (40 s to 60 s)",
+        "from 40 s to 60 s, there are at most 40 times as many requests as successes: 41 times (40 s to 60 s; a lower bound, because no request succeeded in 40 attempts)",
     ),
     (
         r#"recovery = { after = "60s", share = 0.9, within = "9s" }"#,
@@ -982,8 +982,9 @@ fn missing_capability_waives_an_invariant_only_if_it_is_optional() {
 }
 
 #[test]
-fn only_the_unchanged_list_of_a_shipped_scenario_adapts_to_processes() {
-    for (list, code) in [("[1, 6, 9, 12]", 0), ("[1, 6]", 5)] {
+fn own_list_of_invariants_stays_required_under_a_shipped_name() {
+    // The first list is that of `portal-outage`.
+    for list in ["[1, 6, 9, 12]", "[1, 6]"] {
         let mut scenario = requiring(list);
         scenario.name = "portal-outage".to_owned();
         scenario.processes.populations.insert("nodes".to_owned());
@@ -994,7 +995,7 @@ fn only_the_unchanged_list_of_a_shipped_scenario_adapts_to_processes() {
         });
         result.referees = checked.into();
         let decision = scenario.evaluate(&mut result);
-        assert_eq!(decision.exit.code(), code, "{decision:?}");
+        assert_eq!(decision.exit.code(), 5, "{decision:?}");
         assert!(decision.reason.contains("steps-recorded"), "{decision:?}");
     }
 }
