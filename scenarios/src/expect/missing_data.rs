@@ -147,10 +147,13 @@ impl Expectation {
     fn missing_requests(&self, evidence: &Evidence<'_>) -> String {
         let endpoint = self.expected.endpoint();
         let all = evidence.account.total();
+        // Relabelled requests do not show which of them succeeded.
+        let shows_successes = self.relabelling().is_none();
+        let has_only_failures = shows_successes && all.successes() == 0;
         let mut remedy = match endpoint {
             _ if all.started == 0 => "change `agent_version`, or make agents update to it earlier",
             Some(Endpoint::Enroll) => "include the agents' start with `from = \"0s\"`",
-            _ if all.successes() == 0 => "no other request succeeded, so end those failures first",
+            _ if has_only_failures => "no other request succeeded, so end those failures first",
             Some(Endpoint::Events) => "add an `operation` step in that time",
             Some(Endpoint::RotateKey) => "queue `agent.rotate_key` in that time",
             Some(Endpoint::Manifest) => "publish and set a new release in that time",
@@ -168,8 +171,9 @@ impl Expectation {
         );
         let window = self.expected.window(evidence.window);
         let syncs = evidence.series.ended_during(window, Some(Endpoint::Sync));
-        let may_lack_syncs = successes(&syncs) == 0 || evidence.unfinished_operations() > 0;
-        if follows_sync && all.successes() > 0 && may_lack_syncs {
+        let has_no_syncs = shows_successes && successes(&syncs) == 0;
+        let may_lack_syncs = has_no_syncs || evidence.unfinished_operations() > 0;
+        if follows_sync && !has_only_failures && may_lack_syncs {
             remedy += ", and let the agents sync afterwards";
         }
         format!("no {} ended; {remedy}", self.request_noun())
