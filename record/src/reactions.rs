@@ -12,13 +12,22 @@ use crate::worst::WorstAgents;
 pub struct Reactions {
     /// The index of the expectation.
     pub expectation: usize,
-    /// The number of agents that complied after every trigger.
+    /// The number of agents that complied after every trigger that could be judged.
     pub complied: u64,
-    /// The number of agents whose deadline had not passed yet.
+    /// The number of agents whose deadline had not passed yet, or that were absent.
     pub undecided: u64,
     /// The latest of those deadlines.
     #[serde(skip_serializing_if = "crate::is_default")]
     pub last_deadline: Option<Micros>,
+    /// How many of the undecided agents could not send a forbidden request, because they had given up or were down.
+    #[serde(skip_serializing_if = "crate::is_default")]
+    pub absent: u64,
+    /// The number of triggers that were not judged, because their deadline was after the end of the run.
+    #[serde(skip_serializing_if = "crate::is_default")]
+    pub late_triggers: u64,
+    /// The number of further agents that are not judged, because the scenario had them revoked or rejected.
+    #[serde(skip_serializing_if = "crate::is_default")]
+    pub left_out: u64,
     /// The agents that failed. The `since` of each is the time of its trigger.
     #[schemars(schema_with = "ranking_schema")]
     pub failed: WorstAgents,
@@ -63,6 +72,9 @@ impl Reactions {
         sum.complied += self.complied;
         sum.undecided += self.undecided;
         sum.last_deadline = sum.last_deadline.max(self.last_deadline);
+        sum.absent += self.absent;
+        sum.late_triggers += self.late_triggers;
+        sum.left_out += self.left_out;
         sum.failed.add(&self.failed);
         if let Some(at) = self.first_failure {
             sum.record_failure_time(at);

@@ -80,6 +80,9 @@ impl Scenario {
             };
             let evaluate = |(index, expectation): (usize, &Expectation)| {
                 if let Some(mut evaluation) = self.evaluate_each_agent(index, details, stage) {
+                    if stage == Stage::Finished && result.run.portal.is_none() {
+                        self.require_reaction_version(expectation, &mut evaluation);
+                    }
                     if self.excuse_slow_tempo(expectation, &evidence, &mut evaluation) {
                         short_of_time.push(index);
                     }
@@ -174,8 +177,9 @@ impl Scenario {
             }
             if !outcomes.record_expectation(expectation, evaluation, index) {
                 // Only an external target can supply a version that the scenario lacks.
-                let can_match =
-                    result.run.portal.is_some() || self.unmatched_selector(expectation).is_none();
+                let can_match = result.run.portal.is_some()
+                    || (self.unmatched_selector(expectation).is_none()
+                        && self.missing_reaction_version(expectation).is_none());
                 let is_undecided = details
                     .reactions_of(index)
                     .is_some_and(|it| it.triggered() > 0);

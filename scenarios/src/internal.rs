@@ -23,8 +23,9 @@ pub use crate::version::VersionRange;
 /// The `each_agent` expectation, and the monitor that follows one agent for it.
 pub mod each_agent {
     pub use crate::expect::each_agent::{
-        AgentMonitor, EachAgent, EndedRequest, Observation, RequestContent, RequestPattern, Stage,
-        Timing, Trigger,
+        AgentMonitor, DocumentStatus, EachAgent, EndedRequest, Observation, Reaction,
+        RequestContent, RequestPattern, Stage, Standing, StepDocument, StopCause, Subject, Timing,
+        Trigger,
     };
 }
 

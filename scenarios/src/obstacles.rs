@@ -17,7 +17,7 @@ use crate::skip::selection::Skips;
 use crate::timeline::entry::{Action, ReleaseSpec};
 
 /// The mean time between the syncs or check-ins of an agent, at tempo 1.
-const INTERVAL_SECONDS: f64 = 30.0;
+pub(crate) const INTERVAL_SECONDS: f64 = 30.0;
 
 /// Each reason, with its remedy.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -47,7 +47,7 @@ const STATUS_CODES: &[Row] = &[
         wrong: Mutant("asks-a-fourth-time"),
     },
     Row {
-        expectation: r#"after.outcome = "replayed", then.outcome = "success", within = "5s""#,
+        expectation: r#"after = "replayed", then = "success", within = "5s""#,
         steps: &[
             // The portal has seen the first signature, so it rejects that one for real.
             "at = '3m', do.inject = { name = 'lost', fault.reset = 'after', when.endpoint = 'events', times = 1 }",
@@ -57,19 +57,19 @@ const STATUS_CODES: &[Row] = &[
         wrong: Mutant("uses-a-signature-again"),
     },
     Row {
-        expectation: r#"after.outcome = 401, never = "request""#,
+        expectation: r#"after = 401, never = "request""#,
         steps: &[
             "at = '3m', do.inject = { name = 'it', fault.problem.code = 'bad_signature', when.endpoint = 'sync' }",
         ],
         wrong: Mutant("goes-on-when-revoked"),
     },
     Row {
-        expectation: r#"after.outcome = "clock_skew", then.outcome = "success", within = "10s""#,
+        expectation: r#"after = "clock_skew", then = "success", within = "10s""#,
         steps: &["at = '3m', do.inject = { name = 'it', fault.clock.offset = '5m', lasts = '5m' }"],
         wrong: Mutant("keeps-its-wrong-clock"),
     },
     Row {
-        expectation: r#"after = { outcome = 426, nth = 1 }, then.agent_version = "1.5.0", within = "8m""#,
+        expectation: r#"after = 426, then.agent_version = "1.5.0", within = "8m""#,
         steps: &[
             "at = '2m', do.release = { version = '2026.12.1', agent_version = '1.4.9', defect = 'other_hash' }",
             "at = '2m', do.release = { version = '2026.12.2', agent_version = '1.5.0' }",
@@ -79,19 +79,19 @@ const STATUS_CODES: &[Row] = &[
         wrong: Mutant("ignores-a-corrected-426"),
     },
     Row {
-        expectation: r#"after.outcome = 429, never = "request", for = "2m""#,
+        expectation: r#"after = 429, never = "request", for = "2m""#,
         steps: &[
             "at = '3m', do.inject = { name = 'it', fault.problem = { code = 'too_many_requests', retry_after = '2m' }, times = 1 }",
         ],
         wrong: Mutant("ignores-retry-after"),
     },
     Row {
-        expectation: r#"after = { outcome = "5xx", nth = 4 }, never = "request", for = "35s""#,
+        expectation: r#"after = "5xx", never = { outcome = "5xx", count = 8 }, for = "3m""#,
         steps: &["at = '3m', do.inject = { name = 'it', fault.page = 502, lasts = '6m' }"],
         wrong: Mutant("waits-no-longer-each-time"),
     },
     Row {
-        expectation: r#"after = { outcome = "error", nth = 4 }, never = "request", for = "35s""#,
+        expectation: r#"after = "error", never = { outcome = "error", count = 8 }, for = "3m""#,
         steps: &[CLOSED_PORT],
         wrong: Mutant("waits-no-longer-each-time"),
     },
@@ -106,21 +106,21 @@ const ENROLLMENT: &[Row] = &[
         ),
     },
     Row {
-        expectation: r#"after = { endpoint = "enroll", outcome = 401, nth = 3 }, never = "request""#,
+        expectation: r#"after = { endpoint = "enroll", outcome = 401 }, never.count = 3"#,
         steps: &[
             "at = '0s', do.inject = { name = 'it', fault.problem.code = 'token_expired', when.endpoint = 'enroll' }",
         ],
         wrong: Mutant("insists-on-a-refused-token"),
     },
     Row {
-        expectation: r#"after.outcome = "image_mismatch", never = "request""#,
+        expectation: r#"after = "image_mismatch", never = "request""#,
         steps: &[
             "at = '0s', do.inject = { name = 'it', fault.problem.code = 'image_mismatch', when.endpoint = 'enroll' }",
         ],
         wrong: Mutant("insists-on-a-wrong-image"),
     },
     Row {
-        expectation: r#"after.outcome = "conflict", then = "enroll", within = "310s""#,
+        expectation: r#"after = "conflict", then = "enroll", within = "310s""#,
         steps: &[
             "at = '0s', do.inject = { name = 'it', fault.problem.code = 'conflict', when.endpoint = 'enroll', times = 5 }",
         ],
@@ -144,7 +144,7 @@ const ENROLLMENT: &[Row] = &[
 
 const FAILURES: &[Row] = &[
     Row {
-        expectation: r#"after.outcome = "error", then = "sync", within = "310s""#,
+        expectation: r#"after = "error", then = "sync", within = "310s""#,
         steps: &[CLOSED_PORT],
         wrong: Mutant("gives-up-in-an-outage"),
     },
@@ -167,7 +167,7 @@ const FAILURES: &[Row] = &[
         wrong: Mutant("keeps-results-to-itself"),
     },
     Row {
-        expectation: r#"after = { fault = "manifest", nth = 1 }, then.document = "manifest_rejected", within = "1m""#,
+        expectation: r#"after.fault = "manifest", then.document = "manifest_rejected", within = "1m""#,
         steps: &[
             "at = '2m', do.release = { version = '2026.12.1', agent_version = '1.4.0' }",
             "at = '2m', do.inject = { name = 'manifest', fault.manifest = 'other_version' }",
@@ -186,7 +186,7 @@ const FAILURES: &[Row] = &[
         ),
     },
     Row {
-        expectation: r#"after.outcome = "revoked", never = "sync""#,
+        expectation: r#"after = "revoked", never = "sync""#,
         steps: &["at = '3m', do.revoke.share = 1.0"],
         wrong: Mutant("goes-on-when-revoked"),
     },

@@ -23,6 +23,8 @@
 //! | [`sim`] | virtual time, with one seed and with many |
 //! | [`versions`] | faults, expectations and charts by agent version |
 //! | [`each_agent`], [`agent_duties`] | the expectation about each agent, and the protocol's tables written with it |
+//! | [`each_agent_verdicts`] | the triggers and reactions that count, and the advice of each `NO_DATA` |
+//! | [`plain_scenarios`] | the plainest scenario for each fault |
 //! | [`outcome_classes`] | classes and statuses as an `outcome` |
 //! | [`obstacles`] | runs that cannot pass, or that did not test what they say |
 //! | [`dropped_events`] | operations that end although the portal rejected some events |
@@ -57,6 +59,7 @@ mod compare;
 mod conformance;
 mod dropped_events;
 mod each_agent;
+mod each_agent_verdicts;
 mod exit_codes;
 mod explore;
 mod external;
@@ -76,6 +79,7 @@ mod outcome_classes;
 mod output;
 mod overload;
 mod pauses;
+mod plain_scenarios;
 mod portal;
 mod program;
 mod screen;

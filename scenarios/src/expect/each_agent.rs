@@ -3,11 +3,15 @@
 //! - `pattern`: the requests that are a trigger or a reaction.
 //! - `parse`: the form in a scenario file.
 //! - `monitor`: one agent's progress, in constant memory. The metrics collector feeds it.
+//! - `subject`: the operation or document of a step that is the trigger.
+//! - `standing`: the result for one agent.
 //! - `faults`: the agents and the requests that a fault reaches.
 //! - `describe`: the wording.
 //! - `evaluate`: the verdict on the sum of all agents.
+//! - `advice`: what to change if there is no verdict.
 //! - `needs`: what the scenario must provide.
 
+mod advice;
 mod describe;
 mod evaluate;
 mod faults;
@@ -15,12 +19,18 @@ mod monitor;
 mod needs;
 pub(crate) mod parse;
 mod pattern;
+mod standing;
+mod subject;
 
 use std::time::Duration;
 
+use record::Micros;
+
 pub use self::evaluate::Stage;
-pub use self::monitor::{AgentMonitor, Observation};
+pub use self::monitor::{AgentMonitor, Reaction, StopCause};
 pub use self::pattern::{EndedRequest, RequestContent, RequestPattern};
+pub use self::standing::{Observation, Standing};
+pub use self::subject::{DocumentStatus, StepDocument, Subject};
 use super::TimeRange;
 use crate::share::Share;
 
@@ -31,6 +41,8 @@ pub struct EachAgent {
     /// Only this occurrence of the trigger counts for each agent, starting at 1. `None` means all of them.
     pub nth: Option<u64>,
     pub reaction: RequestPattern,
+    /// Set if the reaction counts only for the operation or document of the step that is the trigger.
+    pub subject: Option<Subject>,
     /// The number of matching requests that make up the reaction.
     pub count: u64,
     pub timing: Timing,
@@ -64,7 +76,20 @@ pub enum Timing {
     Never,
 }
 
+impl Timing {
+    fn limit(self) -> Option<Micros> {
+        match self {
+            Self::Within(limit) | Self::NotFor(limit) => Some(limit.into()),
+            Self::Never => None,
+        }
+    }
+}
+
 impl Trigger {
+    fn is_request(&self) -> bool {
+        matches!(self, Self::Request(_) | Self::FaultyRequest(_))
+    }
+
     /// The name of its step or fault.
     pub fn name(&self) -> Option<&str> {
         match self {
@@ -116,5 +141,31 @@ impl EachAgent {
 
     fn requires_reaction(&self) -> bool {
         matches!(self.timing, Timing::Within(_))
+    }
+
+    /// Whether a step or a time triggers an agent that started at `started_at`, or has not started yet.
+    pub fn reaches(&self, trigger: Micros, started_at: Option<Micros>) -> bool {
+        if self.trigger != Trigger::Time(Duration::ZERO) {
+            return started_at.is_some_and(|it| it <= trigger);
+        }
+        // No agent runs before the start of the run, so that time stands for the whole fleet.
+        let runs_in_period = |start: Micros| self.timing.limit().is_none_or(|limit| start < limit);
+        self.requires_reaction() || started_at.is_some_and(runs_in_period)
+    }
+
+    /// Whether a request that matches both the trigger and, `delay` later, the reaction leaves the agent nothing to do. That is so if
+    /// the reaction is a state that the agent must reach, and not if it is a further request.
+    fn is_satisfied_by_trigger(&self, request: &EndedRequest, delay: Micros) -> bool {
+        let reaction = &self.reaction;
+        let is_state = self.count == 1 && reaction.attempt.is_none() && reaction.is_about_report();
+        // Otherwise no agent could fail.
+        let is_news = self
+            .trigger
+            .pattern()
+            .is_none_or(|it| !it.implies_report(reaction));
+        // The next report repeats a state, but an event that the portal did not accept is still owed.
+        let is_delivered = reaction.operation.is_none() || request.outcome.is_success();
+        let is_in_time = matches!(self.timing, Timing::Within(limit) if delay <= limit.into());
+        is_state && is_news && is_delivered && is_in_time
     }
 }

@@ -234,7 +234,15 @@ impl Interpreter {
                         .await?;
                 }
             }
-            Action::Operation(operation) => step = self.queue(scenario, operation, backend).await?,
+            Action::Operation(operation) => {
+                let earlier = self.ledger.queued.len();
+                step = self.queue(scenario, operation, backend).await?;
+                let queued = &self.ledger.queued[earlier..];
+                if let Some(notice) = entry.and_then(|it| StepNotice::queued(scenario, it, queued))
+                {
+                    backend.announce_step(notice).await?;
+                }
+            }
             Action::Revoke { .. } => {
                 let pbx = populations
                     .iter()

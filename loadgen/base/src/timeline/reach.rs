@@ -1,8 +1,13 @@
 //! What the `each_agent` expectations need to know about a step: the agents that it reaches, and the faults that it removes.
 
+use std::collections::BTreeSet;
+
+use protocol::id::OperationId;
 use scenario::internal::each_agent::EachAgent;
-use scenario::internal::{Action, FaultRule};
+use scenario::internal::{Action, Expectation, FaultRule, Scenario, TimelineEntry};
 use serde::{Deserialize, Serialize};
+
+use super::ledger::QueuedOperation;
 
 /// The effect of a step on the triggers of expectations.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -14,7 +19,30 @@ pub enum StepNotice {
         /// The indices of the agents, by population.
         agents: Vec<Vec<u64>>,
     },
+    /// The step with this name has queued these operations.
+    Queued {
+        name: String,
+        operations: BTreeSet<OperationId>,
+    },
     Removed(FaultRemoval),
+}
+
+impl StepNotice {
+    /// The notice of a step's operations, if the reaction of an expectation is about them.
+    pub(super) fn queued(
+        scenario: &Scenario,
+        step: &TimelineEntry,
+        queued: &[QueuedOperation],
+    ) -> Option<Self> {
+        let name = step.trigger_name()?;
+        let mut rules = scenario.expect.iter().filter_map(Expectation::each_agent);
+        rules
+            .any(|it| it.is_triggered_by(step) && it.subject.is_some())
+            .then(|| Self::Queued {
+                name: name.to_owned(),
+                operations: queued.iter().map(|it| it.id.clone()).collect(),
+            })
+    }
 }
 
 /// When a step is announced.

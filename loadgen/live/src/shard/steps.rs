@@ -1,5 +1,6 @@
 //! Commands that apply timeline steps to agents and nodes.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use agent_core::port::Clock as _;
@@ -99,6 +100,12 @@ impl Command<Shard> for AnnounceStep {
                 for slot in shard.slots_of(&agents) {
                     lock(&shard.collectors[slot.collector])
                         .step_reached(slot.index, &name, phase, self.at);
+                }
+            }
+            StepNotice::Queued { name, operations } => {
+                let operations = Arc::new(operations);
+                for collector in &shard.collectors {
+                    lock(collector).operations_queued(&name, &operations);
                 }
             }
             StepNotice::Removed(removal) => {

@@ -7,7 +7,7 @@ use record::internal::request_noun;
 use record::{Micros, Outcome};
 
 use super::pattern::{OperationPattern, ProblemPattern};
-use super::{EachAgent, RequestPattern, Timing, Trigger};
+use super::{EachAgent, RequestPattern, Subject, Timing, Trigger};
 use crate::expect::outcomes::Outcomes;
 use crate::share::Share;
 use crate::version::VersionRange;
@@ -40,7 +40,8 @@ const CHECK_IN: Verb = verb("check in", "checks in", "checked in");
 impl EachAgent {
     /// Such as `each agent runs 1.5.0 within 60 s of its first 426`.
     pub(crate) fn requirement(&self) -> String {
-        let (verb, object) = self.reaction_phrase();
+        // This text names the expectation in declarations and JUnit reports, so it stays the same with a subject.
+        let (verb, object) = self.reaction_phrase(None);
         if self.share == Share::ALL {
             let subject = if self.requires_reaction() {
                 "each agent"
@@ -60,7 +61,7 @@ impl EachAgent {
 
     /// What follows a number of agents, such as `ran 1.5.0 within 60 s of their first 426`.
     pub(crate) fn result_phrase(&self, is_one_agent: bool) -> String {
-        let (verb, object) = self.reaction_phrase();
+        let (verb, object) = self.reaction_phrase(self.subject);
         let period = self.period(if is_one_agent { "its" } else { "their" });
         format!("{}{object} {period}", verb.past)
     }
@@ -76,7 +77,7 @@ impl EachAgent {
             None => event,
         };
         match &self.trigger {
-            Trigger::Request(pattern) => request(pattern.noun()),
+            Trigger::Request(pattern) => request(pattern.noun(None)),
             Trigger::FaultyRequest(name) => request(format!("request with fault `{name}`")),
             Trigger::FaultStart(name) => event(format!("the start of fault `{name}`")),
             Trigger::Step(name) => event(format!("step `{name}`")),
@@ -104,14 +105,15 @@ impl EachAgent {
     }
 
     /// The verb, and the rest with a leading space.
-    fn reaction_phrase(&self) -> (Verb, String) {
-        if self.count > 1 && self.reaction.outcome.is_none() && !self.reaction.is_about_content() {
+    fn reaction_phrase(&self, subject: Option<Subject>) -> (Verb, String) {
+        let is_plain = self.reaction.outcome.is_none() && !self.reaction.is_about_content();
+        if self.count > 1 && is_plain && subject.is_none() {
             return (
                 SEND,
-                format!(" {} {}s", grouped(self.count), self.reaction.noun()),
+                format!(" {} {}s", grouped(self.count), self.reaction.noun(None)),
             );
         }
-        let (verb, object) = self.reaction.phrase();
+        let (verb, object) = self.reaction.phrase(subject);
         let mut rest = object.map_or_else(String::new, |it| format!(" {it}"));
         if self.count > 1 {
             rest += &format!(" {} times", grouped(self.count));
@@ -122,8 +124,8 @@ impl EachAgent {
 
 impl RequestPattern {
     /// What an agent does with such a request: a verb and its object.
-    fn phrase(&self) -> (Verb, Option<String>) {
-        let reported = self.reported();
+    fn phrase(&self, subject: Option<Subject>) -> (Verb, Option<String>) {
+        let reported = self.reported(subject);
         match (self.endpoint, self.outcome, self.attempt) {
             (None, None, None) if !reported.is_empty() => match &self.agent_version {
                 Some(range) if reported.len() == 1 => (RUN, Some(versions(range))),
@@ -134,24 +136,27 @@ impl RequestPattern {
                 let object = format!("the same {request} {} times", grouped(attempt));
                 (SEND, Some(object))
             }
-            (_, None, _) => (SEND, Some(with_article(&self.noun()))),
+            (_, None, _) => (SEND, Some(with_article(&self.noun(subject)))),
             (endpoint, Some(outcomes), _) => {
                 let success = success_verb(endpoint, outcomes).filter(|_| !self.is_about_content());
                 match (success, response_noun(outcomes)) {
                     (Some(verb), _) => (verb, None),
-                    (None, Some(_)) => (GET, Some(with_article(&self.noun()))),
-                    (None, None) => (HAVE, Some(with_article(&self.noun()))),
+                    (None, Some(_)) => (GET, Some(with_article(&self.noun(subject)))),
+                    (None, None) => (HAVE, Some(with_article(&self.noun(subject)))),
                 }
             }
         }
     }
 
     /// Without an article, such as `426`, `failed sync` or `sync that reported a problem`.
-    fn noun(&self) -> String {
+    fn noun(&self, subject: Option<Subject>) -> String {
         let mut request = self.endpoint.map_or("request", request_noun).to_owned();
-        let reported = self.reported();
+        let reported = self.reported(subject);
         if !reported.is_empty() {
             request += &format!(" that reported {}", reported.join(" and "));
+        }
+        if subject.is_some() && reported.is_empty() {
+            request += " for the step's operation";
         }
         if let Some(attempt) = self.attempt {
             request += &format!(" in its {} attempt", ordinal(attempt));
@@ -170,12 +175,13 @@ impl RequestPattern {
     }
 
     /// What the request must report.
-    fn reported(&self) -> Vec<String> {
+    fn reported(&self, subject: Option<Subject>) -> Vec<String> {
         let version = self.agent_version.as_ref().map(|range| match range {
             VersionRange::Exactly(version) => format!("version {version}"),
             VersionRange::Between { .. } => versions(range),
         });
         let document = self.document.map(|result| match result {
+            result if subject.is_some() => format!("the step's document as `{result}`"),
             DocumentResult::Applied => "the newest document as applied".to_owned(),
             other => format!("the document result `{other}`"),
         });
@@ -184,15 +190,16 @@ impl RequestPattern {
             ProblemPattern::Any => "a problem".to_owned(),
             ProblemPattern::Containing(text) => format!("a problem with `{text}`"),
         });
-        let operation = self.operation.as_ref().map(OperationPattern::noun);
+        let operation = self.operation.as_ref().map(|it| it.noun(subject));
         let parts = [version, document, api, problem, operation];
         parts.into_iter().flatten().collect()
     }
 }
 
 impl OperationPattern {
-    fn noun(&self) -> String {
+    fn noun(&self, subject: Option<Subject>) -> String {
         let operation = match &self.kind {
+            _ if subject.is_some() => "the step's operation".to_owned(),
             Some(kind) => with_article(&format!("`{kind}` operation")),
             None => "an operation".to_owned(),
         };

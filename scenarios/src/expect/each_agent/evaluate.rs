@@ -5,7 +5,7 @@ use record::history::{AgentHistory, HistoryEvent, HistoryEventKind};
 use record::internal::{Details, Reactions, pluralize};
 use record::{Evaluation, Micros, RunResult, Verdict};
 
-use super::{EachAgent, Timing, Trigger};
+use super::{EachAgent, Timing};
 use crate::expect::expectation::Expectation;
 use crate::scenario::validated::Scenario;
 
@@ -49,8 +49,7 @@ impl Scenario {
         let has_value = triggered > 0 && verdict != Verdict::NoData;
         let place = match (verdict, stage) {
             (Verdict::NoData, Stage::CutShort) => "the run ended early".to_owned(),
-            (Verdict::NoData, _) if triggered == 0 => rule.untriggered_text(),
-            (Verdict::NoData, _) => undecided_text(reactions),
+            (Verdict::NoData, _) => self.undecided_text(expectation, rule, reactions),
             (Verdict::SoFar, _) if triggered == 0 => "no agent has met the trigger yet".to_owned(),
             (Verdict::SoFar, _) => remark(reactions).unwrap_or_else(|| "so far".to_owned()),
             _ => remark(reactions).unwrap_or_else(|| "whole run".to_owned()),
@@ -70,7 +69,7 @@ impl Scenario {
         })
     }
 
-    fn agents_in_scope(&self, expectation: &Expectation) -> u64 {
+    pub(super) fn agents_in_scope(&self, expectation: &Expectation) -> u64 {
         let selected = self.populations.iter().filter(|it| expectation.covers(it));
         selected.map(|it| it.count).sum()
     }
@@ -148,22 +147,6 @@ impl EachAgent {
         }
     }
 
-    pub(crate) fn untriggered_text(&self) -> String {
-        let remedy = match self.trigger {
-            Trigger::Request(_) => "add a step or a fault that causes it",
-            Trigger::FaultyRequest(_) => "check the fault's time and its `when`",
-            Trigger::Step(_) | Trigger::FaultStart(_) | Trigger::Time(_) => {
-                "move it to a time at which the agents have started, and check whom it selects"
-            }
-        };
-        let range = if self.during.is_unbounded() {
-            ""
-        } else {
-            ", widen `from` and `to`"
-        };
-        format!("no agent met the trigger; {remedy}{range}, or set `allow_empty = true`")
-    }
-
     /// The part of a history from the `trigger` on, with a mark at the trigger and at the deadline.
     fn history_from(&self, trigger: Micros, history: AgentHistory) -> AgentHistory {
         // A history has whole milliseconds.
@@ -193,7 +176,17 @@ fn remark(reactions: &Reactions) -> Option<String> {
     let slowest = slowest.map(|it| format!("slowest: {it}"));
     let undecided =
         (reactions.undecided > 0).then(|| format!("{} undecided", grouped(reactions.undecided)));
-    join(slowest, undecided)
+    let late = (reactions.late_triggers > 0).then(|| {
+        let triggers = pluralize(reactions.late_triggers, "trigger");
+        format!("{triggers} came too late to judge")
+    });
+    let left_out = (reactions.left_out > 0).then(|| {
+        let agents = pluralize(reactions.left_out, "revoked or rejected agent");
+        format!("{agents} left out")
+    });
+    [slowest, undecided, late, left_out]
+        .into_iter()
+        .fold(None, join)
 }
 
 /// Why agents have failed to react, as far as that is known.
@@ -209,16 +202,6 @@ fn join(first: Option<String>, second: Option<String>) -> Option<String> {
         .into_iter()
         .chain(second)
         .reduce(|first, second| format!("{first}, {second}"))
-}
-
-fn undecided_text(reactions: &Reactions) -> String {
-    let deadline = reactions.last_deadline.unwrap_or_default();
-    let whole_seconds = Micros::from_seconds(deadline.0.div_ceil(1_000_000));
-    format!(
-        "the run ended too early to decide for {}; run for at least {}, or leave out late triggers with `to`",
-        pluralize(reactions.undecided, "agent"),
-        whole_seconds.format_elapsed()
-    )
 }
 
 /// Such as `997 of 1,000 agents synced within 10 s of a 426; not nodes-7, nodes-12, nodes-90`.

@@ -3,12 +3,15 @@
 use protocol::endpoint::Endpoint;
 use protocol::id::AgentVersion;
 use protocol::pbx::operation::OperationKind;
+use protocol::problem::ProblemCode;
+use record::Outcome;
 
-use super::{EachAgent, RequestPattern, Trigger};
+use super::{EachAgent, RequestPattern, Subject, Trigger};
 use crate::expect::expectation::{Expectation, Expected};
+use crate::fault::catalog::Fault;
 use crate::population::Population;
 use crate::scenario::validated::Scenario;
-use crate::timeline::entry::{Action, TimelineEntry};
+use crate::timeline::entry::{Action, ReleaseSpec, TimelineEntry};
 use crate::version::VersionRange;
 
 impl Expectation {
@@ -39,7 +42,9 @@ impl EachAgent {
     /// Whether the time runs from the beginning of this action instead of its end. The control calls of a large fleet take a while,
     /// and the first agents may react before the last call, never to repeat it.
     pub fn counts_from_beginning(&self, action: &Action) -> bool {
-        self.requires_reaction() && matches!(action, Action::Operation(_) | Action::Revoke { .. })
+        self.subject == Some(Subject::Operation)
+            || (self.requires_reaction()
+                && matches!(action, Action::Operation(_) | Action::Revoke { .. }))
     }
 
     pub(crate) fn measures_documents(&self) -> bool {
@@ -81,6 +86,48 @@ impl TimelineEntry {
 }
 
 impl Scenario {
+    /// The first repetition of the step or fault that is the trigger.
+    pub fn trigger_step(&self, rule: &EachAgent) -> Option<&TimelineEntry> {
+        self.timeline.iter().find(|it| rule.is_triggered_by(it))
+    }
+
+    /// Whether the expectation is about a revocation or its 401, so that revoked agents are judged on it.
+    pub fn is_about_revocation(&self, rule: &EachAgent) -> bool {
+        let revokes = |action: &Action| match action {
+            Action::Revoke { .. } => true,
+            Action::Inject(injection) => {
+                let outcomes = injection.rule.fault.effects().outcomes;
+                outcomes.contains(&Outcome::Problem(ProblemCode::Revoked))
+            }
+            _ => false,
+        };
+        rule.trigger
+            .pattern()
+            .is_some_and(RequestPattern::names_revocation)
+            || (rule.requires_reaction() && rule.reaction.names_revocation())
+            || self.trigger_actions(rule).any(revokes)
+    }
+
+    /// Whether the trigger itself takes nodes down.
+    pub fn is_about_power_cut(&self, rule: &EachAgent) -> bool {
+        self.trigger_actions(rule).any(|action| match action {
+            Action::Crash { .. } => true,
+            Action::Inject(injection) => {
+                matches!(injection.rule.fault, Fault::Crash(_) | Fault::BootDelay(_))
+            }
+            _ => false,
+        })
+    }
+
+    /// The actions whose effect the expectation tests: its step, or for a `never` the steps at its time, as in `after = "cut.start"`.
+    fn trigger_actions<'a>(&'a self, rule: &'a EachAgent) -> impl Iterator<Item = &'a Action> {
+        let is_trigger = move |step: &&TimelineEntry| {
+            rule.is_triggered_by(step)
+                || (!rule.requires_reaction() && rule.trigger == Trigger::Time(step.at))
+        };
+        self.timeline.iter().filter(is_trigger).map(|it| &it.action)
+    }
+
     /// Why an `each_agent` expectation does not fit the populations or its step, with the remedy.
     pub(crate) fn reaction_error(&self, expectation: &Expectation) -> Option<String> {
         let rule = expectation.each_agent()?;
@@ -100,9 +147,15 @@ impl Scenario {
         let patterns = expectation.each_agent()?.patterns();
         let mut ranges = patterns.filter_map(|it| it.agent_version.as_ref());
         let range = ranges.find(|it| !self.has_version_in(it))?;
-        Some(format!(
-            "there are never any {range}; publish such a version with a `release` step"
-        ))
+        let is_named = |release: &&ReleaseSpec| matches!(range, VersionRange::Exactly(it) if it.as_str() == release.version.as_str());
+        let remedy = match self.releases().find(is_named) {
+            Some(release) => format!(
+                "that is a release, so write its `agent_version`, {}",
+                release.agent_version
+            ),
+            None => "publish such a version with a `release` step".to_owned(),
+        };
+        Some(format!("there are never any {range}; {remedy}"))
     }
 
     fn has_version_in(&self, range: &VersionRange) -> bool {
@@ -116,7 +169,7 @@ impl Scenario {
         let Trigger::Step(name) = &rule.trigger else {
             return None;
         };
-        let step = self.timeline.iter().find(|it| rule.is_triggered_by(it))?;
+        let step = self.trigger_step(rule)?;
         let Action::Operation(operation) = &step.action else {
             return None;
         };

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use toml::de::DeValue;
 
 use super::pattern::{OperationPattern, ProblemPattern, is_check_in_result};
-use super::{EachAgent, RequestPattern, Timing, Trigger};
+use super::{EachAgent, RequestPattern, Subject, Timing, Trigger};
 use crate::expect::TimeRange;
 use crate::expect::outcomes::Outcomes;
 use crate::expect::parse_limit::check_nonzero_share;
@@ -558,8 +558,13 @@ impl EachAgentForm {
         let after = self.after.valid()?;
         let trigger = resolve_trigger(after, schedule, reader)?;
         let reaction = self.then.value().or(self.never.value())?;
+        let action = match &trigger {
+            Trigger::Step(name) => schedule.action_named(name, after, reader),
+            _ => None,
+        };
         Some(EachAgent {
             trigger,
+            subject: action.and_then(|it| Subject::of(it, &reaction.pattern)),
             nth: after.value.nth,
             reaction: reaction.pattern,
             count: reaction.count,

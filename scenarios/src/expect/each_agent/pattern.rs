@@ -6,6 +6,7 @@ use protocol::endpoint::Endpoint;
 use protocol::id::AgentVersion;
 use protocol::pbx::operation::{EventState, OperationEvent, OperationKind, Reason, Step};
 use protocol::pbx::sync::{ApiState, DocumentResult};
+use protocol::problem::ProblemCode;
 use record::result::Protocol;
 use record::{Class, Micros, Outcome};
 
@@ -114,6 +115,32 @@ impl RequestPattern {
             || self.operation.is_some()
     }
 
+    /// Whether every matching request reports what `other` asks for.
+    pub(super) fn implies_report(&self, other: &Self) -> bool {
+        let version = self.agent_version.as_ref();
+        let has_version = |wanted| version.is_some_and(|it| is_subrange(it, wanted));
+        let has_problem = |wanted: &ProblemPattern| match (&self.problem, wanted) {
+            (None, _) | (Some(ProblemPattern::Any), ProblemPattern::Containing(_)) => false,
+            (Some(_), ProblemPattern::Any) => true,
+            (Some(ProblemPattern::Containing(text)), ProblemPattern::Containing(part)) => {
+                text.contains(part)
+            }
+        };
+        let has_event = |wanted| self.operation.as_ref().is_some_and(|it| it.implies(wanted));
+        other.agent_version.as_ref().is_none_or(has_version)
+            && (other.document.is_none() || other.document == self.document)
+            && (other.api.is_none() || other.api == self.api)
+            && other.problem.as_ref().is_none_or(has_problem)
+            && other.operation.as_ref().is_none_or(has_event)
+    }
+
+    /// Whether it asks for the response that a revoked agent gets.
+    pub(super) fn names_revocation(&self) -> bool {
+        let code = ProblemCode::Revoked;
+        self.outcome == Some(Outcomes::Only(Outcome::Problem(code)))
+            || self.outcome == Some(Outcomes::Status(code.status()))
+    }
+
     pub(super) fn is_about_content(&self) -> bool {
         self.is_about_report() || self.attempt.is_some()
     }
@@ -139,7 +166,35 @@ pub(super) fn is_check_in_result(result: DocumentResult) -> bool {
     )
 }
 
+fn is_subrange(inner: &VersionRange, outer: &VersionRange) -> bool {
+    match (inner, outer) {
+        (VersionRange::Exactly(version), _) => outer.contains(version),
+        (VersionRange::Between { .. }, VersionRange::Exactly(_)) => false,
+        (
+            VersionRange::Between { at_least, below },
+            VersionRange::Between {
+                at_least: outer_at_least,
+                below: outer_below,
+            },
+        ) => {
+            let is_inside = |bound: &Option<AgentVersion>, outer_bound: &Option<AgentVersion>| {
+                outer_bound.is_none()
+                    || bound == outer_bound
+                    || bound.as_ref().is_some_and(|it| outer.contains(it))
+            };
+            is_inside(at_least, outer_at_least) && is_inside(below, outer_below)
+        }
+    }
+}
+
 impl OperationPattern {
+    fn implies(&self, other: &Self) -> bool {
+        self.step == other.step
+            && (other.kind.is_none() || other.kind == self.kind)
+            && (other.state.is_none() || other.state == self.state)
+            && (other.reason.is_none() || other.reason == self.reason)
+    }
+
     fn matches(&self, content: &RequestContent<'_>) -> bool {
         let is_wanted = |event: &OperationEvent| {
             event.step == self.step

@@ -93,13 +93,11 @@ impl MetricsCollector {
     /// Records that the portal has confirmed the revocation of these agents, which may belong to other collectors.
     #[doc(hidden)]
     pub fn revoked(&mut self, identities: &BTreeSet<AgentId>, at: Micros) {
-        for (index, agent) in self.agents.iter().enumerate() {
-            if agent
-                .identity
-                .as_ref()
-                .is_some_and(|it| identities.contains(it))
-            {
+        for index in 0..self.agents.len() {
+            let identity = self.agents[index].identity.as_ref();
+            if identity.is_some_and(|it| identities.contains(it)) {
                 self.content.revoked(index, at);
+                self.watch_revocation(index, at);
             }
         }
     }

@@ -1,24 +1,30 @@
 //! Follows each agent through the triggers and reactions of the `each_agent` expectations.
 
+mod tracker;
+mod watch;
+
 use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::sync::Arc;
 
 use protocol::checkin::{LastApply, ServiceReport};
 use protocol::endpoint::Endpoint;
-use protocol::id::AgentVersion;
+use protocol::id::{Generation, OperationId};
 use protocol::limits::REQUEST_SECONDS_MAX;
 use protocol::pbx::call::Request;
 use protocol::pbx::sync::DocumentResult;
-use record::Micros;
+use protocol::problem::ProblemCode;
 use record::internal::Reactions;
 use record::label::ByLabel;
 use record::series::Gauge;
-use scenario::fault::RuleDuration;
+use record::{Micros, Outcome};
+use scenario::internal::Scenario;
 use scenario::internal::each_agent::{
-    AgentMonitor, EachAgent, EndedRequest, Observation, RequestContent, Trigger,
+    DocumentStatus, EndedRequest, Observation, RequestContent, StopCause,
 };
-use scenario::internal::{Action, FaultRule, Scenario};
 
+use self::tracker::{AgentFacts, Revocation, Tracker};
+use self::watch::SentRequest;
 use super::MetricsCollector;
 use crate::timeline::reach::{FaultRemoval, StepPhase};
 
@@ -26,12 +32,23 @@ use crate::timeline::reach::{FaultRemoval, StepPhase};
 #[derive(Debug, Clone, Default)]
 pub(super) struct ReactionTrackers {
     trackers: Vec<Tracker>,
-    /// By agent, when it started.
-    started_at: Vec<Option<Micros>>,
+    /// By agent.
+    facts: Vec<AgentFacts>,
+    /// By agent. Only check-in agents use theirs.
+    snapshots: Vec<Snapshots>,
     /// By agent, its latest request to each endpoint. `None` unless an expectation counts attempts.
     attempts: Option<Vec<ByLabel<Endpoint, Attempts>>>,
     /// The request of an agent process is recorded only when it ends.
     has_processes: bool,
+    planned_end: Micros,
+}
+
+/// A check-in does not say which snapshot a failure is about. It is the one that the host received last.
+#[derive(Debug, Clone, Copy, Default)]
+struct Snapshots {
+    /// The newest one when the latest check-in started.
+    requested: Option<Generation>,
+    received: Option<Generation>,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
@@ -40,70 +57,10 @@ struct Attempts {
     count: u64,
 }
 
-/// Follows the agents for one expectation.
-#[derive(Debug, Clone)]
-struct Tracker {
-    /// The index of the expectation.
-    expectation: usize,
-    rule: EachAgent,
-    populations: BTreeSet<String>,
-    /// The phase of its step that is the trigger.
-    phase: Option<StepPhase>,
-    /// The fault that is its trigger.
-    fault: Option<FaultRule>,
-    /// When the latest repetition of that fault becomes active, and when it ends.
-    fault_from: Micros,
-    fault_until: Micros,
-    /// By agent. `None` for one that the expectation is not about.
-    agents: Vec<Option<TrackedAgent>>,
-}
-
-#[derive(Debug, Clone, Copy, Default)]
-struct TrackedAgent {
-    monitor: AgentMonitor,
-    /// A trigger whose time is known in advance. It takes effect before the agent's next event after that time.
-    scheduled: Option<Micros>,
-    is_selected_by_fault: bool,
-}
-
-impl TrackedAgent {
-    /// Applies the scheduled trigger if it is due at `now`. It does not reach an agent that had not started by then.
-    fn advance(&mut self, rule: &EachAgent, started_at: Option<Micros>, now: Micros) {
-        if let Some(at) = self.scheduled.take_if(|at| *at <= now)
-            && started_at.is_some_and(|started_at| started_at <= at)
-        {
-            self.monitor.trigger(rule, at);
-        }
-    }
-}
-
 impl ReactionTrackers {
     pub(super) fn new(scenario: &Scenario) -> Self {
-        let trackers: Vec<Tracker> = scenario
-            .expect
-            .iter()
-            .enumerate()
-            .filter_map(|(index, expectation)| {
-                let rule = expectation.each_agent()?;
-                let step = scenario.timeline.iter().find(|it| rule.is_triggered_by(it));
-                let populations = scenario.populations.iter();
-                Some(Tracker {
-                    expectation: index,
-                    rule: rule.clone(),
-                    populations: populations
-                        .filter(|it| expectation.covers(it))
-                        .map(|it| it.name.clone())
-                        .collect(),
-                    phase: step.map(|it| StepPhase::of(rule, &it.action)),
-                    fault: step.and_then(|step| match &step.action {
-                        Action::Inject(injection) => Some(injection.rule.clone()),
-                        _ => None,
-                    }),
-                    fault_from: Micros::ZERO,
-                    fault_until: Micros::ZERO,
-                    agents: Vec::new(),
-                })
-            })
+        let trackers: Vec<Tracker> = (0..scenario.expect.len())
+            .filter_map(|index| Tracker::new(scenario, index))
             .collect();
         let counts_attempts = trackers
             .iter()
@@ -111,9 +68,11 @@ impl ReactionTrackers {
             .any(|it| it.attempt.is_some());
         Self {
             trackers,
-            started_at: Vec::new(),
+            facts: Vec::new(),
+            snapshots: Vec::new(),
             attempts: counts_attempts.then(Vec::new),
             has_processes: !scenario.processes.populations.is_empty(),
+            planned_end: scenario.window().until,
         }
     }
 
@@ -126,31 +85,14 @@ impl ReactionTrackers {
         if self.is_empty() {
             return;
         }
-        self.started_at.resize(index + 1, None);
+        self.facts.resize_with(index + 1, AgentFacts::default);
+        self.snapshots.resize_with(index + 1, Snapshots::default);
         if let Some(attempts) = &mut self.attempts {
             attempts.resize_with(index + 1, ByLabel::default);
         }
         for tracker in &mut self.trackers {
-            let agent = TrackedAgent {
-                scheduled: match tracker.rule.trigger {
-                    Trigger::Time(time) => Some(time.into()),
-                    _ => None,
-                },
-                ..TrackedAgent::default()
-            };
-            tracker.agents.resize(index + 1, None);
-            tracker.agents[index] = tracker.populations.contains(population).then_some(agent);
+            tracker.register(index, population);
         }
-    }
-
-    pub(super) fn agent_started(&mut self, index: usize, at: Micros) {
-        if let Some(started_at) = self.started_at.get_mut(index) {
-            started_at.get_or_insert(at);
-        }
-    }
-
-    fn started_at(&self, index: usize) -> Option<Micros> {
-        self.started_at.get(index).copied().flatten()
     }
 
     /// How often in a row the agent has now sent this request to its endpoint.
@@ -172,21 +114,10 @@ impl ReactionTrackers {
         attempts.count
     }
 
-    fn request_sent(&mut self, index: usize, content: &RequestContent<'_>) {
+    fn request_sent(&mut self, index: usize, request: &SentRequest<'_>) {
         for tracker in &mut self.trackers {
-            if let Some(Some(agent)) = tracker.agents.get_mut(index) {
-                agent.monitor.request_sent(&tracker.rule, content);
-            }
+            tracker.request_sent(index, request);
         }
-    }
-}
-
-impl Tracker {
-    /// Whether the fault that is the trigger has affected this request of an agent that it selects.
-    fn is_faulty(&self, request: &EndedRequest, version: Option<&AgentVersion>) -> bool {
-        let was_active = request.ended >= self.fault_from && request.started < self.fault_until;
-        let has_affected = |fault: &FaultRule| fault.has_affected(request, version);
-        was_active && self.fault.as_ref().is_some_and(has_affected)
     }
 }
 
@@ -201,24 +132,40 @@ impl MetricsCollector {
             attempt: self.reactions.count_attempt(index, request),
             ..RequestContent::default()
         };
+        let mut document = None;
+        let mut operation_id = None;
         match request {
             Request::Sync(report) => {
-                let is_outdated =
-                    Some(report.document.applied_generation) < self.agents[index].newest;
-                content.document = Some(match report.document.result {
-                    DocumentResult::Applied if is_outdated => DocumentResult::Pending,
+                let status = DocumentStatus {
+                    newest: self.agents[index].newest,
+                    seen: Some(report.document.seen_generation),
+                    applied: Some(report.document.applied_generation),
+                    result: report.document.result,
+                };
+                document = Some(status);
+                content.document = Some(match status.result {
+                    DocumentResult::Applied if status.applied < status.newest => {
+                        DocumentResult::Pending
+                    }
                     result => result,
                 });
                 content.api = Some(report.k3s.api);
                 content.problems = report.problems.iter().map(String::as_str).collect();
             }
             Request::Events { operation, body } => {
+                operation_id = Some(operation);
                 content.operation_kind = self.operations.get(operation).map(|it| &it.kind);
                 content.events = body.events();
             }
             Request::Enroll(_) | Request::Manifest(_) | Request::RotateKey(_) => {}
         }
-        self.reactions.request_sent(index, &content);
+
+        let request = SentRequest {
+            content,
+            document,
+            operation: operation_id,
+        };
+        self.reactions.request_sent(index, &request);
     }
 
     /// Like [`Self::watch_request`], for a check-in with this `If-None-Match` and these services.
@@ -228,28 +175,46 @@ impl MetricsCollector {
         tag: Option<&str>,
         services: impl Iterator<Item = &'a ServiceReport> + Clone,
     ) {
-        if self.reactions.is_empty() {
+        let Some(snapshots) = self.reactions.snapshots.get_mut(index) else {
             return;
-        }
+        };
+        let agent = &self.agents[index];
+        snapshots.requested = agent.newest;
+
         let has = |result| services.clone().any(|it| it.last_apply == result);
         // A proxy may change the start of a tag.
-        let is_newest = |tag: &str| {
-            let newest = self.agents[index].site.as_ref();
+        let has_newest = tag.is_some_and(|tag| {
+            let newest = agent.site.as_ref();
             newest.is_none_or(|(newest, _)| tag.ends_with(&newest.as_str()[1..]))
-        };
-        let document = if has(LastApply::Failure) {
+        });
+        let result = if has(LastApply::Failure) {
             DocumentResult::Failed
-        } else if has(LastApply::Success) && tag.is_some_and(is_newest) {
+        } else if has(LastApply::Success) && has_newest {
             DocumentResult::Applied
         } else {
             DocumentResult::Pending
         };
-        let content = RequestContent {
-            document: Some(document),
-            problems: services.filter_map(|it| it.detail.as_deref()).collect(),
-            ..RequestContent::default()
+        let status = DocumentStatus {
+            newest: agent.newest,
+            seen: if has_newest {
+                agent.newest
+            } else {
+                snapshots.received
+            },
+            applied: agent.newest.filter(|_| result == DocumentResult::Applied),
+            result,
         };
-        self.reactions.request_sent(index, &content);
+
+        let request = SentRequest {
+            content: RequestContent {
+                document: Some(result),
+                problems: services.filter_map(|it| it.detail.as_deref()).collect(),
+                ..RequestContent::default()
+            },
+            document: Some(status),
+            operation: None,
+        };
+        self.reactions.request_sent(index, &request);
     }
 
     /// Passes on the agent's latest request, once the `status` of an error is known.
@@ -266,50 +231,86 @@ impl MetricsCollector {
             started: agent.request_started,
             ended: agent.request_ended,
         };
-        let version = self.histories.version(index);
-        let started_at = self.reactions.started_at(index);
-        // Nothing is a trigger during the final wait for responses.
-        let last_trigger = self.window.until.since(Micros(1));
-        for tracker in &mut self.reactions.trackers {
-            let is_faulty = tracker.is_faulty(&request, version);
-            let Some(Some(agent)) = tracker.agents.get_mut(index) else {
-                continue;
-            };
-            let rule = &tracker.rule;
-            agent.advance(rule, started_at, request.ended.min(last_trigger));
-            let by_fault = (is_faulty && agent.is_selected_by_fault).then_some(request.ended);
-            let trigger = agent.monitor.request_ended(rule, &request).or(by_fault);
-            if let Some(at) = trigger.filter(|at| *at <= last_trigger) {
-                agent.monitor.trigger(rule, at);
+        if (endpoint, outcome) == (Endpoint::CheckIn, Outcome::Ok)
+            && let Some(snapshots) = self.reactions.snapshots.get_mut(index)
+        {
+            snapshots.received = snapshots.requested;
+        }
+
+        // A fault revokes an agent without notice, and the 401 of a step may come before the step has ended.
+        let is_rejected =
+            outcome == Outcome::Problem(ProblemCode::Revoked) && agent.rejection_expected;
+        if is_rejected {
+            self.watch_revocation(index, request.started);
+        }
+        let Some(facts) = self.reactions.facts.get_mut(index) else {
+            return;
+        };
+        let run_end = self.window.until;
+        if is_rejected {
+            facts.revocation = Some(Revocation::Delivered);
+        } else if outcome.is_success() && facts.revocation == Some(Revocation::Delivered) {
+            facts.revocation = None;
+            for tracker in &mut self.reactions.trackers {
+                tracker.reinstate(index, *facts, request.started, run_end);
             }
+        }
+
+        let version = self.histories.version(index);
+        for tracker in &mut self.reactions.trackers {
+            tracker.request_ended(index, *facts, &request, version, run_end);
+        }
+    }
+
+    /// Records that the portal has revoked the agent. One that had already given up against the scenario's intention stays lost.
+    pub(super) fn watch_revocation(&mut self, index: usize, at: Micros) {
+        if let Some(facts) = self.reactions.facts.get_mut(index)
+            && self.agents[index].rejection_expected
+        {
+            facts.revocation.get_or_insert(Revocation::Pending);
+            for tracker in &mut self.reactions.trackers {
+                tracker.revoke(index, *facts, at, self.window.until);
+            }
+        }
+    }
+
+    /// Records that the agent has entered another state.
+    pub(super) fn watch_state(&mut self, index: usize, state: Gauge, at: Micros) {
+        let Some(facts) = self.reactions.facts.get_mut(index) else {
+            return;
+        };
+        facts.started_at.get_or_insert(at);
+        let cause = match state {
+            Gauge::Idle if self.agents[index].rejection_expected => Some(StopCause::Rejected),
+            Gauge::Idle => Some(StopCause::GaveUp),
+            Gauge::Down => Some(StopCause::Down),
+            _ => None,
+        };
+        for tracker in &mut self.reactions.trackers {
+            tracker.set_stop(index, *facts, cause, at, self.window.until);
         }
     }
 
     /// Records that the step or fault with this name has reached a phase, and selects the agent.
     #[doc(hidden)]
     pub fn step_reached(&mut self, index: usize, name: &str, phase: StepPhase, at: Micros) {
-        let started_at = self.reactions.started_at(index);
+        let Some(facts) = self.reactions.facts.get(index) else {
+            return;
+        };
+        let newest = self.agents[index].newest;
         for tracker in &mut self.reactions.trackers {
-            if tracker.rule.trigger.name() != Some(name) || tracker.phase != Some(phase) {
-                continue;
+            if tracker.waits_for(name, phase) {
+                tracker.step_reached(index, *facts, newest, at, self.window.until);
             }
-            let mut start = at;
-            if let Some(fault) = &tracker.fault {
-                start = at + fault.when.after.into();
-                tracker.fault_from = start;
-                tracker.fault_until = match fault.lasts {
-                    RuleDuration::For(lasts) => at + lasts.into(),
-                    RuleDuration::UntilCleared => Micros(u64::MAX),
-                };
-            }
-            let Some(Some(agent)) = tracker.agents.get_mut(index) else {
-                continue;
-            };
-            if let Trigger::FaultyRequest(_) = tracker.rule.trigger {
-                agent.is_selected_by_fault = true;
-            } else {
-                agent.advance(&tracker.rule, started_at, at);
-                agent.scheduled = Some(start);
+        }
+    }
+
+    /// Records the operations that the step with this name has queued.
+    #[doc(hidden)]
+    pub fn operations_queued(&mut self, name: &str, operations: &Arc<BTreeSet<OperationId>>) {
+        for tracker in &mut self.reactions.trackers {
+            if tracker.rule.trigger.name() == Some(name) {
+                tracker.operations_queued(operations);
             }
         }
     }
@@ -318,19 +319,15 @@ impl MetricsCollector {
     #[doc(hidden)]
     pub fn faults_removed(&mut self, removal: &FaultRemoval, at: Micros) {
         for tracker in &mut self.reactions.trackers {
-            if tracker.fault.as_ref().is_some_and(|it| removal.covers(it)) {
-                tracker.fault_until = tracker.fault_until.min(at);
-                for agent in tracker.agents.iter_mut().flatten() {
-                    agent.scheduled.take_if(|start| *start > at);
-                }
-            }
+            tracker.faults_removed(removal, at);
         }
     }
 
     /// The reactions up to `at`. Unless `is_final`, an agent with a request in flight may have reacted already.
     #[doc(hidden)]
     pub fn reactions(&self, at: Micros, is_final: bool) -> Vec<Reactions> {
-        let at = at.min(self.window.until);
+        let run_end = self.window.until;
+        let at = at.min(run_end);
         let observe = |index: usize| {
             let agent = &self.agents[index];
             let complete_until = if is_final {
@@ -346,20 +343,19 @@ impl MetricsCollector {
                 complete_until,
                 sync_interval: agent.interval,
                 has_stopped: matches!(agent.state, Gauge::Idle | Gauge::Down),
+                is_finished: is_final && at >= self.reactions.planned_end,
             }
         };
+
         let count = |tracker: &Tracker| {
             let mut sum = Reactions {
                 expectation: tracker.expectation,
                 ..Reactions::default()
             };
-            for (index, agent) in tracker.agents.iter().enumerate() {
-                if let Some(mut agent) = *agent {
-                    agent.advance(&tracker.rule, self.reactions.started_at(index), at);
-                    let name = || self.name(index);
-                    agent
-                        .monitor
-                        .count(&tracker.rule, observe(index), name, &mut sum);
+            for (index, facts) in self.reactions.facts.iter().enumerate() {
+                let observation = observe(index);
+                if let Some(standing) = tracker.standing(index, *facts, observation, at, run_end) {
+                    standing.count(&tracker.rule, observation, || self.name(index), &mut sum);
                 }
             }
             if is_final {

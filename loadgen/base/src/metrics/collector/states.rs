@@ -45,7 +45,7 @@ impl MetricsCollector {
             return;
         }
         self.remember_state(index, to, at);
-        self.reactions.agent_started(index, at);
+        self.watch_state(index, to, at);
         self.gauges[from] -= 1;
         self.gauges[to] += 1;
         match to {

@@ -189,6 +189,12 @@ impl FleetControl for Partition<'_> {
                     collector.step_reached(index, &name, phase, at);
                 }
             }
+            StepNotice::Queued { name, operations } => {
+                let operations = Arc::new(operations);
+                for collector in self.collectors_mut() {
+                    collector.operations_queued(&name, &operations);
+                }
+            }
             StepNotice::Removed(removal) => {
                 for collector in self.collectors_mut() {
                     collector.faults_removed(&removal, at);
