@@ -23,6 +23,12 @@ fn state_of_release_bf4ae28_opens() {
     assert_opens(include_str!("../fixtures/state-bf4ae28/state.json"));
 }
 
+// rule CHK-4: the same host after runs of 0.6.0.
+#[test]
+fn state_of_release_542f69a_opens() {
+    assert_opens(include_str!("../fixtures/state-542f69a/state.json"));
+}
+
 fn assert_opens(stored: &str) {
     let lab = Lab::new();
     lab.install_mail();

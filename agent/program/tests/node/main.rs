@@ -296,24 +296,26 @@ fn invalid_configuration_is_reported_in_one_line() {
 
 #[test]
 fn state_written_by_63906f7_loads() {
+    assert_state_loads("63906f7");
+}
+
+#[test]
+fn state_written_by_542f69a_loads() {
+    assert_state_loads("542f69a");
+}
+
+fn assert_state_loads(release: &str) {
     let lab = Lab::new();
-    let fixture =
-        std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/state-63906f7");
+    let fixture = std::path::Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join(format!("tests/fixtures/state-{release}"));
     let read = |name: &str| std::fs::read_to_string(fixture.join(name)).unwrap();
     for name in ["bootstrap.json", "identity.json", "state.json"] {
         lab.write(&format!("var/lib/pbx-agent/{name}"), &read(name));
     }
     let before: serde_json::Value = serde_json::from_str(&read("expected-status.json")).unwrap();
     let status = lab.status();
-    for field in [
-        "agent_id",
-        "enrolled",
-        "document",
-        "keys_created_at",
-        "operation",
-        "undelivered_events",
-    ] {
-        assert_eq!(status[field], before[field], "{field}");
+    for (field, value) in before.as_object().unwrap() {
+        assert_eq!(status[field], *value, "{field}");
     }
     // This portal never enrolled that identity, so a signed sync is rejected.
     let _agent = lab.start();
