@@ -407,7 +407,7 @@ fn sync_6_only_leader_changes_cluster() {
     assert!(reported.message.unwrap().contains("API is down"));
     assert_eq!(world.tasks(), ["WriteDropIns"]);
     world.respond_to_sync(Some(&document(1)), None);
-    world.node.observation = crate::world::healthy();
+    world.node.observation = healthy();
     world.sync();
     assert_eq!(world.tasks(), ["WriteSecrets", "LookAtAddons"]);
     world.respond_to_sync(Some(&document(1)), None);

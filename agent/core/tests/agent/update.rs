@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use agent_core::internal::pbx::{Task, TaskOutput};
 use agent_core::log_event::LogEvent;
-use agent_core::machine::{Machine as _, WakeReason};
+use agent_core::machine::{Machine as _, TaskFailure, WakeReason};
 use agent_core::pbx::durable::{BanReason, SCHEMA, UpdateStep};
 use protocol::endpoint::Endpoint;
 use protocol::hash::Sha256Hex;
