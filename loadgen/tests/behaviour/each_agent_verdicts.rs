@@ -115,10 +115,10 @@ fn reaction_that_is_a_further_request_needs_that_request() {
 }
 
 #[test]
-fn result_that_the_portal_did_not_accept_is_still_owed() {
+fn event_that_the_portal_did_not_accept_is_still_owed() {
     let save = format!("at = '2m', {SAVE}");
     let outage = "at = '1m', do.inject = { name = 'down', fault = 503, when.endpoint = 'events', lasts = '8m' }";
-    let keys = "after = { operation = 'succeeded', outcome = 503 }, then = { operation = { kind = 'snapshot.save' } }, within = '1s'";
+    let keys = "after = { operation.step = 'save', outcome = 503 }, then.operation = { kind = 'snapshot.save', step = 'save' }, within = '1s'";
     case(&[outage, &save], keys).assert(Fail, "0 of 10");
 }
 

@@ -283,6 +283,8 @@ impl MetricsCollector {
         let cause = match state {
             Gauge::Idle if self.agents[index].rejection_expected => Some(StopCause::Rejected),
             Gauge::Idle => Some(StopCause::GaveUp),
+            // An exit during an update is part of that update, as it is for an agent process.
+            Gauge::Down if self.agents[index].updating => return,
             Gauge::Down => Some(StopCause::Down),
             _ => None,
         };
