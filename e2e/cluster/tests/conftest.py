@@ -33,7 +33,8 @@ def pytest_configure(config):
 
 def pytest_runtest_makereport(item, call):
     """After a failure, the rest of a chain would only wait for its deadlines."""
-    if call.excinfo and item.get_closest_marker("chained"):
+    has_failed = call.excinfo and not call.excinfo.errisinstance(pytest.skip.Exception)
+    if has_failed and item.get_closest_marker("chained"):
         item.parent.add_marker(pytest.mark.skip(f"{item.name} failed"))
 
 

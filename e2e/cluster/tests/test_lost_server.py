@@ -53,7 +53,9 @@ def test_status_names_the_lost_server_and_its_snapshot_passes(replacement, lost)
     assert "passes the checks" in replacement.run_agent("snapshot", "check", snapshot)
 
 
-def test_failed_restore_creates_no_cluster(replacement, lost):
+def test_failed_restore_creates_no_cluster(replacement, lost, pytestconfig):
+    if not pytestconfig.getoption("--k3s"):
+        pytest.skip("runs in the k3s tier: unlike k3s's etcd, etcd 3.4 keeps the lost server as a member of the restored data")
     with replacement.edited(BROKEN_API):
         assert "apiserver exited" in replacement.fails("cluster.restore", snapshot=lost[1], source="s3")
     assert_start_creates_no_cluster(replacement)
