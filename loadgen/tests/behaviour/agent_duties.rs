@@ -40,7 +40,7 @@ const STATUS_CODES: &[Row] = &[
         ),
     },
     Row {
-        expectation: "after.outcome = 400, never.attempt = 4",
+        expectation: "after = 400, never.attempt = 4",
         steps: &[
             "at = '3m', do.inject = { name = 'it', fault.problem.code = 'invalid_request', when = { endpoint = 'sync', to = 5 } }",
         ],
