@@ -272,7 +272,7 @@ fn options_that_leave_too_little() {
 fn connections_in_virtual_time() {
     for expectation in [
         "latency = { of = 'connect', p99 = '10s' }",
-        "agents = { state = 'connected', at_most = 1 }",
+        "agents = { state = 'connected', at_least = 0.5 }",
     ] {
         let text = scenario_expecting(expectation);
         Undecided::new(text.clone(), &[]).advises("use `loadgen run`");

@@ -172,7 +172,9 @@ impl Expectation {
         let window = self.expected.window(evidence.window);
         let syncs = evidence.series.ended_during(window, Some(Endpoint::Sync));
         let has_no_syncs = shows_successes && successes(&syncs) == 0;
-        let may_lack_syncs = has_no_syncs || evidence.unfinished_operations() > 0;
+        // A cohort's metrics do not show unfinished operations.
+        let may_lack_syncs =
+            has_no_syncs || self.needs_cohort() || evidence.unfinished_operations() > 0;
         if follows_sync && !has_only_failures && may_lack_syncs {
             remedy += ", and let the agents sync afterwards";
         }
