@@ -62,20 +62,20 @@ impl Undecided {
     }
 
     #[track_caller]
-    fn is_decided_by_edit(self, old: &str, new: &str) -> Self {
+    fn assert_decided_by_edit(self, old: &str, new: &str) -> Self {
         assert!(self.text.contains(old), "{}", self.text);
         assert_decided(&simulate(&self.text.replacen(old, new, 1), self.options));
         self
     }
 
     #[track_caller]
-    fn is_decided_by_steps(self, steps: &[&str]) -> Self {
+    fn assert_decided_by_steps(self, steps: &[&str]) -> Self {
         let timeline = format!("timeline = [{}, ", steps.join(", "));
-        self.is_decided_by_edit("timeline = [", &timeline)
+        self.assert_decided_by_edit("timeline = [", &timeline)
     }
 
     #[track_caller]
-    fn is_decided_by_options(self, options: &[&str]) -> Self {
+    fn assert_decided_by_options(self, options: &[&str]) -> Self {
         assert_decided(&simulate(&self.text, options));
         self
     }
@@ -104,17 +104,17 @@ fn endpoint_without_requests() {
     for expectation in about_requests("endpoint = 'events'") {
         undecided(&[], &expectation)
             .advises("add an `operation` step in that time")
-            .is_decided_by_steps(&[SAVE]);
+            .assert_decided_by_steps(&[SAVE]);
     }
     for expectation in about_requests("endpoint = 'rotate-key'") {
         undecided(&[], &expectation)
             .advises("queue `agent.rotate_key` in that time")
-            .is_decided_by_steps(&[ROTATE]);
+            .assert_decided_by_steps(&[ROTATE]);
     }
     for expectation in about_requests("endpoint = 'manifest'") {
         undecided(&[], &expectation)
             .advises("publish and set a new release in that time")
-            .is_decided_by_steps(&[RELEASE, UPDATE]);
+            .assert_decided_by_steps(&[RELEASE, UPDATE]);
     }
 }
 
@@ -124,7 +124,7 @@ fn time_range_without_requests() {
         for expectation in about_requests(&format!("endpoint = 'enroll', from = '5m'{version}")) {
             undecided(&[], &expectation)
                 .advises("`from = \"0s\"`")
-                .is_decided_by_edit("from = '5m'", "from = '0s'");
+                .assert_decided_by_edit("from = '5m'", "from = '0s'");
         }
     }
 
@@ -137,11 +137,11 @@ fn time_range_without_requests() {
     for expectation in about_syncs.iter().chain(&others) {
         undecided(&[REVOKE], expectation)
             .advises("widen the time range")
-            .is_decided_by_edit("from = '5m'", "from = '0s'");
+            .assert_decided_by_edit("from = '5m'", "from = '0s'");
     }
     undecided(&[REVOKE], "recovery = { after = '5m', within = '1m' }")
         .advises("move `after`")
-        .is_decided_by_edit("after = '5m'", "after = '40s'");
+        .assert_decided_by_edit("after = '5m'", "after = '40s'");
 }
 
 #[test]
@@ -149,16 +149,16 @@ fn requests_that_a_fault_prevents() {
     for expectation in about_requests("endpoint = 'sync'") {
         undecided(&[NO_ENROLLMENT], &expectation)
             .advises("end those failures first")
-            .is_decided_by_edit("'1h'", "'1m'");
+            .assert_decided_by_edit("'1h'", "'1m'");
     }
     for expectation in about_requests("endpoint = 'events'") {
         undecided(&[OUTAGE, SAVE], &expectation)
             .advises("let the agents sync afterwards")
-            .is_decided_by_edit("'1h'", "'2m'");
+            .assert_decided_by_edit("'1h'", "'2m'");
     }
     undecided(&[NO_ENROLLMENT], "duplicate_identities.at_most = 0")
         .advises("fix their enrollment")
-        .is_decided_by_edit("'1h'", "'1m'");
+        .assert_decided_by_edit("'1h'", "'1m'");
 }
 
 #[test]
@@ -166,12 +166,12 @@ fn requests_without_the_needed_outcome() {
     for expectation in &about_requests("endpoint = 'events'")[..3] {
         undecided(&[NO_EVENTS, SAVE], expectation)
             .advises("end their failures before the time range ends")
-            .is_decided_by_edit("'1h'", "'3m'");
+            .assert_decided_by_edit("'1h'", "'3m'");
     }
     undecided(&[], "latency = { outcome = 503, p99 = '1s' }")
         .advises("inject a fault that causes it, or change `outcome`")
-        .is_decided_by_steps(&[OUTAGE])
-        .is_decided_by_edit("503", "'ok'");
+        .assert_decided_by_steps(&[OUTAGE])
+        .assert_decided_by_edit("503", "'ok'");
 }
 
 #[test]
@@ -186,8 +186,8 @@ fn agents_that_start_too_late() {
         let text = scenario(&[], expectation).replace("10 }", "10, node.boot_time = '15m' }");
         Undecided::new(text, &[])
             .advises("start them earlier, or run longer")
-            .is_decided_by_edit("'15m'", "'15s'")
-            .is_decided_by_options(&["--duration=30m"]);
+            .assert_decided_by_edit("'15m'", "'15s'")
+            .assert_decided_by_options(&["--duration=30m"]);
     }
 }
 
@@ -197,20 +197,20 @@ fn operations() {
     for expectation in [succeeded, "results.once = 'all'"] {
         undecided(&[], expectation)
             .advises("add an `operation` step")
-            .is_decided_by_steps(&[SAVE]);
+            .assert_decided_by_steps(&[SAVE]);
         undecided(&[LAST_SAVE], expectation)
             .advises("run longer")
-            .is_decided_by_options(&["--duration=20m"]);
+            .assert_decided_by_options(&["--duration=20m"]);
     }
 
     let failed = "operations = { kind = 'snapshot.save', state = 'failed', at_most = 0 }";
     undecided(&[LAST_SAVE], failed)
         .advises("run longer, or expect `succeeded`")
-        .is_decided_by_options(&["--duration=20m"]);
+        .assert_decided_by_options(&["--duration=20m"]);
     undecided(&[REVOKE, SAVE], failed)
         .advises("expect `succeeded`, or remove what stalls them")
-        .is_decided_by_edit(failed, succeeded)
-        .is_decided_by_edit(&format!("{REVOKE}, "), "");
+        .assert_decided_by_edit(failed, succeeded)
+        .assert_decided_by_edit(&format!("{REVOKE}, "), "");
 }
 
 #[test]
@@ -220,11 +220,11 @@ fn documents() {
     for expectation in [convergence, converged] {
         undecided(&[], expectation)
             .advises("a `set_document` step")
-            .is_decided_by_steps(&[DOCUMENT]);
+            .assert_decided_by_steps(&[DOCUMENT]);
     }
     undecided(&[REVOKE, DOCUMENT], convergence)
         .advises("set one earlier")
-        .is_decided_by_edit("at = '2m'", "at = '0s'");
+        .assert_decided_by_edit("at = '2m'", "at = '0s'");
 }
 
 #[test]
@@ -232,23 +232,23 @@ fn updates_and_versions() {
     let none_updated = "updated = { to = '1.5.0', at_most = 0 }";
     undecided(&[], none_updated)
         .advises("publish one with a `release` step, and name it in a document")
-        .is_decided_by_steps(&[RELEASE, UPDATE]);
+        .assert_decided_by_steps(&[RELEASE, UPDATE]);
     undecided(&[RELEASE], none_updated)
         .advises("name it in a `set_document` step")
-        .is_decided_by_steps(&[UPDATE]);
+        .assert_decided_by_steps(&[UPDATE]);
 
     let late = UPDATE.replace("2m", "599s");
     undecided(&[RELEASE, &late], none_updated)
         .advises("demand it earlier, or set `allow_empty = true`")
-        .is_decided_by_edit("599s", "2m")
-        .is_decided_by_edit("at_most = 0", "at_most = 0, allow_empty = true");
+        .assert_decided_by_edit("599s", "2m")
+        .assert_decided_by_edit("at_most = 0", "at_most = 0, allow_empty = true");
     for expectation in [
         "share = { endpoint = 'sync', outcome = 'ok', at_least = 1, agent_version = '1.5.0' }",
         "agents = { state = 'backing_off', at_most = 0.1, agent_version = '1.5.0' }",
     ] {
         undecided(&[RELEASE, &late], expectation)
             .advises("make agents update to it earlier")
-            .is_decided_by_edit("599s", "2m");
+            .assert_decided_by_edit("599s", "2m");
     }
 }
 
@@ -260,12 +260,12 @@ fn options_that_leave_too_little() {
     let text = scenario(&[rare], healthy).replace("count = 10", "count = 100");
     Undecided::new(text, &["--agents=5"])
         .advises("try more `--agents`")
-        .is_decided_by_options(&["--agents=50"]);
+        .assert_decided_by_options(&["--agents=50"]);
 
     let text = scenario(&[], "staleness.at_most = '10s'").replace("10 }", "10, tempo = 0.2 }");
     Undecided::new(text, &["--tempo=1"])
         .advises("use --real-pace instead")
-        .is_decided_by_options(&["--real-pace"]);
+        .assert_decided_by_options(&["--real-pace"]);
 }
 
 #[test]

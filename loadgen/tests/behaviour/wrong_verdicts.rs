@@ -328,7 +328,8 @@ fn last_line_of_a_small_fleet_is_a_whole_sentence() {
         ),
     ] {
         let output = dir.call(&["sim", scenario, "--agents=5"]);
-        assert_eq!(output.assert_verdict(5, "NO_DATA"), expected);
+        output.assert_verdict(5, "NO_DATA");
+        assert_eq!(output.stdout.lines().last(), Some(expected));
         let more = dir.call(&["sim", scenario, "--agents=10"]);
         more.assert_verdict(0, "PASS");
     }

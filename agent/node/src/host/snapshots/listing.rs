@@ -162,7 +162,7 @@ impl Listing {
                     name,
                 }),
                 Err(error) => {
-                    self.add_unusable(bucket.location(path), &Obstacle::InvalidName(error))
+                    self.add_unusable(bucket.location(path), &Obstacle::InvalidName(error));
                 }
             },
         }
