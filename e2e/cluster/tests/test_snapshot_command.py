@@ -50,7 +50,7 @@ def snapshot(server, code, *arguments):
 
 def files(server):
     directories = [server.root / "etc", server.root / "var/lib/pbx-agent", server.k3s.db / "snapshots"]
-    return {path: (path.stat().st_mtime_ns, path.stat().st_size) for it in directories for path in [it, *it.rglob("*")]}
+    return {path: (path.lstat().st_mtime_ns, path.lstat().st_size) for it in directories for path in [it, *it.rglob("*")]}
 
 
 @contextmanager
