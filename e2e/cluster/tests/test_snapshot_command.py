@@ -95,7 +95,19 @@ def test_list_has_both_copies_and_nothing_else(server, saved, seaweedfs):
     assert "s3" not in snapshot(server, 0, "list", "--source=local")
 
 
-def test_list_names_each_file_that_a_restore_cannot_use(server, saved, seaweedfs):
+@pytest.fixture
+def cleans_up(saved):
+    """Removes the files that a test puts beside the snapshot."""
+    before = set(saved.parent.iterdir())
+    yield
+    for path in set(saved.parent.iterdir()) - before:
+        if path.is_dir():
+            shutil.rmtree(path)
+        else:
+            path.unlink()
+
+
+def test_list_names_each_file_that_a_restore_cannot_use(server, saved, seaweedfs, cleans_up):
     directory, plus = saved.parent, "before-v1.34.1+k3s1-n1-1800000000"
     (link := directory / "link").symlink_to("/absent/snapshot")
     reasons = {
@@ -127,7 +139,7 @@ def test_check_of_a_path_names_the_directory(server, saved):
     assert f"no local copy in {saved.parent}," in snapshot(server, 3, "check", "copy")
 
 
-def test_check_and_restore_agree_on_links(server, saved):
+def test_check_and_restore_agree_on_links(server, saved, cleans_up):
     (saved.parent / "working").symlink_to(saved)
     assert '"source": "local"' in snapshot(server, 0, "check", "working")
     (saved.parent / "broken").symlink_to("/absent/snapshot")

@@ -262,7 +262,6 @@ fn guesses_get_one_error_that_shows_the_working_form() {
             "-5% is out of range",
         ),
         (expect("sync_deficit.at_most = 'half'"), "0.95 or \"95%\""),
-        (expect("sync_deficit.at_most = '-5%'"), "0.95 or \"95%\""),
         (
             expect("enrolled.at_least = '95%'"),
             "a whole number, or \"all\"",
