@@ -10,6 +10,9 @@ struct Event {
     extra_starts: usize,
 }
 
+const KILL_K3S_IF_RUNNING: &str =
+    "pid=$(systemctl show --value -p MainPID k3s) && { [ $pid = 0 ] || kill -KILL $pid; }";
+
 const EVENTS: [Event; 4] = [
     // https://github.com/kubernetes/kubernetes/issues/100328
     Event {
@@ -24,8 +27,9 @@ const EVENTS: [Event; 4] = [
         command: &["systemctl", "daemon-reexec"],
         extra_starts: 0,
     },
+    // During the reset of a restore, k3s has no process.
     Event {
-        command: &["systemctl", "kill", "--signal=KILL", "k3s"],
+        command: &["sh", "-c", KILL_K3S_IF_RUNNING],
         extra_starts: 1,
     },
 ];
