@@ -527,7 +527,7 @@ pub(super) const TIERS: &[Tier] = &[
         group: Clusters,
         minutes: 25,
         selection: WhenDue,
-        min_count: 47,
+        min_count: 51,
         run: pytest::k3s,
     },
     Tier {
