@@ -12,7 +12,7 @@ use fleet_base::panics;
 use fleet_base::plan::NotStarted;
 use fleet_base::plan::forecast::syncs_per_second;
 use fleet_base::plan::preflight::{
-    HostResources, Requirements, ResourcePlan, available_resources, fit_with_cpu,
+    HostResources, Requirements, ResourcePlan, available_resources, fit_scenario,
 };
 use fleet_base::timeline::interpreter::initial_actions;
 use fleet_base::usage::{self, ThreadGroup, check_thread_capacity, runtime_threads};
@@ -71,14 +71,10 @@ enum TrialError {
 /// Decides whether a run can start, like [`fit`](fleet_base::plan::preflight::fit), and measures this machine for the CPU time of a large run.
 pub fn measure_resources(scenario: &Scenario, requirements: Requirements) -> ResourcePlan {
     let available = available_resources();
-    let cpu_lines = forecast_cpu(scenario, requirements, available);
-    fit_with_cpu(
-        scenario,
-        requirements,
-        available,
-        usage::cores_available(),
-        cpu_lines,
-    )
+    let mut plan = fit_scenario(scenario, requirements, available);
+    plan.told
+        .extend(forecast_cpu(scenario, requirements, available));
+    plan
 }
 
 /// The preflight's lines about the CPU. There are none for a small run, or if the trial lacks a portal or its connections.

@@ -12,7 +12,7 @@ use std::thread::JoinHandle;
 use agent_drive::client::Client;
 use fleet_base::panics::{self, PanicLog};
 use fleet_base::plan::population::split;
-use fleet_base::plan::preflight::{self, Requirements, Split, fit_scenario, fit_with_cpu};
+use fleet_base::plan::preflight::{self, Requirements, Split, fit_scenario};
 use fleet_base::plan::preflight_failed;
 use fleet_base::plan::secrets::canaries;
 use fleet_base::setup::dialect::embedded_dialect;
@@ -96,18 +96,12 @@ pub(super) fn prepare_part(
         ..Requirements::for_ranges(&scenario.populations, &ranges)
     };
     let available = preflight::available_resources();
-    let missing = fit_scenario(&scenario, requirements, available).missing;
-    if !missing.is_empty() {
-        return Err(NotStarted::Preflight(missing));
+    let mut resources = fit_scenario(&scenario, requirements, available);
+    if !resources.missing.is_empty() {
+        return Err(NotStarted::Preflight(resources.missing));
     }
     let cpu_forecast = forecast_cpu(&scenario, requirements, available);
-    let resources = fit_with_cpu(
-        &scenario,
-        requirements,
-        available,
-        fleet_base::usage::cores_available(),
-        cpu_forecast.clone(),
-    );
+    resources.told.extend_from_slice(&cpu_forecast);
     check_thread_capacity(runtime_threads()).map_err(preflight_failed)?;
     let panics = PanicLog::default();
     let _attachment = panics.attach_temporarily();

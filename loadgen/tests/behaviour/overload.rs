@@ -100,7 +100,7 @@ fn explain_measures_the_machine_and_names_a_fleet_that_fits() {
 fn small_run_is_not_measured() {
     let output = TestDir::with_scenario(&scenario_expecting(ENROLLED)).call(&["explain", "s.toml"]);
     assert!(
-        output.stdout.contains("CPU: under 1 % of a core"),
+        output.stdout.contains("memory: ") && !output.stdout.contains("CPU"),
         "{}",
         output.stdout
     );

@@ -1,4 +1,4 @@
-//! Estimates the open files, source ports, memory and CPU that a run needs. A run whose needs
+//! Estimates the open files, source ports and memory that a run needs. A run whose needs
 //! cannot be met does not start.
 //!
 //! A generator that reaches its own limits measures itself instead of the target. If one process
@@ -24,10 +24,6 @@ const STEP_BYTES: u64 = 8 * 1024;
 /// Memory of a separately evaluated window: its histograms, and each agent's sync coverage.
 const HISTOGRAMS_PER_WINDOW: u64 = 5;
 const WINDOW_BYTES_PER_AGENT: u64 = 16;
-/// The minimum CPU time of a sync on an otherwise idle generator, and below on the portal
-/// (measured, docs/benchmarks.md).
-const SYNC_US: u64 = 60;
-const PORTAL_SYNC_US: u64 = 70;
 /// Above this number of connections from one address to one port, the kernel's search for a free
 /// source port becomes expensive.
 const PORTS_PER_SOURCE: u64 = 14_000;
@@ -103,13 +99,7 @@ pub fn available_resources() -> HostResources {
 
 /// Decides whether a run can start, and how many shards it uses.
 pub fn fit(requirements: Requirements, available: HostResources) -> ResourcePlan {
-    fit_with(
-        requirements,
-        MemoryCheck::default(),
-        available,
-        available.cpus as f64,
-        Vec::new(),
-    )
+    fit_with(requirements, MemoryCheck::default(), available)
 }
 
 /// Like [`fit`], including the memory for a scenario's steps and expectations.
@@ -118,24 +108,6 @@ pub fn fit_scenario(
     scenario: &Scenario,
     requirements: Requirements,
     available: HostResources,
-) -> ResourcePlan {
-    fit_with_cpu(
-        scenario,
-        requirements,
-        available,
-        available.cpus as f64,
-        Vec::new(),
-    )
-}
-
-/// Like [`fit_scenario`], with a fractional number of `cores`. Any `cpu_lines`, which come from a measurement, replace the lower bound of the CPU time.
-#[doc(hidden)]
-pub fn fit_with_cpu(
-    scenario: &Scenario,
-    requirements: Requirements,
-    available: HostResources,
-    cores: f64,
-    cpu_lines: Vec<String>,
 ) -> ResourcePlan {
     // A histogram grows by a page for each sample, until their usual range is covered.
     let histogram = |samples: u64| (2 + samples.min(64)) * 1024;
@@ -162,24 +134,18 @@ pub fn fit_with_cpu(
         has_huge_pages: usage::has_huge_pages(),
         is_skipped: scenario.skips_memory_check,
     };
-    fit_with(requirements, memory, available, cores, cpu_lines)
+    fit_with(requirements, memory, available)
 }
 
 fn fit_with(
     requirements: Requirements,
     memory: MemoryCheck,
     available: HostResources,
-    cores: f64,
-    cpu_lines: Vec<String>,
 ) -> ResourcePlan {
     let mut plan = ResourcePlan::default();
     plan.choose_shards(requirements, available);
     plan.check_ports(requirements);
     plan.check_memory(requirements, memory, available);
-    if cpu_lines.is_empty() {
-        plan.check_cpu(requirements, cores);
-    }
-    plan.told.extend(cpu_lines);
     plan
 }
 
@@ -288,30 +254,6 @@ impl ResourcePlan {
             ));
         }
     }
-
-    fn check_cpu(&mut self, requirements: Requirements, available: f64) {
-        let sync_us = SYNC_US
-            + if requirements.embedded {
-                PORTAL_SYNC_US
-            } else {
-                0
-            };
-        let cores = requirements.syncs_a_second * sync_us as f64 / 1e6;
-        let warning = if cores > available {
-            ": it will be late; run fewer agents, or a slower tempo"
-        } else {
-            ""
-        };
-        let share = match cores * 100.0 {
-            percent if percent < 1.0 => "under 1".to_owned(),
-            percent => format!("at least {percent:.0}"),
-        };
-        self.told.push(format!(
-            "CPU: {share} % of a core for {:.0} syncs per second, {}{warning}",
-            requirements.syncs_a_second,
-            describe_cores(available)
-        ));
-    }
 }
 
 /// `1 core`, `2 cores` or `0.25 cores`.
@@ -360,7 +302,6 @@ mod tests {
                 [
                     "open files: 2200 needed, 20000 allowed",
                     "memory: about 127 MiB needed, 8192 MiB free",
-                    "CPU: under 1 % of a core for 33 syncs per second, 2 cores",
                 ]
             );
             assert_eq!((plan.shards, plan.parts()), (0, 1));
@@ -500,21 +441,5 @@ mod tests {
         )
         .missing;
         assert!(missing[0].contains("64 MiB are free"), "{missing:?}");
-    }
-
-    #[test]
-    fn warns_if_sync_rate_exceeds_cpu_capacity() {
-        let requirements = Requirements {
-            syncs_a_second: 20_000.0,
-            ..THOUSAND
-        };
-        let messages = fit(requirements, PLENTY).told;
-        let processors = messages.last().unwrap();
-        assert!(
-            processors.starts_with(
-                "CPU: at least 260 % of a core for 20000 syncs per second, 2 cores: it will be late"
-            ),
-            "{processors}"
-        );
     }
 }
