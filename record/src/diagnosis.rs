@@ -24,7 +24,9 @@ use serde::{Deserialize, Serialize};
 
 use self::history::History;
 pub use self::history::noun as request_noun;
-pub use self::incidents::{FailedExpectation, INCIDENTS_SHOWN, Incident, Measure, Recovery, Row};
+pub use self::incidents::{
+    FailedExpectation, INCIDENTS_SHOWN, Incident, Measure, Problem, Recovery, Row,
+};
 use crate::breakdown::Breakdown;
 use crate::micros::{Micros, Window};
 use crate::outcome::Outcome;
@@ -144,6 +146,12 @@ pub struct Cause {
     pub is_active_at_end: bool,
     /// The only populations that it affects. Empty for all.
     pub populations: Vec<String>,
+}
+
+impl Cause {
+    fn reaches_population(&self, name: &str) -> bool {
+        self.populations.is_empty() || self.populations.iter().any(|it| it == name)
+    }
 }
 
 /// What a run showed, apart from its verdict.

@@ -3,6 +3,7 @@
 //! Counters and series know only the outcome, which is the same for a proxy's 502 and its 504.
 
 use std::collections::BTreeMap;
+use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
@@ -28,6 +29,26 @@ impl RequestError {
             _ => status.filter(|_| outcome.class() == Class::Answered),
         };
         Self { outcome, status }
+    }
+}
+
+/// Such as `HTTP 502` or `` `reset` ``.
+impl fmt::Display for RequestError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.status {
+            Some(status) if self.outcome.is_status_class() => write!(f, "HTTP {status}"),
+            _ => write!(f, "`{}`", self.outcome),
+        }
+    }
+}
+
+/// The status and the `code` of a response, or what else is known of a failure.
+pub fn error_name(outcome: Outcome, status: Option<u16>, code: Option<&str>) -> String {
+    match (status, code) {
+        (Some(status), Some(code)) => format!("HTTP {status} {code}"),
+        (Some(status), None) if outcome.is_status_class() => format!("HTTP {status}"),
+        (Some(status), None) => format!("HTTP {status} {outcome}"),
+        (None, _) => outcome.to_string(),
     }
 }
 

@@ -12,10 +12,10 @@ pub use crate::declarations::{Declaration, Declarations, ExpectedFailures, share
 pub use crate::details::{Dashboard, Details, Traffic};
 pub use crate::diagnosis::{
     Cause, Diagnosis, FailedExpectation, Finding, FindingKind, INCIDENTS_SHOWN, Incident, Measure,
-    Observed, Recovery, Row, diagnose, request_noun,
+    Observed, Problem, Recovery, Row, diagnose, request_noun,
 };
 pub use crate::effects::{NodeEffects, StepTasks};
-pub use crate::error_statuses::{ErrorStatuses, RequestError};
+pub use crate::error_statuses::{ErrorStatuses, RequestError, error_name};
 pub use crate::failed_checks::{
     CheckCounts, ExchangeGroup, ExchangePool, FailedCheck, GROUPS_PER_KIND, GROUPS_PER_TOPIC,
     StalledOperations, Topic,
@@ -44,6 +44,6 @@ pub use crate::sent::{
     Ending, Occurrence, Origin, Sender, SentRecorder, SentRequests, Symptom, WrongResponses,
 };
 pub use crate::step_span::StepSpan;
-pub use crate::titles::Titles;
+pub use crate::titles::{Title, Titles};
 pub use crate::unanswered::Unanswered;
 pub use crate::waiting::{InFlight, Waiting};

@@ -233,6 +233,14 @@ impl Outcome {
         matches!(self, Outcome::Ok | Outcome::NotModified)
     }
 
+    /// Whether it stands for many HTTP statuses, so that a person needs the real one instead.
+    pub(crate) const fn is_status_class(self) -> bool {
+        matches!(
+            self,
+            Outcome::Status3xx | Outcome::Status4xx | Outcome::Status5xx | Outcome::StatusOther
+        )
+    }
+
     /// Whether the portal counts the response under this same outcome. The other outcomes are proxy
     /// responses, damaged responses or missing responses.
     pub const fn is_portal_response(self) -> bool {

@@ -56,8 +56,7 @@ impl ProgressPeriod {
             per_second,
             &rates,
             self.requests.lateness(),
-            self.requests.waiting,
-            self.requests.wrong_responses,
+            &self.requests,
             self.generator.warning(),
         )
     }
@@ -123,6 +122,33 @@ mod tests {
                 .line(&Snapshot::default())
                 .starts_with("0 s of 0 s: ")
         );
+    }
+
+    #[test]
+    fn line_has_the_real_status() {
+        use crate::internal::ErrorStatuses;
+        use crate::responses::{ErrorKind, Occurrences, Responses};
+
+        let mut snapshot = Snapshot::default();
+        let mut responses = Responses::default();
+        for status in [502, 504, 502] {
+            let kind = ErrorKind {
+                injected: false,
+                endpoint: Endpoint::Sync,
+                outcome: Outcome::Status5xx,
+                status: Some(status),
+                code: None,
+            };
+            snapshot.account.ended(kind.endpoint, kind.outcome);
+            responses.error(kind, &Occurrences::one(None));
+        }
+        let mut requests = RecentMetrics::default();
+        requests.error_statuses = ErrorStatuses::of_responses(&responses);
+
+        let mut period = ProgressPeriod::default();
+        period.extend_to(Micros::from_seconds(1), &requests);
+        let line = period.line(&snapshot);
+        assert!(line.contains("ok 0, HTTP 502: 2, HTTP 504: 1"), "{line}");
     }
 
     #[test]

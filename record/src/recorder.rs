@@ -68,7 +68,10 @@ impl Recorder {
     /// Discards the samples, and records those of requests that are due in `window` from now on.
     pub fn restart_window(&mut self, window: Window) {
         self.window = window;
-        self.metrics.samples = Samples::default();
+        let earlier = std::mem::take(&mut self.metrics.samples);
+        for (endpoint, warm_up) in self.metrics.samples.warm_up.iter_mut() {
+            *warm_up = earlier.all_successes(endpoint);
+        }
     }
 
     /// Moves the end of the measurement window.
@@ -127,6 +130,10 @@ impl Recorder {
     pub fn ended_without_wait(&mut self, sample: &Sample) {
         self.bucket_of(sample.ended).ended(sample);
         self.record_sample(sample, Samples::record);
+        if !self.window.contains(sample.intended) && sample.outcome.is_success() {
+            let warm_up = &mut self.metrics.samples.warm_up[sample.endpoint];
+            warm_up.record(sample.ended.since(sample.intended));
+        }
     }
 
     /// Counts a request whose outcome an injected fault produced. Its latency is not recorded.

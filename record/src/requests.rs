@@ -26,7 +26,7 @@ pub struct Row {
     pub injected: u64,
     /// Response times of the successful requests.
     pub response: Option<Distribution>,
-    /// Whether the response times come from the time series, which is accurate to 6.25 %.
+    /// Whether the response times come from the time series, which is accurate to 6.25 %. Only results up to 0.6.0 need it.
     pub is_approximate: bool,
 }
 
@@ -81,7 +81,9 @@ pub fn whole_run(result: &RunResult) -> Vec<Row> {
         .map(|(endpoint, counters)| {
             let successes = counters.successes();
             let measured = &result.figures.endpoints[endpoint];
-            let is_approximate = measured.successes != successes;
+            // Up to 0.6.0, only the time series had the warm-up.
+            let is_approximate =
+                measured.successes != successes && result.samples.warm_up[endpoint].is_empty();
             let time_at = |quantile| approximate_quantile(result, endpoint, quantile);
             let approximate = || {
                 Some(Distribution {
@@ -106,7 +108,7 @@ pub fn whole_run(result: &RunResult) -> Vec<Row> {
                 response: if is_approximate {
                     approximate()
                 } else {
-                    measured.response
+                    Distribution::of(&result.samples.all_successes(endpoint))
                 },
                 is_approximate,
             }

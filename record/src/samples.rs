@@ -76,6 +76,9 @@ pub struct Samples {
     pub connections: Connections,
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub(crate) unanswered: Unanswered,
+    /// The response times of the successes that were due outside the measurement window. Only the samples of that window have them.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub(crate) warm_up: ByLabel<Endpoint, Histogram>,
 }
 
 /// Metrics for a time window that an expectation names.
@@ -170,6 +173,20 @@ impl Samples {
         self.lateness.add(&other.lateness);
         self.connections.add(&other.connections);
         self.unanswered.add(&other.unanswered);
+        for (endpoint, theirs) in other.warm_up.iter() {
+            self.warm_up[endpoint].add(theirs);
+        }
+    }
+
+    /// The response times of an endpoint's successes, including those of the warm-up.
+    pub(crate) fn all_successes(&self, endpoint: Endpoint) -> Histogram {
+        let mut all = self.warm_up[endpoint].clone();
+        for (outcome, cell) in self.cells[endpoint].iter() {
+            if let Some(cell) = cell.as_deref().filter(|_| outcome.is_success()) {
+                all.add(&cell.response);
+            }
+        }
+        all
     }
 
     #[doc(hidden)]

@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 pub use self::recorder::{Occurrence, Sender, SentRecorder};
 pub(crate) use self::symptom::{ABORTED_WAIT_MIN, SLOW_LEVELS};
 pub use self::symptom::{Symptom, WrongResponses};
-pub(crate) use self::track::{Spell, SpellNames, Track};
+pub(crate) use self::track::{AgentCount, Ranking, Spell, SpellNames, Track};
 use crate::fleet::Kind;
 use crate::label::{ByLabel, Label as _};
 use crate::latencies::{CompactBins, Row};
@@ -110,6 +110,18 @@ pub struct SentRequests {
     /// The requests that went wrong, sorted by endpoint, origin and symptom. Empty in the results of 0.5.0.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     symptoms: Vec<Track>,
+    /// The shortest durations that exceed the scenario's latency limits, in microseconds and ascending. Each has its own slow symptom.
+    #[serde(skip_serializing_if = "crate::is_default")]
+    over_limits: ByLabel<Endpoint, Vec<Micros>>,
+}
+
+/// What became of the agents that had a symptom.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Return {
+    /// Those that had no normal request after their last affected one.
+    pub missing: u64,
+    /// When the last of the others had finished one.
+    pub back_by: Micros,
 }
 
 /// How two values of a column merge.
@@ -119,6 +131,21 @@ impl SentRequests {
     /// Adds an agent that has to sync once in each `interval`.
     pub fn register(&mut self, interval: Micros) {
         self.due_millionths += 1_000_000_000_000 / interval.0.max(1);
+    }
+
+    /// Also counts the successes that take longer than `limit` as slow. Call this before recording any request.
+    pub fn add_latency_limit(&mut self, endpoint: Endpoint, limit: Micros) {
+        self.add_slow_level(endpoint, limit + Micros(1));
+    }
+
+    fn add_slow_level(&mut self, endpoint: Endpoint, level: Micros) {
+        let levels = &mut self.over_limits[endpoint];
+        if let Err(index) = levels.binary_search(&level)
+            && level < ABORTED_WAIT_MIN
+            && !SLOW_LEVELS.contains(&level)
+        {
+            levels.insert(index, level);
+        }
     }
 
     #[inline]
@@ -173,6 +200,11 @@ impl SentRequests {
         for (endpoint, theirs) in other.last_sent.iter() {
             self.last_sent[endpoint] = self.last_sent[endpoint].max(*theirs);
         }
+        for (endpoint, levels) in other.over_limits.iter() {
+            for level in levels {
+                self.add_slow_level(endpoint, *level);
+            }
+        }
         for theirs in std::mem::take(&mut other.symptoms) {
             let position = self
                 .symptoms
@@ -180,6 +212,7 @@ impl SentRequests {
             match position {
                 Ok(index) => {
                     self.symptoms[index].spells.extend(theirs.spells);
+                    self.symptoms[index].ranking.add(theirs.ranking);
                     self.symptoms[index].normalize();
                 }
                 Err(index) => self.symptoms.insert(index, theirs),
@@ -317,6 +350,26 @@ impl SentRequests {
 
     pub(crate) fn tracks(&self) -> &[Track] {
         &self.symptoms
+    }
+
+    /// What became of the agents that had this symptom at any time.
+    pub fn return_after(&self, endpoint: Endpoint, symptom: &Symptom) -> Return {
+        let mut agents = Return::default();
+        let tracks = self.symptoms.iter();
+        for track in tracks.filter(|it| it.endpoint == endpoint && it.symptom == *symptom) {
+            let spells = || track.spells.iter();
+            // An agent can be in the tracks of several origins.
+            agents.missing = agents.missing.max(spells().map(|it| it.unrecovered).sum());
+            agents.back_by = spells()
+                .map(|it| it.recovered_by)
+                .fold(agents.back_by, Micros::max);
+        }
+        agents
+    }
+
+    /// The shortest durations that exceed the scenario's latency limits, ascending.
+    pub(crate) fn over_limits(&self, endpoint: Endpoint) -> &[Micros] {
+        &self.over_limits[endpoint]
     }
 
     /// When the last request that was not aborted was sent.

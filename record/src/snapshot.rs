@@ -13,12 +13,11 @@ use protocol::endpoint::Endpoint;
 use crate::agents::AgentPage;
 use crate::bucket::Bucket;
 use crate::counters::RequestCounters;
-use crate::error_statuses::ErrorStatuses;
+use crate::error_statuses::{ErrorStatuses, RequestError};
 use crate::evaluation::{Evaluation, grouped};
 use crate::label::{ByLabel, Label};
 use crate::latencies::CompactBins;
 use crate::micros::Micros;
-use crate::outcome::Outcome;
 use crate::sent::WrongResponses;
 use crate::series::Gauge;
 use crate::timeline::Step;
@@ -286,8 +285,7 @@ pub fn progress_line(snapshot: &Snapshot) -> String {
         per_second,
         rates,
         snapshot.lateness,
-        Waiting::default(),
-        WrongResponses::default(),
+        &RecentMetrics::default(),
         None,
     )
 }
@@ -299,10 +297,15 @@ pub(crate) fn format_line(
     successes_per_second: Option<f64>,
     rates: &ByLabel<Endpoint, Rate>,
     lateness: Option<Percentiles>,
-    waiting: Waiting,
-    wrong_responses: WrongResponses,
+    recent: &RecentMetrics,
     warning: Option<String>,
 ) -> String {
+    let RecentMetrics {
+        waiting,
+        wrong_responses,
+        error_statuses,
+        ..
+    } = recent;
     let mut line = format!(
         "{} of {}: {}/{} enrolled",
         snapshot.at.format_whole_seconds(),
@@ -322,7 +325,7 @@ pub(crate) fn format_line(
     }
     let mut parts = vec![
         (Part::Fleet, line),
-        (Part::Outcomes, format_outcomes(snapshot)),
+        (Part::Outcomes, format_outcomes(snapshot, error_statuses)),
     ];
     if !wrong_responses.is_empty() {
         parts.push((Part::WrongResponses, wrong_responses.to_string()));
@@ -395,18 +398,19 @@ fn format_throughput(per_second: Option<f64>) -> String {
 }
 
 /// Formats the successes so far, followed by the other outcomes, the most frequent first.
-fn format_outcomes(snapshot: &Snapshot) -> String {
+fn format_outcomes(snapshot: &Snapshot, statuses: &ErrorStatuses) -> String {
     let total = snapshot.account.total();
     let mut text = format!("ok {}", grouped(total.successes()));
-    let mut others: Vec<(Outcome, u64)> = total
-        .ended
-        .iter()
-        .filter(|(outcome, count)| !outcome.is_success() && **count > 0)
-        .map(|(outcome, count)| (outcome, *count))
-        .collect();
-    others.sort_by_key(|(outcome, count)| (std::cmp::Reverse(*count), outcome.index()));
-    for (outcome, count) in others.iter().take(OUTCOMES_NAMED_MAX) {
-        let _ = write!(text, ", {outcome} {}", grouped(*count));
+    let mut others: Vec<_> = statuses.divide(&total.ended).into_iter().collect();
+    others.sort_by_key(|(error, count)| (std::cmp::Reverse(*count), error.outcome.index()));
+    for (error, count) in others.iter().take(OUTCOMES_NAMED_MAX) {
+        let count = grouped(*count);
+        let RequestError { outcome, status } = error;
+        let _ = match status {
+            Some(status) if outcome.is_status_class() => write!(text, ", HTTP {status}: {count}"),
+            Some(status) => write!(text, ", {status} {outcome}: {count}"),
+            None => write!(text, ", {outcome} {count}"),
+        };
     }
     let rest: u64 = others
         .iter()
@@ -473,6 +477,7 @@ mod tests {
     use crate::Recorder;
     use crate::evaluation::{Bound, Quantity};
     use crate::micros::Window;
+    use crate::outcome::Outcome;
     use crate::samples::Sample;
 
     fn sample(outcome: Outcome, started_ms: u64, ended_ms: u64) -> Sample {
@@ -530,9 +535,11 @@ mod tests {
 
     #[test]
     fn formats_progress_line() {
+        let mut enrolled = snapshot();
+        enrolled.gauges[Gauge::BackingOff] = 0;
         assert_eq!(
-            progress_line(&snapshot()),
-            "30 s of 2 min: 998/1,000 enrolled, 2 backing off | ok 1,930, replayed 3, reset 2, other 1 | sync p50 3.97 ms p99 3.97 ms"
+            progress_line(&enrolled),
+            "30 s of 2 min: 998/1,000 enrolled | ok 1,930, 400 replayed: 3, reset 2, other 1 | sync p50 3.97 ms p99 3.97 ms"
         );
         assert_eq!(
             progress_line(&Snapshot::default()),

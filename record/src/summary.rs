@@ -4,12 +4,14 @@
 
 #[doc(hidden)]
 pub mod compact;
+mod injected;
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use crate::details::Details;
 use crate::diagnosis::Finding;
+use crate::error_statuses::error_name;
 use crate::evaluation::{Evaluation, Quantity, grouped};
 use crate::history::{AgentHistory, HistoryEvent};
 use crate::label::Label as _;
@@ -24,6 +26,10 @@ pub use crate::sparkline::sparklines;
 
 /// Error kinds listed under each heading. The result file has the rest.
 const ERRORS_SHOWN: usize = 12;
+
+/// The widths of the table's first column, and of each other.
+const NAME_WIDTH: usize = 10;
+const CELL_WIDTH: usize = 9;
 
 /// The number of histories in the summary, and of entries in each.
 const BRIEF_HISTORIES: usize = 3;
@@ -69,11 +75,11 @@ fn history_lines(expectation: &str, history: &AgentHistory) -> Vec<String> {
 
 /// A table with one row per endpoint for the whole run and for the time after the warm-up, followed by the errors.
 pub fn requests(result: &RunResult) -> Vec<String> {
-    let mut lines = table(result, &whole_run(result));
+    let mut lines = table(result, &whole_run(result), usize::MAX);
     let measured = measured(result);
     if has_warm_up(result) && !measured.is_empty() {
         lines.push(format!("after the warm-up of {}:", result.run.window.from));
-        lines.extend(table(result, &measured).into_iter().skip(1));
+        lines.extend(table(result, &measured, usize::MAX).into_iter().skip(1));
     }
     lines.push(String::new());
     [lines, errors(result)].concat()
@@ -94,40 +100,45 @@ pub fn errors(result: &RunResult) -> Vec<String> {
     .concat()
 }
 
-fn table(result: &RunResult, rows: &[Row]) -> Vec<String> {
-    let row = |name: &str, cells: &[String]| {
-        let cells: Vec<String> = cells.iter().map(|cell| format!(" {cell:>8}")).collect();
-        format!("{name:<10}{}", cells.concat())
-    };
-    let has_injected = result
-        .fleet
-        .responses
-        .errors
-        .iter()
-        .any(|error| error.kind.injected);
+/// Leaves out the least important columns until the table fits `width`.
+fn table(result: &RunResult, rows: &[Row], width: usize) -> Vec<String> {
     let titles = [
         "requests", "rate", "errors", "injected", "p50", "p95", "p99", "max",
     ];
-    let titles = titles
-        .into_iter()
-        .filter(|title| has_injected || *title != "injected");
-    let mut lines = vec![row(
-        "endpoint",
-        &titles.map(str::to_owned).collect::<Vec<_>>(),
-    )];
-    let line = |totals: &Row| {
-        let mut cells = vec![
-            grouped(totals.requests),
-            Quantity::PerSecond(totals.rate).to_string(),
-            grouped(totals.errors.saturating_sub(totals.injected)),
-        ];
-        if has_injected {
-            cells.push(grouped(totals.injected));
+    let mut errors = result.fleet.responses.errors.iter();
+    let mut hidden = Vec::new();
+    if !errors.any(|error| error.kind.injected) {
+        hidden.push("injected");
+    }
+    for title in ["rate", "p95", "max"] {
+        if NAME_WIDTH + CELL_WIDTH * (titles.len() - hidden.len()) > width {
+            hidden.push(title);
         }
-        cells.extend(totals.percentiles());
-        row(totals.endpoint.label(), &cells)
+    }
+
+    let line = |name: &str, cells: [String; 8]| {
+        let columns = titles.iter().zip(cells);
+        let shown = columns.filter(|(title, _)| !hidden.contains(title));
+        let cells: String = shown
+            .map(|(_, cell)| format!(" {cell:>0$}", CELL_WIDTH - 1))
+            .collect();
+        format!("{name:<NAME_WIDTH$}{cells}")
     };
-    lines.extend(rows.iter().map(line));
+    let mut lines = vec![line("endpoint", titles.map(str::to_owned))];
+    for row in rows {
+        let [p50, p95, p99, max] = row.percentiles();
+        let cells = [
+            grouped(row.requests),
+            Quantity::PerSecond(row.rate).to_string(),
+            grouped(row.errors.saturating_sub(row.injected)),
+            grouped(row.injected),
+            p50,
+            p95,
+            p99,
+            max,
+        ];
+        lines.push(line(row.endpoint.label(), cells));
+    }
     lines
 }
 
@@ -138,11 +149,7 @@ fn error_list(title: &str, mut errors: Vec<&ErrorCount>, shown: usize) -> Vec<St
     errors.sort_by_key(|error| Reverse(error.occurrences.count));
     let mut lines = vec![title.to_owned()];
     for ErrorCount { kind, occurrences } in errors.iter().take(shown) {
-        let name = match (kind.status, &kind.code) {
-            (Some(status), Some(code)) => format!("HTTP {status} {code}"),
-            (Some(status), None) => format!("HTTP {status} ({})", kind.outcome),
-            (None, _) => kind.outcome.to_string(),
-        };
+        let name = error_name(kind.outcome, kind.status, kind.code.as_deref());
         let example = occurrences
             .example
             .as_ref()

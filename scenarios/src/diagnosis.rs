@@ -12,6 +12,7 @@ use record::{Evaluation, Micros, RunResult};
 
 use crate::fault::effects::{Effects, TIMEOUTS};
 use crate::fault::lifetime::lifetimes;
+use crate::fault::rule::When;
 use crate::scenario::validated::Scenario;
 use crate::timeline::entry::{Action, Defect};
 
@@ -77,42 +78,41 @@ impl Scenario {
     pub fn causes(&self, result: &RunResult) -> Vec<Cause> {
         let end = result.run.window.until;
         let mut causes = Vec::new();
-        let mut add =
-            |name: String, is_rule: bool, mut window: Window, endpoint, effects: Effects| {
-                if window.until < window.from
-                    || effects.outcomes.is_empty() && effects.delay.is_zero()
-                {
-                    return;
-                }
-                let is_active_at_end = is_rule && window.until >= end;
-                if effects.is_permanent {
-                    window.until = end;
-                }
-                causes.push(Cause {
-                    name,
-                    is_rule,
-                    window,
-                    endpoint,
-                    outcomes: effects.outcomes,
-                    statuses: Vec::new(),
-                    delay: effects.delay.into(),
-                    is_marked: is_rule && result.run.portal.is_some() && !effects.is_indirect,
-                    alters_documents: false,
-                    is_active_at_end,
-                    populations: Vec::new(),
-                });
-            };
+        let mut add = |name: String, when: Option<&When>, mut window: Window, effects: Effects| {
+            if window.until < window.from || effects.outcomes.is_empty() && effects.delay.is_zero()
+            {
+                return;
+            }
+            let is_rule = when.is_some();
+            let is_active_at_end = is_rule && window.until >= end;
+            if effects.is_permanent {
+                window.until = end;
+            }
+            causes.push(Cause {
+                name,
+                is_rule,
+                window,
+                endpoint: when
+                    .and_then(|it| it.endpoint)
+                    .filter(|_| !effects.is_permanent),
+                outcomes: effects.outcomes,
+                statuses: effects.status.into_iter().collect(),
+                delay: effects.delay.into(),
+                is_marked: is_rule && result.run.portal.is_some() && !effects.is_indirect,
+                alters_documents: false,
+                is_active_at_end,
+                populations: when.iter().filter_map(|it| it.population.clone()).collect(),
+            });
+        };
         let profile = self.portal.profile.initial_rules(self.portal.chance);
         for lifetime in lifetimes(&profile, &self.performed_steps(result), end) {
             let rule = lifetime.rule();
-            let effects = rule.fault.effects();
-            let endpoint = rule.when.endpoint.filter(|_| !effects.is_permanent);
+            let name = format!("`{}`", rule.name);
             add(
-                format!("`{}`", rule.name),
-                true,
+                name,
+                Some(&rule.when),
                 lifetime.window,
-                endpoint,
-                effects,
+                rule.fault.effects(),
             );
         }
         for (entry, step) in self.timeline.iter().zip(&result.timeline) {
@@ -131,7 +131,7 @@ impl Scenario {
                 from,
                 until: done.at,
             };
-            let mut add = |name: &str, effects| add(name.to_owned(), false, window, None, effects);
+            let mut add = |name: &str, effects| add(name.to_owned(), None, window, effects);
             let (name, loses_data) = match entry.action {
                 Action::ResetPortal => ("portal reset", true),
                 Action::RestartPortal { with_data } => ("portal restart", !with_data),

@@ -22,7 +22,7 @@ use crate::failed_checks::Outcomes;
 use crate::invariants::PortalKind;
 use crate::response_checks::ResponseCheck;
 use crate::scenario::validated::Scenario;
-use crate::{diagnosis, failures, worst_failure};
+use crate::{diagnosis, failures};
 
 /// A reason for `NO_DATA` that quotes a step or an expectation, and so may not fit into the last line.
 pub(crate) struct Reason {
@@ -39,8 +39,7 @@ impl Scenario {
         self.add_real_pace(result, decision)
     }
 
-    /// Like [`Self::evaluate`], without the trends and the real pace of a live run. Also returns the clauses that qualify the verdict,
-    /// with which its reason ends.
+    /// Like [`Self::evaluate`], without the trends and the real pace of a live run. Also returns the clauses that qualify the verdict.
     pub fn evaluate_with_caveats(
         &self,
         result: &mut record::internal::RunResult,
@@ -208,6 +207,7 @@ impl Scenario {
         findings.no_data.splice(..0, too_short.clone());
         omissions.retain(|(index, _)| evaluations[*index].verdict == Verdict::Pass);
         let mut decision = decide(&findings);
+        let explanations = self.add_findings(result, &evaluations, details, is_live);
         let mut clauses = Vec::new();
         if decision.exit == Exit::Held {
             clauses.extend(
@@ -216,7 +216,8 @@ impl Scenario {
                     .map(|(index, omission)| format!("{}: {omission}", evaluations[*index].text)),
             );
             clauses.extend(caveats(result, skipped, unchecked_content));
-            clauses.extend(failures::describe(result));
+            clauses.extend(failures::describe_course(result));
+            clauses.extend(failures::describe_end(result));
             clauses.extend(failures::describe_failed_parts(&details.node_effects));
             clauses.extend(self.waived_settings());
             clauses.extend(coarse_peaks);
@@ -250,11 +251,13 @@ impl Scenario {
             clauses.extend(details.panics.first().map(|panic| format!("also, {panic}")));
         }
         clauses.extend(outcomes.finish(result, details));
-        let explanations = self.add_findings(result, &evaluations, details, is_live);
+        if decision.exit == Exit::Held {
+            clauses.extend(diagnosis::slowdown(details));
+        }
+        let qualifications = self.qualifications(&clauses, &evaluations, result, details);
         details.conclusion = Some(match decision.exit {
             Exit::Held => {
-                clauses.extend(diagnosis::slowdown(details));
-                let mut conclusion = Conclusion::of_pass(&decision.reason, &clauses);
+                let mut conclusion = Conclusion::of_pass(&decision.reason, &qualifications);
                 if let Some((_, omission)) = omissions.first() {
                     conclusion.add_note(Exit::Held, &omission.brief());
                 }
@@ -265,16 +268,14 @@ impl Scenario {
                 let failed = self.failure_wordings(&evaluations, &evidence, details, &explanations);
                 let problems = self.problem_wordings(exit, &findings, &evaluations, failed);
                 let mut conclusion = Conclusion::of_failures(exit, &problems, &clauses);
-                // A shorter form has more room for the cause. The whole message is then in a remark.
                 let mut reasons = ineffective_steps.into_iter().chain(too_few_agents);
                 if let Some([whole]) = problems.first().map(Vec::as_slice)
-                    && conclusion.sentence != *whole
                     && let Some(short) = reasons
                         .find(|it| it.whole == *whole)
                         .map(|it| it.short)
                         .or_else(|| self.short_form(whole, result, details))
                 {
-                    conclusion.sentence = Conclusion::new(exit, &[short]).sentence;
+                    conclusion.shorten(exit, short);
                 }
                 conclusion
             }
@@ -288,7 +289,7 @@ impl Scenario {
         self.word_reactions(details, &evaluations);
         result.expectations = evaluations;
         result.set_decision(&decision);
-        (decision, clauses)
+        (decision, qualifications)
     }
 
     /// The message of a violated invariant without the invariant's description, or that of an overload without its remedy.
@@ -327,7 +328,6 @@ impl Scenario {
                 let mut problems = Conclusion::wordings(findings, exit);
                 if let Some(first) = problems.first_mut() {
                     let evaluation = evaluations.iter().find(|it| first.contains(&it.message()));
-                    first.extend(evaluation.and_then(worst_failure::undecided_wording));
                     let expectation = self
                         .expect
                         .iter()

@@ -1,10 +1,12 @@
 //! Describes widespread failures, which qualify a PASS even if no expectation covers them.
 
+mod expected;
+
 use record::evaluation::grouped;
-use record::internal::{NodeEffects, pluralize};
+use record::internal::{ErrorStatuses, NodeEffects, pluralize};
 use record::micros::Window;
 use record::series::Gauge;
-use record::{Label as _, Micros, Outcome, RunResult, requests};
+use record::{Micros, Outcome, RunResult, requests};
 
 /// An endpoint is named if at least this share and this number of its requests failed.
 const FAILED_SHARE: f64 = 0.05;
@@ -16,10 +18,10 @@ const FLEET_SHARE: f64 = 0.1;
 /// A healthy run can end while this many requests are in flight, however small its fleet.
 const IN_FLIGHT_TOLERATED: u64 = 2;
 
-/// Returns one clause for each kind of widespread failure. The list is empty for a healthy run.
-pub(crate) fn describe(result: &RunResult) -> Vec<String> {
+/// Returns the clauses about failures at any time of the run. The list is empty for a healthy run.
+pub(crate) fn describe_course(result: &RunResult) -> Vec<String> {
     let mut clauses: Vec<_> = failed_requests(result).into_iter().collect();
-    let agents = result.fleet.agents as f64;
+
     // Backoff makes failed requests rare in a long outage, so the time counts too.
     let failing = failing_shares(result);
     let mean = failing.iter().sum::<f64>() / failing.len().max(1) as f64;
@@ -29,7 +31,17 @@ pub(crate) fn describe(result: &RunResult) -> Vec<String> {
             100.0 * mean
         ));
     }
-    if let Some(last) = failing.last().filter(|it| **it >= FLEET_SHARE) {
+    clauses
+}
+
+/// Returns the clauses about failures at the end of the run.
+pub(crate) fn describe_end(result: &RunResult) -> Vec<String> {
+    let mut clauses = Vec::new();
+    let agents = result.fleet.agents as f64;
+    if let Some(last) = failing_shares(result)
+        .last()
+        .filter(|it| **it >= FLEET_SHARE)
+    {
         clauses.push(format!(
             "{} of {} agents were still failing at the end",
             grouped((last * agents).ceil() as u64),
@@ -83,15 +95,19 @@ fn failed_requests(result: &RunResult) -> Option<String> {
     rows.retain(|row| {
         row.errors >= FAILED_COUNT && row.errors as f64 >= FAILED_SHARE * row.requests as f64
     });
-    let count = |outcome: Outcome| -> u64 {
-        rows.iter()
-            .map(|it| result.account.endpoint(it.endpoint).ended[outcome])
-            .sum()
-    };
-    let most_frequent = Outcome::all()
-        .iter()
-        .filter(|it| !it.is_success() && **it != Outcome::Aborted && count(**it) > 0)
-        .max_by_key(|it| count(**it))?;
+
+    let mut ended = record::ByLabel::<Outcome, u64>::default();
+    for row in &rows {
+        ended.add(&result.account.endpoint(row.endpoint).ended);
+    }
+    ended[Outcome::Aborted] = 0;
+    let mut responses = result.fleet.responses.clone();
+    responses
+        .errors
+        .retain(|error| rows.iter().any(|it| it.endpoint == error.kind.endpoint));
+    let errors = ErrorStatuses::of_responses(&responses).divide(&ended);
+    let (most_frequent, _) = errors.into_iter().max_by_key(|(_, count)| *count)?;
+
     let counts: Vec<_> = rows
         .iter()
         .map(|row| {
@@ -104,7 +120,7 @@ fn failed_requests(result: &RunResult) -> Option<String> {
         })
         .collect();
     Some(format!(
-        "{} requests failed (most often `{most_frequent}`)",
+        "{} requests failed (most often {most_frequent})",
         counts.join(", ")
     ))
 }

@@ -63,8 +63,8 @@ form! {
         portal: Portal, optional;
         /// The steps that happen during the run, such as faults and new documents.
         timeline: Vec<Located<Entry>>, optional;
-        /// The expectations that decide the verdict. An expectation may have a `title`, such as "updates after a 426", which is always
-        /// shown. It may also have an `on_failure` text, such as "did not update after a 426", which starts the message if the
+        /// The expectations that decide the verdict. An expectation may have a `title` that says what should be true, such as "agents
+        /// update after a 426". To reword a title without changing its JUnit name, add `shown_as`. It may also have an `on_failure` text, such as "did not update after a 426", which starts the message if the
         /// expectation fails.
         expect: Vec<Located<WrittenExpectation>>, required;
         /// Your own checks on the status, headers and body of responses. They count in the verdict too.

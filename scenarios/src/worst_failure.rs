@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use record::internal::{Details, Origin};
 use record::{Evaluation, Micros, Verdict};
 
-use crate::expect::expectation::Expected;
+use crate::expect::expectation::{Expectation, Expected};
 use crate::expect::failure::value_and_limit;
 use crate::expect::{Evidence, Limit};
 use crate::scenario::validated::Scenario;
@@ -109,7 +109,7 @@ impl Scenario {
             .and_then(|it| it.failure_text(evaluation, evidence))
             .or_else(|| check?.failure_text(evaluation))
             .unwrap_or_else(|| format!("not met: {}", evaluation.text));
-        let title = expectation.and_then(|it| it.title.as_ref());
+        let title = expectation.and_then(Expectation::shown_title);
         match (evaluation.violated_duty(), title) {
             (Some(duty), _) => {
                 let brief = value_and_limit(evaluation).map(|it| format!("{duty}: {it}"));
@@ -148,18 +148,4 @@ fn reasons(evaluation: &Evaluation, incident: Option<&str>, is_check: bool) -> V
         .flatten()
         .chain([String::new()])
         .collect()
-}
-
-/// A shorter wording for an undecided expectation. Cutting its message would lose the reason or the remedy.
-pub(crate) fn undecided_wording(evaluation: &Evaluation) -> Option<String> {
-    if evaluation.verdict != Verdict::NoData {
-        return None;
-    }
-    let Some(value) = evaluation.formatted_value() else {
-        return Some(format!("for an expectation ({})", evaluation.place));
-    };
-    Some(format!(
-        "an expectation of {} measured {value}, which may be random variation in a fleet this small; try more `--agents`",
-        evaluation.bound
-    ))
 }

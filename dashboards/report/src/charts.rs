@@ -7,7 +7,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use record::capacity::{Capacity, Measurement};
-use record::internal::{Composition, Finding, pluralize};
+use record::internal::{Composition, Details, Incident, pluralize};
 use record::latencies::LatencyKind;
 use record::micros::Window;
 use record::series::Gauge;
@@ -88,15 +88,18 @@ impl<'a> TimeCharts<'a> {
     }
 
     /// The response time of each endpoint that has any, the busiest first, with the findings that concern it.
-    pub(crate) fn by_endpoint(&self, findings: &[Finding]) -> Vec<Value> {
+    pub(crate) fn by_endpoint(&self, details: &Details) -> Vec<Value> {
         let successes = |endpoint| self.result.account.endpoint(endpoint).successes();
         let mut endpoints = Endpoint::ALL.to_vec();
         endpoints.sort_by_key(|it| Reverse(successes(*it)));
         let chart = |endpoint: Endpoint| {
             let mut marks = self.marks.clone();
-            for (number, finding) in (1_usize..).zip(findings) {
+            for (index, finding) in details.findings.iter().enumerate() {
                 if finding.endpoint.is_none_or(|it| it == endpoint) {
-                    let name = format!("{number}. {}", finding_title(finding));
+                    // The findings start with the incidents.
+                    let incident = details.incidents.get(index);
+                    let title = incident.map_or_else(|| finding_title(finding), Incident::label);
+                    let name = format!("{}. {}", index + 1, title.replace('`', ""));
                     marks.push(self.mark(Kind::Finding, name, &finding.periods));
                 }
             }

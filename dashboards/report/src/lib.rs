@@ -88,7 +88,7 @@ pub fn html_with_details(
             "observed": time_charts.observed(details),
             "omitted_observed": details.observed.omitted_targets,
             "findings": findings::for_html(details),
-            "responses": time_charts.by_endpoint(&details.findings),
+            "responses": time_charts.by_endpoint(details),
             "histories": histories::by_expectation(result),
             "evidence": evidence::by_check(details),
             "problems": tables::problems(result, details),

@@ -163,6 +163,8 @@ fn lay_out_lanes(marks: &[Mark], end: f64, char_width: f64, lanes_max: usize) ->
     sorted.sort_by_cached_key(|mark| {
         // The bits of non-negative numbers are in the order of their values.
         let bounds = mark.ranges.iter().flatten().map(|it| it.to_bits());
+        // Findings keep their order, which is that of their importance.
+        let bounds = bounds.filter(|_| mark.kind != Kind::Finding);
         (mark.kind, bounds.collect::<Vec<_>>())
     });
     let mut rows = Vec::<Vec<Label<'_>>>::new();

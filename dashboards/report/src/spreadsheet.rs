@@ -77,13 +77,14 @@ pub fn csv_with_details(result: &RunResult, details: &Details) -> String {
         }
     }
     for tables::ErrorRow {
-        name,
+        key,
         count,
         example,
+        ..
     } in tables::errors(result)
     {
-        row("error", &name, "count", &count);
-        row("error", &name, "example", &example);
+        row("error", &key, "count", &count);
+        row("error", &key, "example", &example);
     }
     String::from_utf8_lossy(&writer.into_inner().expect("writing to memory cannot fail"))
         .into_owned()

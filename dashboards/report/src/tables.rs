@@ -467,6 +467,8 @@ pub(crate) fn is_error(outcome: Outcome) -> bool {
 }
 
 pub(crate) struct ErrorRow {
+    /// The name in the CSV file, by which programs select the row.
+    pub(crate) key: String,
     pub(crate) name: String,
     pub(crate) count: u64,
     /// Empty if there is none.
@@ -475,14 +477,11 @@ pub(crate) struct ErrorRow {
 
 /// Each kind of error, the most frequent first.
 pub(crate) fn errors(result: &RunResult) -> Vec<ErrorRow> {
-    let name = |kind: &ErrorKind| {
+    let name = |kind: &ErrorKind, code: Option<&str>| {
         format!(
-            "{}: {}{}{}",
+            "{}: {}{}",
             kind.endpoint,
-            kind.status
-                .map(|status| format!("HTTP {status} "))
-                .unwrap_or_default(),
-            kind.code.as_deref().unwrap_or(kind.outcome.label()),
+            record::internal::error_name(kind.outcome, kind.status, code),
             if kind.injected { " (injected)" } else { "" }
         )
     };
@@ -492,7 +491,15 @@ pub(crate) fn errors(result: &RunResult) -> Vec<ErrorRow> {
         .errors
         .iter()
         .map(|error| ErrorRow {
-            name: name(&error.kind),
+            key: name(
+                &error.kind,
+                error
+                    .kind
+                    .code
+                    .as_deref()
+                    .or(Some(error.kind.outcome.label())),
+            ),
+            name: name(&error.kind, error.kind.code.as_deref()),
             count: error.occurrences.count,
             example: error.occurrences.example.clone().unwrap_or_default(),
         })
@@ -505,6 +512,7 @@ pub(crate) fn errors(result: &RunResult) -> Vec<ErrorRow> {
                     .counted()
                     .filter(|(outcome, _)| is_error(*outcome))
                     .map(|(outcome, count)| ErrorRow {
+                        key: format!("{endpoint}: {outcome}"),
                         name: format!("{endpoint}: {outcome}"),
                         count,
                         example: String::new(),

@@ -476,8 +476,8 @@ fn titled_expectations_show_their_state_and_value() {
     for (row, color) in [
         (" FAIL    breaks: 3 (expected at most 0)", Color::Red),
         (" not yet lags: 2 (expected at most 0)", Color::Reset),
-        (" passing holds: 0", Color::Green),
-        (" pending waits", Color::DarkGray),
+        (" passing holds: 0 (at most 0)", Color::Green),
+        (" pending waits (at most 0)", Color::DarkGray),
     ] {
         let y = output.lines().position(|it| it == row).expect(&output);
         assert_eq!(buffer[(1, y as u16)].fg, color, "{row}");

@@ -136,7 +136,7 @@ def test_own_checks_count_across_merged_shards(lab):
     [it.start() for it in shards]
     [it.join() for it in shards]
     done = lab.call("loadgen", "merge", "shard0", "shard1", "--out=out")
-    assert done.returncode == 1 and "pass    check `json`" in done.stdout
+    assert done.returncode == 1 and "pass  check `json`" in done.stdout
     assert done.stdout.splitlines()[-1].startswith("FAIL only 3 of 4 responses passed check `not-last` (expected all)")
     assert "by nodes-4" in done.stdout
     (entry,) = json.loads(lab.read("out/failed-1-not-last.har"))["log"]["entries"]

@@ -269,6 +269,11 @@ impl Checker {
         self.agents[agent].documents.defect()
     }
 
+    /// The generation of the agent's latest document.
+    pub(crate) fn latest_generation(&self, agent: usize) -> Option<Generation> {
+        self.agents[agent].documents.latest_generation()
+    }
+
     pub fn findings(&self) -> &Findings {
         &self.findings
     }

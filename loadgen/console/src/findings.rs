@@ -2,74 +2,83 @@
 
 mod incidents;
 
-use agent_drive::secrets::scrub;
-use record::internal::{Details, Finding};
+use record::Verdict;
+use record::internal::{Details, Finding, Origin, RunResult};
+use record::summary::compact::injected_lines;
 use record::summary::finding_title;
 
-use crate::output::one_line;
+use self::incidents::Detail;
+use crate::layout::{Layout, redacted_line, wrap};
 
-const WIDTH: usize = 80;
+/// A wider paragraph is hard to read.
+const PARAGRAPH_WIDTH: usize = 80;
 /// Further lines are indented, so that text from a portal never starts a line.
 const INDENT: &str = "  ";
-/// These stay on the line of their number.
-const UNITS: [&str; 6] = ["µs", "ms", "s", "min", "h", "%"];
 
-/// The table of incidents, followed by the other findings.
+/// The table of incidents with all notes, followed by the other findings.
 pub fn with_incidents(details: &Details) -> Vec<String> {
-    let mut others = details.findings.clone();
-    others.retain(|it| !it.kind.is_incident());
-    let others = lines(&others);
-    if details.incidents.is_empty() {
-        return others;
+    in_full(details, Layout::Pipe)
+}
+
+/// Like [`with_incidents`], for any layout.
+pub(crate) fn in_full(details: &Details, layout: Layout) -> Vec<String> {
+    let table = incidents::lines(
+        &details.incidents,
+        details.omitted_incidents,
+        Detail::Full,
+        layout.width(),
+    );
+    sections([table, trends(details, layout)])
+}
+
+/// For the compact summary. In a PASS, each injected symptom is one line.
+pub(crate) fn in_brief(result: &RunResult, layout: Layout) -> Vec<String> {
+    let details = &result.details;
+    let mut listed = details.incidents.clone();
+    let mut injected = Vec::new();
+    if result.verdict == Verdict::Pass && listed.iter().all(|it| it.measured.is_some()) {
+        listed.retain(|it| it.origin != Origin::Injected);
+        for line in injected_lines(details, result.run.window.until) {
+            injected.extend(layout.rows(&line, INDENT.len()));
+        }
     }
-    let mut lines = vec![
-        String::new(),
-        "incidents, most important first (times are when the requests were sent):".to_owned(),
-    ];
-    lines.extend(incidents::lines(details));
-    lines.push(String::new());
-    lines.extend(others.into_iter().skip(1));
-    lines
+
+    let table = incidents::lines(
+        &listed,
+        details.omitted_incidents,
+        Detail::Brief,
+        layout.width(),
+    );
+    sections([table, trends(details, layout), injected])
 }
 
 /// A wrapped paragraph for each finding, with empty lines around each. Empty without findings.
 pub fn lines(findings: &[Finding]) -> Vec<String> {
+    sections(findings.iter().map(|it| paragraph(it, PARAGRAPH_WIDTH)))
+}
+
+fn trends(details: &Details, layout: Layout) -> Vec<String> {
+    let trends = details.findings.iter().filter(|it| !it.kind.is_incident());
+    let width = layout.width().min(PARAGRAPH_WIDTH);
+    let paragraphs: Vec<_> = trends.map(|it| paragraph(it, width)).collect();
+    paragraphs.join(&String::new())
+}
+
+fn paragraph(finding: &Finding, width: usize) -> Vec<String> {
+    let text = redacted_line(&finding.text);
+    let title = finding_title(finding);
+    wrap(&format!("finding ({title}): {text}"), width, INDENT)
+}
+
+/// Puts empty lines around the sections that have any text.
+fn sections(sections: impl IntoIterator<Item = Vec<String>>) -> Vec<String> {
     let mut lines = Vec::new();
-    for finding in findings {
-        // Redact before wrapping, which could split a credential that contains a space.
-        let text = one_line(&scrub(&finding.text));
+    for section in sections.into_iter().filter(|it| !it.is_empty()) {
         lines.push(String::new());
-        lines.extend(wrap(
-            &format!("finding ({}): {text}", finding_title(finding)),
-            WIDTH,
-            INDENT,
-        ));
+        lines.extend(section);
     }
     if !lines.is_empty() {
         lines.push(String::new());
-    }
-    lines
-}
-
-/// Breaks lines only at spaces, so that a long name can be copied.
-fn wrap(text: &str, width: usize, indent: &str) -> Vec<String> {
-    let words: Vec<&str> = text.split_whitespace().collect();
-    let is_unit = |word: &str| UNITS.contains(&word.trim_end_matches([',', '.', ';', ':', ')']));
-    let mut lines: Vec<String> = Vec::new();
-    // A time such as `2 min 4 s` stays on one line.
-    let continues_time = |word: &str, next: &str| {
-        matches!(word, "h" | "min") && next.starts_with(|it: char| it.is_ascii_digit())
-    };
-    for group in words.chunk_by(|word, next| is_unit(next) || continues_time(word, next)) {
-        let group = group.join(" ");
-        match lines.last_mut() {
-            Some(line) if line.chars().count() + group.chars().count() < width => {
-                line.push(' ');
-                line.push_str(&group);
-            }
-            Some(_) => lines.push(format!("{indent}{group}")),
-            None => lines.push(group),
-        }
     }
     lines
 }
@@ -105,7 +114,7 @@ mod tests {
         assert_eq!(lines(&findings), expected);
         let start = "x".repeat(76);
         assert_eq!(
-            wrap(&format!("{start} 480 ms."), WIDTH, INDENT),
+            wrap(&format!("{start} 480 ms."), PARAGRAPH_WIDTH, INDENT),
             [start.as_str(), "  480 ms."]
         );
         assert_eq!(lines(&[]), [""; 0]);

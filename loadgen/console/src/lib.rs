@@ -12,6 +12,7 @@ mod deprecated;
 pub mod findings;
 mod input_file;
 mod interrupts;
+mod layout;
 pub mod mode;
 pub mod options;
 pub mod output;

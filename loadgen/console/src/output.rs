@@ -13,6 +13,11 @@ use command_line::StdoutError;
 use protocol::text::{escape_controls_in_lines, mask_urls};
 use record::Exit;
 
+use crate::layout::Layout;
+
+/// The further rows of a wrapped line are indented, so that text from a portal never starts a line.
+const WRAP_INDENT: usize = 2;
+
 /// The maximum number of buffered lines.
 const BUFFERED_LINES_MAX: usize = 10_000;
 
@@ -78,6 +83,18 @@ pub fn print_diagnostic(line: &str) {
     }
 }
 
+/// Like [`print_diagnostic`], wrapped between words in a terminal.
+pub(crate) fn print_wrapped_diagnostic(line: &str) {
+    // The dashboard wraps its log itself.
+    let layout = match *lock_buffer() {
+        Some(_) => Layout::Pipe,
+        None => Layout::of_stderr(),
+    };
+    for row in layout.rows(line, WRAP_INDENT) {
+        print_diagnostic(&row);
+    }
+}
+
 /// Prints a progress line, unless a dashboard already shows the progress.
 pub fn progress(line: &str) {
     if lock_buffer().is_none() {
@@ -138,6 +155,13 @@ static STDOUT_LOST: AtomicBool = AtomicBool::new(false);
 /// Prints a line to stdout, with control characters replaced.
 pub fn print_line(line: &str) {
     print_bytes(format!("{}\n", one_line(&scrub(line))).as_bytes());
+}
+
+/// Like [`print_line`], wrapped between words in a terminal.
+pub(crate) fn print_wrapped_line(line: &str) {
+    for row in Layout::of_stdout().rows(line, WRAP_INDENT) {
+        print_line(&row);
+    }
 }
 
 /// Writes bytes to stdout as they are, including any credentials.

@@ -29,7 +29,9 @@ pub use crate::interrupts::{Interrupts, SignalEffect, raise_interrupt};
 use crate::mode::Mode;
 use crate::mode::Preparer;
 use crate::options::{PaceOptions, RunOptions, fleet_options};
-use crate::output::{self, one_line, print_diagnostic, print_line};
+use crate::output::{
+    self, print_diagnostic, print_line, print_wrapped_diagnostic, print_wrapped_line,
+};
 pub use crate::preparation::{prepare, unless_interrupted};
 use crate::read::load_live_scenario;
 use crate::reports;
@@ -404,7 +406,7 @@ pub fn print_steps(timeline: &[Step], printed: &mut BTreeSet<usize>) {
     }
     new.sort_by_key(|(at, _)| *at);
     for (at, description) in new {
-        print_diagnostic(&format!("timeline, {}: {description}", at.format_elapsed()));
+        print_wrapped_diagnostic(&format!("timeline, {}: {description}", at.format_elapsed()));
     }
 }
 
@@ -522,7 +524,7 @@ pub fn summary_lines(result: &record::internal::RunResult) -> Vec<String> {
 /// if the result was not written.
 pub fn print_notes(result: &RunResult, saved: Option<SavedResult>, decision: Decision) -> Decision {
     for note in &result.notes {
-        print_diagnostic(&one_line(&format!("note: {note}")));
+        print_wrapped_diagnostic(&format!("note: {note}"));
     }
     for line in summary::sparklines(&result.series) {
         print_diagnostic(&line);
@@ -577,6 +579,6 @@ pub fn report_write_failure(
 /// Prints the last line: the verdict and its reason.
 pub fn print_verdict(decision: &Decision) {
     if let Some(line) = decision.line() {
-        print_line(&line);
+        print_wrapped_line(&line);
     }
 }

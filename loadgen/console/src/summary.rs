@@ -3,14 +3,18 @@
 use std::sync::OnceLock;
 
 use clap::{Args, ValueEnum};
-use record::internal::{Conclusion, RunResult, Titles};
-use record::summary::compact;
+use record::internal::{Conclusion, RunResult, Title, Titles};
+use record::summary::compact::{self, Line};
 use record::{Decision, Exit};
-use scenario::internal::Scenario;
+use scenario::internal::{Expectation, Scenario};
 
 use crate::findings;
-use crate::output::{one_line, print_diagnostic, print_line};
+use crate::layout::Layout;
+use crate::output::{print_line, print_wrapped_diagnostic, print_wrapped_line};
 use crate::run::{SavedResult, print_notes, summary_lines};
+
+/// The column at which the full summary's expectations start.
+const FULL_INDENT: usize = 8;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Form {
@@ -52,23 +56,31 @@ pub fn print_summary(
     saved: Option<SavedResult>,
     mut decision: Decision,
 ) -> Exit {
+    let layout = Layout::of_stdout();
     let print = |lines: Vec<String>| lines.iter().for_each(|line| print_line(line));
     if is_compact() {
         for note in result.notes.difference(&result.details.routine_notes) {
-            print_diagnostic(&one_line(&format!("note: {note}")));
+            print_wrapped_diagnostic(&format!("note: {note}"));
         }
         saved.iter().for_each(SavedResult::print_evidence);
         // If this version cannot parse a stored scenario, the expectations keep their full texts.
         let titles = Scenario::of_run(&result.run).map(|scenario| titles(&scenario));
-        print(compact::lines(result, &titles.unwrap_or_default()));
-        print(findings::with_incidents(&result.details));
+        for line in compact::lines(result, &titles.unwrap_or_default(), layout.width()) {
+            match line {
+                Line::Row(row) => print_line(&row),
+                Line::Text { text, indent } => print(layout.rows(&text, indent)),
+            }
+        }
+        print(findings::in_brief(result, layout));
         if let Some(saved) = saved {
             decision = saved.print_paths(decision);
         }
     } else {
-        print(summary_lines(result));
+        for line in summary_lines(result) {
+            print(layout.rows(&line, FULL_INDENT));
+        }
         decision = print_notes(result, saved, decision);
-        print(findings::with_incidents(&result.details));
+        print(findings::in_full(&result.details, layout));
     }
     print_conclusion(&conclusion(result, &decision), &decision);
     decision.exit
@@ -76,7 +88,13 @@ pub fn print_summary(
 
 /// The titles of a scenario's expectations.
 pub fn titles(scenario: &Scenario) -> Titles {
-    scenario.expect.iter().map(|it| it.title.clone()).collect()
+    let title = |expectation: &Expectation| {
+        Some(Title {
+            name: expectation.title.clone()?,
+            shown_as: expectation.shown_as.clone(),
+        })
+    };
+    Titles::new(scenario.expect.iter().map(title).collect())
 }
 
 /// The stored conclusion, unless the decision has changed since, for example because a file could not be written.
@@ -94,7 +112,7 @@ pub fn print_conclusion(conclusion: &Conclusion, decision: &Decision) {
         return;
     };
     if !is_compact() && conclusion.sentence != decision.reason {
-        print_line(&format!(
+        print_wrapped_line(&format!(
             "reason: {} {}",
             verdict.capitals(),
             decision.reason
@@ -103,5 +121,5 @@ pub fn print_conclusion(conclusion: &Conclusion, decision: &Decision) {
     conclusion
         .lines(verdict)
         .iter()
-        .for_each(|line| print_line(line));
+        .for_each(|line| print_wrapped_line(line));
 }

@@ -149,9 +149,9 @@ struct Sweep<'a> {
     findings: Findings,
     /// Whether the result of a failing seed has been stored.
     has_result: bool,
-    /// The number of seeds that passed with a caveat.
+    /// The number of seeds that passed with a qualification.
     qualified: u64,
-    /// The first of them, with its caveats.
+    /// The first of them, with its qualifications.
     first_qualified: Option<String>,
 }
 
@@ -257,7 +257,7 @@ impl Sweep<'_> {
             decision.reason = format!("{} passed", pluralize(self.findings.held, "seed"));
             if let Some(first) = &self.first_qualified {
                 decision.reason += &format!(
-                    ", {} with caveats, such as {first}",
+                    ", {} with qualifications, such as {first}",
                     grouped(self.qualified)
                 );
             }

@@ -45,13 +45,13 @@ fn assert_line(output: &ProcessOutput, start: &str) {
 #[test]
 fn pass_is_one_sentence_in_both_summaries() {
     let dir = mixed_fleet(&[RELEASE, TOO_OLD], &[UPDATES]);
-    let sentence = "pass    10 of 10 agents ran 1.5.0 within 2 min of their first 426 (slowest: ";
-    for summary in ["full", "compact"] {
+    let sentence = "10 of 10 agents ran 1.5.0 within 2 min of their first 426 (slowest: ";
+    for (summary, label) in [("full", "pass    "), ("compact", "pass  ")] {
         let output = dir.call(&["sim", "s.toml", "--out", "out", "--summary", summary]);
         output.assert_verdict(0, "PASS");
-        assert_line(&output, sentence);
+        assert_line(&output, &format!("{label}{sentence}"));
     }
-    assert_line(&dir.call(&["view", "out"]), sentence);
+    assert_line(&dir.call(&["view", "out"]), &format!("pass    {sentence}"));
     let report = fs::read_to_string(dir.path("out/report.html")).unwrap();
     assert!(report.contains("each agent runs 1.5.0 within 2 min of its first 426"));
     assert!(report.contains("10 of 10 (slowest: "));

@@ -137,7 +137,7 @@ fn reaction_to_a_step_is_about_its_own_operation() {
     let never_fails = |step| format!("after.step = '{step}', never.operation = 'failed'");
     case(&[broken, &save, &second], &never_fails("save")).assert(Fail, "10 of 10");
     let at_once = second.replace("150s", "2m");
-    case(&[broken, &save, &at_once], &never_fails("second")).assert(Pass, "0 of 10");
+    case(&[broken, &save, &at_once], &never_fails("second")).assert(Pass, "none of 10");
 
     let other_kind = "after.step = 'save', then.operation = { kind = 'agent.rotate_key', state = 'succeeded' }, within = '3m'";
     case(&[broken, &save, rotation], other_kind).assert(Pass, "10 of 10");
@@ -229,17 +229,17 @@ fn never_is_undecided_for_agents_that_stopped_for_another_reason() {
         (power_cut, "after = '1m', never = 'error'"),
     ] {
         case(&[step], keys).assert(NoData, "remove the fault or step that stops agents");
-        case(&[], &keys.replace("denied.end", "3m")).assert(Pass, "0 of 10");
+        case(&[], &keys.replace("denied.end", "3m")).assert(Pass, "none of 10");
     }
 
     // The advice also offers to make the cause the trigger.
-    case(&[DENIED], "after = 401, never = 'success'").assert(Pass, "0 of 10");
-    case(&[DENIED], "after = 'denied', never = 'success'").assert(Pass, "0 of 10");
-    case(&[power_cut], "after = 'cut', never = 'sync', for = '5m'").assert(Pass, "0 of 10");
+    case(&[DENIED], "after = 401, never = 'success'").assert(Pass, "none of 10");
+    case(&[DENIED], "after = 'denied', never = 'success'").assert(Pass, "none of 10");
+    case(&[power_cut], "after = 'cut', never = 'sync', for = '5m'").assert(Pass, "none of 10");
 
     let reboot = power_cut.replace("10m", "30s");
-    case(&[&reboot], "after = '1m', never = 503").assert(Pass, "0 of 10");
-    case(&[DENIED], "after = '1m', never = 503, for = '50s'").assert(Pass, "0 of 10");
+    case(&[&reboot], "after = '1m', never = 503").assert(Pass, "none of 10");
+    case(&[DENIED], "after = '1m', never = 503, for = '50s'").assert(Pass, "none of 10");
     case(&[DENIED], "after = '1m', never = 'error'").assert(Fail, "10 of 10");
 }
 
@@ -265,9 +265,9 @@ fn revoked_agent_is_left_out_of_later_triggers() {
             .assert(Pass, "8 triggers came too late");
 
         case(&steps, "after = 'out', then = 401, within = '5m'").assert(Pass, "2 of 2");
-        case(&steps, "after = 'out', never = 'success'").assert(Pass, "0 of 2");
+        case(&steps, "after = 'out', never = 'success'").assert(Pass, "none of 2");
         case(&steps, "after = 'out', never = 'sync'").assert(Fail, "2 of 2");
-        case(&steps, "after = 401, never = 'sync'").assert(Pass, "0 of 2");
+        case(&steps, "after = 401, never = 'sync'").assert(Pass, "none of 2");
         case(&steps, "after = 401, then = 'sync', within = '1m'").assert(Fail, "0 of 2");
     }
 
@@ -297,7 +297,7 @@ fn fleet_that_is_revoked_leaves_nothing_to_judge() {
         case(&[everyone], keys).assert(NoData, "let some agents keep running");
         case(&[&everyone.replace("1.0", "0.5")], keys).assert(Pass, "of 5 agents");
     }
-    case(&[everyone], "after = 401, never = 'sync'").assert(Pass, "0 of 10");
+    case(&[everyone], "after = 401, never = 'sync'").assert(Pass, "none of 10");
 }
 
 #[test]
@@ -391,7 +391,7 @@ fn start_of_the_run_triggers_every_agent() {
         ..case(&[], keys)
     };
     ramp(keys).assert(Fail, "of 10 agents enrolled");
-    ramp("after = '0s', never = 'error'").assert(Pass, "0 of 10");
+    ramp("after = '0s', never = 'error'").assert(Pass, "none of 10");
     let early = ramp("after = '0s', never = 'error', for = '3m'").assert(Pass, "");
     assert!(early.agents < Some(10), "{}", early.text);
 }
@@ -402,5 +402,5 @@ fn version_that_no_step_publishes_is_no_pass() {
     case(&[], &never("1.5.0")).assert(NoData, "publish such a version");
     case(&[], &(never("1.5.0") + ", allow_empty = true")).assert(NoData, "never any agents");
     case(&[RELEASE], &never("2026.12.1")).assert(NoData, "write its `agent_version`, 1.5.0");
-    case(&[RELEASE], &never("1.5.0")).assert(Pass, "0 of 10");
+    case(&[RELEASE], &never("1.5.0")).assert(Pass, "none of 10");
 }

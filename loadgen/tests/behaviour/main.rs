@@ -77,6 +77,7 @@ mod load;
 mod merge;
 mod observe;
 mod obstacles;
+mod one_screen;
 mod outcome_classes;
 mod output;
 mod overload;

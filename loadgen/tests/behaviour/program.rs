@@ -308,7 +308,6 @@ impl ProcessOutput {
             .stdout
             .lines()
             .find_map(|it| it.strip_prefix("reason: "));
-        assert!(whole.is_none() || last.chars().count() <= 160, "{last}");
         let last = whole.unwrap_or(last);
         // Nearly every test has a tempo. `tempo.rs` checks this last clause.
         last.split("; at the real pace, ").next().unwrap_or(last)

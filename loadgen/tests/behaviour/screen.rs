@@ -545,7 +545,7 @@ fn proxy_errors_and_titles_are_shown_live_and_in_replay() {
         "•HTTP 504 ",
         " HTTP 502 from a proxy",
         " no twins: 0",
-        " 0 of 1 agent ran 1.5.0 ",
+        " none of 1 agent ran 1.5.0 ",
     ];
     assert_shown_live_and_in_replay(scenario, &parts);
 }

@@ -253,7 +253,7 @@ fn notes_attribute_injected_failures_to_their_fault() {
     let inject =
         |rule: &str| format!("at = \"2m\"\ndo.inject = {{ name = \"x\", lasts = \"2m\", {rule} }}");
     let problem = |code: &str| inject(&format!("fault.problem.code = \"{code}\""));
-    let outage = "requests failed to connect or timed out during injected faults (`x`)";
+    let outage = "requests got no response during injected faults (`x`)";
     let rows = [
         (inject("fault = \"refuse\""), outage),
         (inject("fault = \"partition\""), outage),

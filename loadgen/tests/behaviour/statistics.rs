@@ -56,7 +56,7 @@ fn warm_up_enrollments_have_own_percentiles() {
     assert!((1..10).contains(&late), "{late}");
     let rows = enroll_rows(&sim_output.stdout);
     assert!(
-        rows[0].starts_with("enroll 20 ") && rows[0].contains(" 0 ~2.03 s "),
+        rows[0].starts_with("enroll 20 ") && rows[0].contains(" 0 2.03 s "),
         "{rows:?}"
     );
     assert!(
@@ -95,11 +95,11 @@ fn warm_up_enrollments_have_own_percentiles() {
 fn pass_with_hanging_portal_is_qualified_in_every_format() {
     let dir = scenario("", &fault("2m", r#"fault.hang = "before""#));
     let line = verdict(&dir);
-    let caveats = [
+    let qualifications = [
         " sync requests failed (most often `timed_out_answer`); agents were failing 7",
         "20 of 20 agents were still failing at the end",
     ];
-    assert!(caveats.iter().all(|it| line.contains(it)), "{line}");
+    assert!(qualifications.iter().all(|it| line.contains(it)), "{line}");
     let mut texts = vec![
         fs::read_to_string(dir.path("out/report.html")).unwrap(),
         fs::read_to_string(dir.path("out/junit.xml")).unwrap(),
@@ -114,17 +114,17 @@ fn pass_with_hanging_portal_is_qualified_in_every_format() {
         texts.push(dir.call(arguments).stdout);
     }
     for text in texts {
-        assert!(text.contains(caveats[1]), "{text}");
+        assert!(text.contains(qualifications[1]), "{text}");
     }
 }
 
 #[test]
 fn each_kind_of_widespread_failure_is_named() {
-    for (at, rule, caveat) in [
+    for (at, rule, qualification) in [
         (
             "2m",
             r#"fault.page = 502, when.share = 0.15"#,
-            " sync requests failed (most often `other_5xx`)",
+            " sync requests failed (most often HTTP 502)",
         ),
         (
             "2m",
@@ -143,7 +143,7 @@ fn each_kind_of_widespread_failure_is_named() {
         ),
     ] {
         let line = verdict(&scenario("", &fault(at, rule)));
-        assert!(line.contains(caveat), "{rule}: {line}");
+        assert!(line.contains(qualification), "{rule}: {line}");
     }
 }
 

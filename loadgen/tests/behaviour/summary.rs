@@ -81,8 +81,8 @@ fn end_of_a_failure_says_what_failed_when_and_with_which_error() {
         let lines = screen(&dir, "sim s.toml");
         let end = words(&lines[lines.len().saturating_sub(24)..]);
         let failed = dir.result().account.total().ended[record::Outcome::Status5xx];
-        assert!(end.contains("afterwards 3 min"), "{end}");
-        let row = format!("{endpoint} HTTP 502 {failed} of {failed} all 30 normal from ");
+        assert!(end.contains("agents 3 min"), "{end}");
+        let row = format!("{endpoint} HTTP 502 {failed} of {failed} all 30 Caused by ");
         assert!(end.contains(&row), "{end}");
         assert!(end.contains("Caused by fault `x`. Each affected"), "{end}");
         let verdict = lines.last().unwrap();
@@ -105,9 +105,9 @@ fn titled_expectation_has_its_formula_only_in_the_details() {
     );
     let lines = screen(&dir, "sim s.toml");
     let errors = dir.result().account.total().ended[record::Outcome::Status5xx];
-    let failure = format!("fail    few errors: {errors} (expected at most 3; whole run)");
+    let failure = format!("fail  few errors: {errors} (expected at most 3; whole run)");
     assert!(
-        lines.iter().any(|it| it == "pass    no twins: 0")
+        lines.iter().any(|it| it == "pass  no twins: 0 (at most 0)")
             && lines.iter().any(|it| it.starts_with(&failure)),
         "{lines:#?}"
     );
@@ -128,7 +128,10 @@ fn qualified_pass_is_marked_as_qualified() {
     };
     assert_eq!(verdict, "PASS 1 expectation passed, with 2 qualifications");
     assert!(
-        first.starts_with("qualification: ") && first.contains("sync requests failed"),
+        first.starts_with("qualification: ")
+            && first.ends_with(
+                "sync requests failed (most often HTTP 502), all because of injected faults"
+            ),
         "{first}"
     );
     assert!(
@@ -175,7 +178,7 @@ fn progress_line_shows_hanging_requests_before_they_time_out() {
     );
     let text = words(&screen(&dir, "run s.toml --shards 2"));
     assert!(text.contains("| 4 requests WAITING for up to "), "{text}");
-    assert!(text.contains("Caused by fault `x`."), "{text}");
+    assert!(text.contains(" × slow response on "), "{text}");
 }
 
 #[test]

@@ -67,7 +67,8 @@ pub(super) fn detect(history: &History<'_>) -> Option<Drift> {
         && early.count().min(late.count()) >= RESPONSES_MIN
         && late.started_rate() <= SAME_LOAD.max(allowance) * early.started_rate()
         && late.is_slower_than(&early, factor)
-        && is_sustained;
+        && is_sustained
+        && !history.was_fast_again(early.median(), &late);
     is_drift.then_some(drift)
 }
 

@@ -12,6 +12,9 @@ use crate::series::Gauge;
 const ARRIVED: f64 = 0.98;
 /// The smallest share of the peak fleet that still counts as the full load.
 const FULL_LOAD: f64 = 0.9;
+/// A part of the full load can contradict a trend if it is this fraction of it, and has this many responses.
+const PARTS: usize = 16;
+const PART_RESPONSES_MIN: u64 = 30;
 
 /// One interval of the series.
 #[derive(Debug, Clone)]
@@ -126,6 +129,28 @@ impl<'a> History<'a> {
         let epochs = intervals.chunk_by(|one, other| one.epoch == other.epoch);
         let longest = epochs.max_by_key(|epoch| epoch.len());
         longest.unwrap_or_default().to_vec()
+    }
+
+    /// Whether the whole fleet was much faster again at some time from `slow` on: back by three quarters of the way to `fast`. That
+    /// contradicts a trend, because the same load and a longer uptime did not make it slow then.
+    pub(super) fn was_fast_again(&self, fast: Micros, slow: &Period) -> bool {
+        let limit = fast + Micros(slow.median().since(fast).0 / 4);
+        let mut intervals = self.full_load();
+        let part_len = (intervals.len() / PARTS).max(1);
+        intervals.retain(|it| it.window.from >= slow.span().from);
+
+        let mut part = Vec::new();
+        for interval in intervals.into_iter().rev() {
+            part.push(interval);
+            let period = Period::of(part.iter().copied());
+            if part.len() >= part_len && period.count() >= PART_RESPONSES_MIN {
+                if period.responses.at(0.75) < limit {
+                    return true;
+                }
+                part.clear();
+            }
+        }
+        false
     }
 
     /// The epoch in which the fleet completed its arrival.

@@ -3,6 +3,7 @@
 //! [`course`] counts the requests with and without a symptom over time, and [`periods`] divides that time. [`episodes`] selects the
 //! periods that are reported, and [`origin`] says whether the scenario or the generator caused them. [`agents`] and [`aftermath`] add
 //! who was affected and what followed, [`explanation`] which expectation failed because of it, and [`description`] the words.
+//! [`problems`] gathers the incidents that are one event at several endpoints.
 //! Thresholds decide only what is reported, and never what is said about it.
 //!
 //! Incidents that explain a failed expectation are listed first, and then the target's own, unless they weigh less than one failure.
@@ -16,6 +17,7 @@ mod episodes;
 mod explanation;
 mod origin;
 mod periods;
+mod problems;
 mod requests;
 
 use std::collections::BTreeMap;
@@ -28,6 +30,7 @@ use serde::{Deserialize, Serialize};
 use self::agents::AffectedAgents;
 use self::course::Course;
 pub use self::explanation::{FailedExpectation, Measure};
+pub use self::problems::Problem;
 use self::requests::Requests;
 use super::{Diagnosis, Finding, FindingKind, Observed};
 use crate::micros::{Micros, Window};
@@ -97,6 +100,9 @@ pub struct Row {
     pub afterwards: String,
     /// Sentences below the row.
     pub notes: Vec<String>,
+    /// Those of the notes that the compact summary shows.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub main_notes: Option<Vec<String>>,
 }
 
 /// One symptom at one endpoint. All counts are of the requests that were sent to that endpoint in `periods`. Unless the origin is
@@ -164,6 +170,14 @@ impl Incident {
             &row.afterwards,
         ];
         Some((cells, row.notes.join(" ")))
+    }
+
+    /// Its symptom in a few words, such as `HTTP 502`.
+    pub fn label(&self) -> String {
+        match &self.measured {
+            Some(measured) => measured.symptom.label(),
+            None => self.kind.to_string().replace('_', " "),
+        }
     }
 
     pub fn windows(&self) -> Vec<Window> {

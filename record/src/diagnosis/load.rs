@@ -8,7 +8,7 @@ use super::comparison::{Period, from_seconds, is_noticeable, per_second, ratio};
 use super::drift::Drift;
 use super::history::History;
 use super::{Finding, FindingKind, server_timing};
-use crate::micros::Window;
+use crate::micros::{Micros, Window};
 use crate::plural::pluralize;
 
 const RESPONSES_MIN: u64 = 12;
@@ -33,7 +33,8 @@ pub(super) fn saturation(history: &History<'_>) -> Option<Finding> {
         && full.count() >= 2 * RESPONSES_MIN
         && early.max(late) < SERVED_SHARE_MAX * due
         && early.max(late) <= STEADY_FACTOR_MAX * early.min(late)
-        && full.concurrency() >= WAITING_SHARE_MIN * full.active;
+        && full.concurrency() >= WAITING_SHARE_MIN * full.active
+        && !history.was_fast_again(Micros::ZERO, &full);
     if !is_saturated {
         return None;
     }
@@ -77,7 +78,7 @@ pub(super) fn growth(history: &History<'_>, drift: Option<&Drift>) -> Option<Fin
     // Then the fleet's size was not what made it slow.
     let was_fast_again = latest.count() >= RESPONSES_MIN
         && ratio(latest.median(), small.median()) < GROWTH_MIN.sqrt();
-    if !has_grown || was_fast_again {
+    if !has_grown || was_fast_again || history.was_fast_again(small.median(), &full) {
         return None;
     }
     let text = format!(

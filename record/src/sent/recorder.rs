@@ -5,7 +5,7 @@ use std::cell::OnceCell;
 use protocol::endpoint::Endpoint;
 
 use super::symptom::{ABORTED_WAIT_MIN, SLOW_LEVELS, Symptom, WrongResponses};
-use super::track::{Repeat, Track};
+use super::track::{AgentCount, Ranking, Repeat, Track};
 use super::{Ending, Origin, SentRequests};
 use crate::agents::AgentName;
 use crate::micros::Micros;
@@ -36,12 +36,22 @@ pub struct Occurrence<'a> {
     pub sent_at: Micros,
 }
 
-/// An agent's latest request with one symptom.
+#[derive(Debug, Clone, Default)]
+struct AgentMarks {
+    /// Empty until the agent has had a symptom.
+    name: String,
+    marks: Vec<Mark>,
+}
+
+/// An agent's requests with one symptom.
 #[derive(Debug, Clone, Copy)]
 struct Mark {
     /// An index into the tracks.
     track: u32,
     endpoint: Endpoint,
+    count: u64,
+    first_sent_at: Micros,
+    /// When the latest one was sent.
     sent_at: Micros,
     /// The next successful request. It is normal unless the check of its content, which follows, finds the symptom again.
     success: Option<Success>,
@@ -65,7 +75,7 @@ pub struct SentRecorder {
     /// Its tracks are in the order of their first requests, because marks refer to them.
     requests: SentRequests,
     /// By agent, up to the last one that has had a symptom.
-    marks: Vec<Vec<Mark>>,
+    agents: Vec<AgentMarks>,
     /// In the order of their agents.
     populations: Vec<Population>,
     wrong_responses: WrongResponses,
@@ -103,9 +113,12 @@ impl SentRecorder {
     ) {
         self.requests.record(ending, sent_at, duration);
         let is_success = ending.outcome.is_success();
-        if !is_success || ending.reconnected || duration >= SLOW_LEVELS[0] {
+        let over_limits = self.requests.over_limits(ending.endpoint);
+        let is_slow =
+            duration >= SLOW_LEVELS[0] || over_limits.first().is_some_and(|it| duration >= *it);
+        if !is_success || ending.reconnected || is_slow {
             let names = OnceCell::new();
-            for symptom in symptoms(ending, duration) {
+            for symptom in symptoms(ending, duration, over_limits) {
                 let occurrence = Occurrence {
                     endpoint: ending.endpoint,
                     origin: ending.origin,
@@ -116,8 +129,9 @@ impl SentRecorder {
                 self.count(sender, &names, occurrence);
             }
         }
-        if is_success && let Some(marks) = self.marks.get_mut(sender.index) {
-            let earlier = marks
+        if is_success && let Some(agent) = self.agents.get_mut(sender.index) {
+            let earlier = agent
+                .marks
                 .iter_mut()
                 .filter(|it| it.endpoint == ending.endpoint && it.sent_at < sent_at);
             for mark in earlier {
@@ -151,10 +165,12 @@ impl SentRecorder {
         let bucket = self.requests.bucket(sent_at);
         let track_index = self.track_index(occurrence);
         let previous = self.replace_mark(
-            sender.index,
+            sender,
             Mark {
                 track: track_index as u32,
                 endpoint,
+                count: 1,
+                first_sent_at: sent_at,
                 sent_at,
                 success: None,
             },
@@ -204,15 +220,25 @@ impl SentRecorder {
     /// The requests of a run that has ended.
     pub fn finish(self) -> SentRequests {
         let mut requests = self.requests;
-        for mark in self.marks.iter().flatten() {
-            let track = &mut requests.symptoms[mark.track as usize];
-            let index = track.spell_of(requests.width_seconds.bucket_of(mark.sent_at));
-            let spell = &mut track.spells[index];
-            match mark.success {
-                Some(normal) => spell.recovered_by = spell.recovered_by.max(normal.ended_at),
-                None => spell.unrecovered += 1,
+        for AgentMarks { name, marks } in &self.agents {
+            for mark in marks {
+                let track = &mut requests.symptoms[mark.track as usize];
+                track.ranking.insert(AgentCount {
+                    agent: name.clone(),
+                    count: mark.count,
+                    first: mark.first_sent_at,
+                    last: mark.sent_at,
+                });
+
+                let index = track.spell_of(requests.width_seconds.bucket_of(mark.sent_at));
+                let spell = &mut track.spells[index];
+                match mark.success {
+                    Some(normal) => spell.recovered_by = spell.recovered_by.max(normal.ended_at),
+                    None => spell.unrecovered += 1,
+                }
             }
         }
+
         requests.symptoms.iter_mut().for_each(Track::normalize);
         requests
             .symptoms
@@ -231,41 +257,49 @@ impl SentRecorder {
             origin: occurrence.origin,
             symptom: occurrence.symptom,
             spells: Vec::new(),
+            ranking: Ranking::default(),
         });
         tracks.len() - 1
     }
 
     /// Returns the agent's previous mark of the same track.
-    fn replace_mark(&mut self, agent: usize, new: Mark) -> Option<Mark> {
-        if self.marks.len() <= agent {
-            self.marks.resize_with(agent + 1, Vec::new);
+    fn replace_mark(&mut self, sender: Sender<'_>, new: Mark) -> Option<Mark> {
+        if self.agents.len() <= sender.index {
+            self.agents
+                .resize_with(sender.index + 1, AgentMarks::default);
         }
-        let marks = &mut self.marks[agent];
-        if let Some(known) = marks.iter_mut().find(|it| it.track == new.track) {
-            return Some(std::mem::replace(known, new));
+        let agent = &mut self.agents[sender.index];
+
+        if let Some(known) = agent.marks.iter_mut().find(|it| it.track == new.track) {
+            let next = Mark {
+                count: known.count + 1,
+                first_sent_at: known.first_sent_at,
+                ..new
+            };
+            return Some(std::mem::replace(known, next));
         }
-        marks.reserve_exact(1);
-        marks.push(new);
+
+        if agent.marks.is_empty() {
+            agent.name = (sender.name)().to_string();
+        }
+        agent.marks.reserve_exact(1);
+        agent.marks.push(new);
         None
     }
 }
 
 /// The symptoms that show without looking at a response's content.
-fn symptoms(ending: Ending, duration: Micros) -> Vec<Symptom> {
+fn symptoms(ending: Ending, duration: Micros, over_limits: &[Micros]) -> Vec<Symptom> {
     if ending.outcome.is_success() {
-        let reached = SLOW_LEVELS.into_iter().filter(|it| *it <= duration);
-        reached
+        let levels = SLOW_LEVELS.iter().chain(over_limits).copied();
+        levels
+            .filter(|it| *it <= duration)
             .map(|at_least| Symptom::Slow { at_least })
             .chain(ending.reconnected.then_some(Symptom::Reconnect))
             .collect()
     } else if ending.outcome == Outcome::Aborted && duration < ABORTED_WAIT_MIN {
         Vec::new()
-    } else if ending.has_no_response() {
-        vec![Symptom::NoResponse]
     } else {
-        vec![Symptom::Error {
-            outcome: ending.outcome,
-            status: ending.status,
-        }]
+        vec![Symptom::of_failure(ending.outcome, ending.status)]
     }
 }

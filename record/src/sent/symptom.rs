@@ -6,8 +6,9 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::content_violations::ContentKind;
+use crate::error_statuses::RequestError;
 use crate::micros::Micros;
-use crate::outcome::Outcome;
+use crate::outcome::{Class, Outcome};
 use crate::plural::pluralize;
 
 /// The durations from which a response can count as slow. Which one applies is known only at the end of the run, so a response is
@@ -46,6 +47,14 @@ pub enum Symptom {
 }
 
 impl Symptom {
+    /// The symptom of a request that did not succeed.
+    pub(crate) fn of_failure(outcome: Outcome, status: Option<u16>) -> Self {
+        match outcome.class() {
+            Class::TimedOut | Class::Aborted => Self::NoResponse,
+            _ => Self::Error { outcome, status },
+        }
+    }
+
     pub(crate) fn is_failure(&self) -> bool {
         matches!(self, Self::NoResponse | Self::Error { .. })
     }
@@ -62,6 +71,22 @@ impl Symptom {
     /// Whether both are the same, apart from the threshold of a slow response.
     pub(crate) fn is_like(&self, other: &Self) -> bool {
         self == other || matches!((self, other), (Self::Slow { .. }, Self::Slow { .. }))
+    }
+
+    /// A short name, such as `HTTP 502` or `slow response`.
+    pub(crate) fn label(&self) -> String {
+        match self {
+            Self::NoResponse => "no response".to_owned(),
+            Self::Error { outcome, status } => match RequestError::new(*outcome, *status).status {
+                Some(status) => format!("HTTP {status}"),
+                None => format!("`{outcome}`"),
+            },
+            Self::Slow { .. } => "slow response".to_owned(),
+            Self::Reconnect => "new connection".to_owned(),
+            Self::Document { .. } if self.is_stale_document() => "stale document".to_owned(),
+            Self::Document { .. } => "wrong document".to_owned(),
+            Self::FailedCheck { name } => format!("failed check `{name}`"),
+        }
     }
 
     /// The name of a chart's line, if the symptom is about a response's content.

@@ -4,6 +4,7 @@
 //! grow with the fleet, so a spell only counts its agents, and how many of them it shares with each earlier spell as their previous
 //! one. That gives the exact number of different agents in any range of spells. Shards have different agents, so their counts add up.
 
+use std::cmp::Reverse;
 use std::ops::Range;
 
 use protocol::endpoint::Endpoint;
@@ -157,6 +158,46 @@ impl Spell {
     }
 }
 
+/// One agent's requests with one symptom, in the whole run.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub(crate) struct AgentCount {
+    pub(crate) agent: String,
+    pub(crate) count: u64,
+    /// When the first of them was sent, in microseconds.
+    pub(crate) first: Micros,
+    /// When the last one was sent.
+    pub(crate) last: Micros,
+}
+
+/// How a symptom's requests are spread over the agents. Shards have different agents, so their rankings merge exactly.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub(crate) struct Ranking {
+    /// Up to 11 agents, the most affected first.
+    pub(crate) most: Vec<AgentCount>,
+    /// The lowest count of any affected agent.
+    pub(crate) fewest: Option<u64>,
+}
+
+impl Ranking {
+    pub(crate) const LEN_MAX: usize = 11;
+
+    pub(super) fn insert(&mut self, new: AgentCount) {
+        self.fewest = Some(self.fewest.map_or(new.count, |it| it.min(new.count)));
+
+        fn rank(it: &AgentCount) -> impl Ord + '_ {
+            (Reverse(it.count), it.agent.len(), &it.agent)
+        }
+        let index = self.most.partition_point(|it| rank(it) < rank(&new));
+        self.most.insert(index, new);
+        self.most.truncate(Self::LEN_MAX);
+    }
+
+    pub(super) fn add(&mut self, other: Self) {
+        other.most.into_iter().for_each(|it| self.insert(it));
+        self.fewest = self.fewest.into_iter().chain(other.fewest).min();
+    }
+}
+
 /// All requests to one endpoint with one symptom and origin.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct Track {
@@ -165,6 +206,9 @@ pub(crate) struct Track {
     pub(crate) symptom: Symptom,
     /// Sorted, with at least one bucket between any two.
     pub(crate) spells: Vec<Spell>,
+    /// Empty in the results of 0.6.0.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub(crate) ranking: Ranking,
 }
 
 impl Track {

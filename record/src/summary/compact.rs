@@ -1,48 +1,84 @@
 //! The default summary, which fits one screen if nothing is wrong. Its most important lines come last.
 
+pub use super::injected::lines as injected_lines;
 use super::{BRIEF_EVENTS, error_list, history_lines, invariant_problems, table};
 use crate::evaluation::Evaluation;
-use crate::micros::Micros;
+use crate::label::Label as _;
 use crate::requests::whole_run;
+use crate::responses::ErrorKind;
 use crate::result::complete::RunResult;
-use crate::sent::Origin;
+use crate::sent::{Origin, Symptom};
 use crate::titles::Titles;
 use crate::verdict::Verdict;
 
-pub const WIDTH: usize = 100;
 const ERRORS_SHOWN: usize = 3;
+/// The columns at which wrapped text continues: that of any line, of an error, and of an event in a history.
+const INDENT: usize = 2;
+const ERROR_INDENT: usize = 10;
+const EVENT_INDENT: usize = 16;
 
-/// Everything above the incidents.
-pub fn lines(result: &RunResult, titles: &Titles) -> Vec<String> {
-    let mut lines = history(result, titles).unwrap_or_default();
-    lines.extend(result.details.clients.lines());
-    match &result.capacity {
-        Some(capacity) => lines.extend(capacity.table()),
-        None => {
-            lines.extend(table(result, &whole_run(result)));
-            lines.push(String::new());
-        }
+/// A line of the summary.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Line {
+    /// A row of a table, which must not be wrapped.
+    Row(String),
+    /// A text that may be wrapped. Its further rows start at the column `indent`.
+    Text { text: String, indent: usize },
+}
+
+impl Line {
+    fn text(text: String, indent: usize) -> Self {
+        Self::Text { text, indent }
     }
+}
+
+/// Everything above the incidents. The table of endpoints fits `width`.
+pub fn lines(result: &RunResult, titles: &Titles, width: usize) -> Vec<Line> {
+    let plain = |text| Line::text(text, INDENT);
+    let mut history = history(result, titles).unwrap_or_default().into_iter();
+    let mut lines = Vec::from_iter(history.next().map(plain));
+    lines.extend(history.map(|it| Line::text(it, EVENT_INDENT)));
+    lines.extend(result.details.clients.lines().into_iter().map(plain));
+
+    let rows = match &result.capacity {
+        Some(capacity) => capacity.table(),
+        None => [
+            table(result, &whole_run(result), width),
+            vec![String::new()],
+        ]
+        .concat(),
+    };
+    lines.extend(rows.into_iter().map(Line::Row));
+
     lines.extend(expectations(result, titles));
-    let (problems, passed) = invariant_problems(result);
-    lines.extend(problems);
-    lines.extend(result.details.content_violations.lines(&result.referees));
+    let (mut invariants, passed) = invariant_problems(result);
+    invariants.extend(result.details.content_violations.lines(&result.referees));
     if !passed.is_empty() {
-        lines.push(format!("invariants passed: {}", passed.len()));
+        invariants.push(format!("invariants passed: {}", passed.len()));
     }
+    lines.extend(invariants.into_iter().map(plain));
+
     // The incidents count the errors, but lack their messages.
-    let errors = result
-        .fleet
-        .responses
-        .errors
-        .iter()
-        .filter(|it| !it.kind.injected);
     if result.verdict != Verdict::Pass || result.run.portal.is_some() {
-        let mut errors = error_list("errors:", errors.collect(), ERRORS_SHOWN);
+        let errors = result.fleet.responses.errors.iter();
+        let unexplained = errors.filter(|it| !is_injected(result, &it.kind));
+        let mut errors = error_list("errors:", unexplained.collect(), ERRORS_SHOWN);
         errors.pop();
-        lines.extend(errors);
+        lines.extend(errors.into_iter().map(|it| Line::text(it, ERROR_INDENT)));
     }
     lines
+}
+
+/// The embedded portal does not mark its faults, so only the incidents show which errors they explain.
+fn is_injected(result: &RunResult, kind: &ErrorKind) -> bool {
+    let symptom = Symptom::of_failure(kind.outcome, kind.status);
+    let incidents = result.details.incidents.iter();
+    let mut alike = incidents
+        .filter(|it| it.endpoints == [kind.endpoint])
+        .filter(|it| it.measured.as_ref().is_some_and(|it| it.symptom == symptom))
+        .peekable();
+    let are_all_injected = alike.peek().is_some() && alike.all(|it| it.origin == Origin::Injected);
+    kind.injected || are_all_injected && result.run.portal.is_none()
 }
 
 /// One agent's history, unless the whole fleet suffered from an incident of the target.
@@ -67,51 +103,46 @@ fn history(result: &RunResult, titles: &Titles) -> Option<Vec<String>> {
     })
 }
 
-fn expectations(result: &RunResult, titles: &Titles) -> Vec<String> {
-    let window = result.run.window;
-    let default_place = format!("{} to {}", window.from, window.until);
-    let mut has_heading = false;
-    let mut lines = Vec::new();
-    for (index, evaluation) in result.expectations.iter().enumerate() {
-        let verdict = match (evaluation.verdict, result.verdict) {
-            (Verdict::Fail, Verdict::Overloaded) => Verdict::Overloaded,
-            (verdict, _) => verdict,
-        };
-        if let Some(sentence) = result.details.sentence_of(index) {
-            lines.push(format!("{verdict:<7} {sentence}"));
-            continue;
-        }
-        if let Some(title) = titles.of(index, evaluation) {
-            lines.push(format!("{verdict:<7} {}", titled(evaluation, title)));
-            continue;
-        }
-        let mut line = format!(
-            "{verdict:<7} {}",
-            evaluation.naming_few().message_with_cause()
-        );
-        if line.chars().count() > WIDTH
-            && verdict == Verdict::Pass
-            && evaluation.place == default_place
-            && let Some(value) = evaluation.formatted_value()
-        {
-            has_heading = window.from > Micros::ZERO;
-            line = format!("{verdict:<7} {}: {value}", evaluation.text);
-        }
-        lines.push(line);
-    }
-    if has_heading {
-        lines.insert(0, format!("expectations ({default_place}, unless stated):"));
-    }
-    lines
+fn expectations(result: &RunResult, titles: &Titles) -> Vec<Line> {
+    let verdict = |evaluation: &Evaluation| match (evaluation.verdict, result.verdict) {
+        (Verdict::Fail, Verdict::Overloaded) => Verdict::Overloaded,
+        (verdict, _) => verdict,
+    };
+    let labels = result
+        .expectations
+        .iter()
+        .map(|it| verdict(it).label().len());
+    let indent = labels.max().unwrap_or(0) + INDENT;
+
+    let line = |(index, evaluation): (usize, &Evaluation)| {
+        let statement = statement(result, index, titles.of(index, evaluation));
+        Line::text(
+            format!("{:<indent$}{statement}", verdict(evaluation)),
+            indent,
+        )
+    };
+    result.expectations.iter().enumerate().map(line).collect()
 }
 
-/// The title and the value. Unless it passed, the limit and the details follow.
-fn titled(evaluation: &Evaluation, title: &str) -> String {
-    match evaluation.formatted_value() {
-        Some(value) if evaluation.verdict == Verdict::Pass => format!("{title}: {value}"),
-        _ => evaluation
-            .naming_few()
-            .under_title(title)
-            .message_with_cause(),
+/// What should be true, with its value and its limit. Unless it passed, the details follow.
+fn statement(result: &RunResult, index: usize, title: Option<&str>) -> String {
+    if let Some(sentence) = result.details.sentence_of(index) {
+        return sentence.to_owned();
+    }
+
+    // Without an incident, only this line says who was affected.
+    let mut incidents = result.details.incidents.iter();
+    let evaluation = if incidents.any(|it| it.explains.contains(&index)) {
+        result.expectations[index].naming_few()
+    } else {
+        result.expectations[index].clone()
+    };
+
+    match (title, evaluation.formatted_value()) {
+        (Some(title), Some(value)) if evaluation.verdict == Verdict::Pass => {
+            format!("{title}: {value} ({})", evaluation.bound)
+        }
+        (Some(title), _) => evaluation.under_title(title).message_with_cause(),
+        (None, _) => evaluation.message_with_cause(),
     }
 }

@@ -125,6 +125,25 @@ fn growth_gives_its_figures_and_the_command_that_finds_its_cause() {
 }
 
 #[test]
+fn no_trend_is_reported_if_the_whole_fleet_was_fast_again() {
+    // Each second, a lock holds up all requests for most of that second.
+    for until in [70, 92, 105] {
+        let model = Model {
+            agents: 60,
+            locks: (16..until)
+                .map(|second| (f64::from(second), 0.95))
+                .collect(),
+            ..Model::small()
+        };
+        let findings = model.run().findings;
+        assert!(
+            !findings.is_empty() && findings.iter().all(|it| it.kind.is_incident()),
+            "{findings:#?}"
+        );
+    }
+}
+
+#[test]
 fn slow_part_is_named() {
     let instance = |routing| Model {
         slow_instance: Some((routing, 4.0)),

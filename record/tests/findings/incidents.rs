@@ -4,7 +4,7 @@ use protocol::time::Timestamp;
 use record::agents::AgentName;
 use record::internal::{
     Breakdown, ContentKind, Diagnosis, Ending, FailedExpectation, Measure, Observed, Occurrence,
-    Origin, Sender, SentRecorder, Symptom, diagnose,
+    Origin, Recovery, Sender, SentRecorder, Symptom, diagnose,
 };
 use record::micros::Window;
 use record::{Endpoint, Micros, Outcome, Series};
@@ -23,6 +23,8 @@ enum Reply {
 }
 
 const NORMAL: Reply = Ms(25);
+const MOST_AFFECTED: &str =
+    "Most affected: n-10 (20), n-20 (20), n-30 (20), n-40 (20), n-50 (20), n-60 (20).";
 const WINDOW: Window = Window {
     from: Micros::from_seconds(25),
     until: Micros::from_seconds(120),
@@ -31,6 +33,13 @@ const WINDOW: Window = Window {
 /// `reply` gets the time in tenths of a second. Agent `n-1` sends at 0, `n-2` at 1, and so on.
 fn diagnosis(reply: fn(u64) -> Reply, failed: &[Measure], started_at: Option<&str>) -> Diagnosis {
     let mut recorder = SentRecorder::default();
+    for measure in failed {
+        if let Measure::Slower { limit, .. } = measure {
+            recorder
+                .requests_mut()
+                .add_latency_limit(Endpoint::Sync, *limit);
+        }
+    }
     for agent in 0..60 {
         recorder.requests_mut().register(Micros::from_seconds(6));
         recorder.set_population(agent, "n");
@@ -137,7 +146,7 @@ fn outage_has_its_times_its_real_status_and_its_recovery_also_in_the_warm_up() {
     assert_eq!(
         found.findings[0].text,
         "11 s to 19 s: All 80 syncs got HTTP 464. Agents: all 60. Each affected agent had a successful sync by 25 s. \
-         2026-12-31 23:59:56 to 2027-01-01 00:00:04 UTC. Afterwards: normal from 19 s."
+         2026-12-31 23:59:56 to 2027-01-01 00:00:04 UTC. Afterwards: 1,010 of 1,010 ok from 19 s, median 26 ms."
     );
 }
 
@@ -167,16 +176,13 @@ fn few_slow_agents_are_named_beside_a_larger_problem() {
     assert_eq!(
         rows(portal),
         [
-            "65 s to 80 s | HTTP 503 | 135 of 150 | 54 of 60 | recovered, but other incidents went on",
+            "65 s to 80 s | HTTP 503 | 135 of 150 | 54 of 60 | 400 of 400 ok from 80 s, median 26 ms",
             "whole run | slow: about 820 ms instead of 26 ms | 120 of 1,200 | the same 6 of 60 | did not recover",
         ]
     );
     let found = diagnosis(portal, &[slower_than(250), Measure::Failures], None);
     let text = &found.incidents[1].text;
-    assert!(
-        text.contains("Affected: n-10, n-20, n-30, n-40, n-50, n-60."),
-        "{text}"
-    );
+    assert!(text.contains(MOST_AFFECTED), "{text}");
     assert_eq!(
         found.explanations.into_values().collect::<Vec<_>>(),
         [
@@ -194,8 +200,77 @@ fn few_slow_agents_are_named_among_other_slow_responses() {
         _ => NORMAL,
     };
     let text = &diagnosis(portal, &[], None).incidents[0].text;
-    let note = "The 120 that took at least 590 ms came from only 6 agents: n-10, n-20, n-30, n-40, n-50, n-60.";
+    assert!(text.contains(MOST_AFFECTED), "{text}");
+    assert!(!text.contains("the same"), "{text}");
+}
+
+#[test]
+fn slowest_agents_are_named_while_the_whole_fleet_is_slow() {
+    let portal = |at| match at {
+        ..200 => NORMAL,
+        _ if at % 10 == 9 => Ms(3_000),
+        _ => Ms(250),
+    };
+    let text = &diagnosis(portal, &[], None).incidents[0].text;
+    let note = "Most responses of at least 295 ms: n-30 (17), n-40 (17), n-50 (17), n-60 (17), n-10 (16), n-20 (16).";
     assert!(text.contains(note), "{text}");
+}
+
+#[test]
+fn no_agent_is_singled_out_by_chance() {
+    let portals: [fn(u64) -> Reply; 2] = [
+        |at| if at % 7 == 0 { Status(500) } else { NORMAL },
+        |at| if at > 300 { Status(502) } else { NORMAL },
+    ];
+    for portal in portals {
+        let text = &diagnosis(portal, &[], None).incidents[0].text;
+        assert!(!text.contains("n-"), "{text}");
+    }
+}
+
+#[test]
+fn responses_above_the_scenarios_limit_are_no_recovery() {
+    let portal = |at| match at {
+        ..300 => Ms(100),
+        300..500 => Ms(1_500),
+        _ => Ms(255),
+    };
+    let found = diagnosis(portal, &[slower_than(250)], None);
+    let [over_limit, worst] = &found.incidents[..] else {
+        panic!("{found:#?}")
+    };
+    assert_eq!(over_limit.when, "30 s to the end");
+    assert_eq!((over_limit.slow, over_limit.slow_ms), (900, 250));
+    assert_eq!(over_limit.recovery, Recovery::NotRecovered);
+    assert_eq!(
+        found.explanations[&0],
+        "slow responses from 30 s to the end"
+    );
+
+    assert_eq!(worst.recovery, Recovery::Unknown);
+    assert!(
+        worst
+            .text
+            .ends_with("Afterwards: 700 of 700 ok from 50 s, median 250 ms."),
+        "{worst:#?}"
+    );
+}
+
+#[test]
+fn response_at_the_scenarios_limit_is_not_slow() {
+    let found = diagnosis(|_| Ms(100), &[slower_than(100)], None);
+    assert_eq!(found.incidents, []);
+}
+
+#[test]
+fn stall_has_one_row_although_it_exceeds_both_thresholds() {
+    let stall = |at| match at {
+        400..500 => Ms(2_000),
+        _ => NORMAL,
+    };
+    let found = diagnosis(stall, &[slower_than(50)], None);
+    assert_eq!(found.incidents.len(), 1, "{found:#?}");
+    assert_eq!(found.explanations[&0], "slow responses from 40 s to 50 s");
 }
 
 #[test]
@@ -206,7 +281,7 @@ fn wrong_documents_are_an_incident() {
             _ => NORMAL,
         }),
         [
-            "50 s to 70 s | wrong document: addons is missing | 200 of 200 | all 60 | normal from 70 s"
+            "50 s to 70 s | wrong document: addons is missing | 200 of 200 | all 60 | 500 of 500 ok from 70 s, median 26 ms"
         ]
     );
 }
@@ -221,7 +296,7 @@ fn stalls_have_their_rhythm_also_beside_other_slow_periods() {
     assert_eq!(found.len(), 3, "{found:#?}");
     assert_eq!(
         found[0],
-        "every 30 s | slow: 200 ms to 2.2 s instead of 26 ms | 80 of 80 | at least 20 of 60 | the run cannot tell"
+        "every 30 s | slow: 200 ms to 2.2 s instead of 26 ms | 80 of 80 | at least 20 of 60 | 80 of 80 ok from 112 s, median 26 ms"
     );
 }
 
@@ -234,7 +309,7 @@ fn stray_slow_responses_do_not_blur_a_stall() {
             _ => NORMAL,
         }),
         [
-            "45 s to 55 s | slow: about 4.1 s instead of 26 ms | 100 of 100 | all 60 | normal from 55 s"
+            "45 s to 55 s | slow: about 4.1 s instead of 26 ms | 100 of 100 | all 60 | 650 of 650 ok from 55 s, median 26 ms"
         ]
     );
 }
@@ -252,11 +327,6 @@ fn stall_is_found_among_a_steady_tail_of_slow_responses() {
 
 #[test]
 fn recovery_is_not_claimed_or_denied_without_enough_requests() {
-    let afterwards = |reply| {
-        let found = rows(reply);
-        assert_eq!(found.len(), 1, "{found:#?}");
-        found[0].rsplit(" | ").next().map(str::to_owned)
-    };
     let undecided: [fn(u64) -> Reply; 4] = [
         // It begins just before the end.
         |at| if at >= 1_170 { Hang } else { NORMAL },
@@ -274,7 +344,9 @@ fn recovery_is_not_claimed_or_denied_without_enough_requests() {
         |at| if at % 97 == 0 { Status(502) } else { NORMAL },
     ];
     for portal in undecided {
-        assert_eq!(afterwards(portal).as_deref(), Some("the run cannot tell"));
+        let found = diagnosis(portal, &[], None).incidents;
+        assert_eq!(found.len(), 1, "{found:#?}");
+        assert_eq!(found[0].recovery, Recovery::Unknown, "{found:#?}");
     }
 }
 
@@ -331,8 +403,8 @@ fn single_error_is_kept_beside_an_outage() {
             _ => NORMAL,
         }),
         [
-            "70 s to 80 s | HTTP 502 | 100 of 100 | all 60 | normal from 80 s",
-            "30 s to 31 s | HTTP 500 | 1 of 10 | 1 of 60 | normal from 31 s to 70 s",
+            "70 s to 80 s | HTTP 502 | 100 of 100 | all 60 | 400 of 400 ok from 80 s, median 26 ms",
+            "30 s to 31 s | HTTP 500 | 1 of 10 | 1 of 60 | 790 of 890 ok from 31 s, median 26 ms",
         ]
     );
 }
@@ -349,13 +421,20 @@ fn only_an_incident_that_accounts_for_the_failure_is_cited() {
         500..600 => Status(502),
         _ => NORMAL,
     };
-    assert_eq!(cited(quick_errors, slower_than(20)), None);
+    let every_response = "slow responses in the whole run";
+    assert_eq!(
+        cited(quick_errors, slower_than(20)).as_deref(),
+        Some(every_response)
+    );
     assert_eq!(
         cited(quick_errors, Measure::OtherOutcomes(Outcome::NotModified)),
         None
     );
     let one_slow = |at| if at == 500 { Ms(400) } else { NORMAL };
-    assert_eq!(cited(one_slow, slower_than(20)), None);
+    assert_eq!(
+        cited(one_slow, slower_than(20)).as_deref(),
+        Some(every_response)
+    );
     // It is too small to be reported otherwise.
     assert_eq!(rows(one_slow), [""; 0]);
     assert_eq!(
@@ -381,7 +460,9 @@ fn wave_of_reconnects_is_an_incident() {
             400..460 => Reconnect,
             _ => NORMAL,
         }),
-        ["40 s to 46 s | new connections | 60 of 60 | all 60 | normal from 46 s"]
+        [
+            "40 s to 46 s | new connections | 60 of 60 | all 60 | 740 of 740 ok from 46 s, median 26 ms"
+        ]
     );
 }
 

@@ -11,6 +11,27 @@ use super::expectation::{Expectation, Expected, Outcomes};
 use crate::scenario::validated::Scenario;
 
 impl Scenario {
+    /// The limits of the `latency` expectations on requests, each with an endpoint that it covers.
+    pub fn latency_limits_by_endpoint(&self) -> Vec<(Endpoint, Micros)> {
+        let mut limits = Vec::new();
+        for expectation in &self.expect {
+            if let Expected::Latency {
+                of: Time::Service | Time::Response,
+                endpoint,
+                outcome,
+                at_most,
+                ..
+            } = expectation.expected
+                && outcome.is_none_or(Outcomes::is_success)
+            {
+                let all = Endpoint::ALL.iter();
+                let covered = all.filter(|it| endpoint.is_none_or(|only| only == **it));
+                limits.extend(covered.map(|it| (*it, at_most.into())));
+            }
+        }
+        limits
+    }
+
     /// The failures that an incident could explain. The evaluations of the scenario's own checks follow those of its expectations.
     pub(crate) fn failed_expectations(
         &self,
@@ -131,9 +152,12 @@ impl Expected {
                 let agents = evaluation.of? as f64;
                 is_too_low.then_some(absence((limit - value) / agents))
             }
+            Self::Convergence { within, .. } => Some(Measure::LateDocuments {
+                length: within.into(),
+                share: 1.0 - value,
+            }),
             Self::Latency { .. }
             | Self::Throughput { .. }
-            | Self::Convergence { .. }
             | Self::Operations { .. }
             | Self::Updated { .. }
             | Self::Results { .. }

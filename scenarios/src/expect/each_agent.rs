@@ -139,7 +139,7 @@ impl EachAgent {
         times.into_iter().flatten()
     }
 
-    fn requires_reaction(&self) -> bool {
+    pub(crate) fn requires_reaction(&self) -> bool {
         matches!(self.timing, Timing::Within(_))
     }
 

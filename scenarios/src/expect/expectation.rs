@@ -30,11 +30,18 @@ pub struct Expectation {
     pub agent_version: Option<VersionRange>,
     /// What it checks, in the words of the scenario.
     pub title: Option<String>,
+    /// Replaces the title where a person reads it. The title still names the expectation.
+    pub shown_as: Option<String>,
     /// The duty that a failure violates, in the words of the scenario.
     pub on_failure: Option<String>,
 }
 
 impl Expectation {
+    /// The title as a person reads it.
+    pub(crate) fn shown_title(&self) -> Option<&str> {
+        self.shown_as.as_deref().or(self.title.as_deref())
+    }
+
     /// An expectation about the whole fleet that gets no allowance for a small one.
     pub(crate) fn plain(expected: Expected) -> Self {
         Self {
@@ -45,6 +52,7 @@ impl Expectation {
             each: Vec::new(),
             agent_version: None,
             title: None,
+            shown_as: None,
             on_failure: None,
         }
     }

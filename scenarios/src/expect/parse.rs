@@ -23,6 +23,7 @@ impl Expectation {
         WrittenExpectation {
             kind: raw,
             title,
+            shown_as,
             on_failure,
         }: WrittenExpectation,
         location: &Located<()>,
@@ -99,6 +100,7 @@ impl Expectation {
             expected,
             agent_version: agent_version.optional()?,
             title,
+            shown_as,
             on_failure,
             allow_empty: allow_empty?,
             population,

@@ -120,6 +120,7 @@ impl Run {
         let expectation = Expectation {
             agent_version: None,
             title: None,
+            shown_as: None,
             on_failure: None,
             each: Vec::new(),
             population: None,

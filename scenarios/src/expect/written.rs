@@ -8,6 +8,7 @@ use crate::form::{FromToml, Node, Reader};
 use crate::raw;
 
 const TITLE: &str = "title";
+const SHOWN_AS: &str = "shown_as";
 const ON_FAILURE: &str = "on_failure";
 const CHARS_MAX: usize = 120;
 const SYNONYMS: &[(&str, &[&str])] = &[(
@@ -21,6 +22,7 @@ const SYNONYMS: &[(&str, &[&str])] = &[(
 pub(crate) struct WrittenExpectation {
     pub(crate) kind: raw::Expect,
     pub(crate) title: Option<String>,
+    pub(crate) shown_as: Option<String>,
     pub(crate) on_failure: Option<String>,
 }
 
@@ -37,7 +39,14 @@ impl FromToml for WrittenExpectation {
             })
         };
         let title = take(TITLE);
+        let shown_as = take(SHOWN_AS);
         let on_failure = take(ON_FAILURE);
+        if let (Some(None), Some(Some(_))) = (&title, &shown_as) {
+            let message = format!("has `{SHOWN_AS}` without a `{TITLE}`; rename it to `{TITLE}`");
+            reader.report(node, message, None);
+            return None;
+        }
+
         let kind = Node {
             value: &rest,
             ..node.clone()
@@ -46,6 +55,7 @@ impl FromToml for WrittenExpectation {
         Some(Self {
             kind,
             title: title?,
+            shown_as: shown_as?,
             on_failure: on_failure?,
         })
     }
@@ -54,7 +64,8 @@ impl FromToml for WrittenExpectation {
         let mut schema = raw::Expect::schema();
         let line = |description: &str| json!({ "type": "string", "minLength": 1, "maxLength": CHARS_MAX, "description": description });
         let keys = json!({
-            format!("^{TITLE}$"): line("What the expectation checks, in your own words. Its line always starts with it."),
+            format!("^{TITLE}$"): line("What should be true, in your own words. The expectation's line and its JUnit name start with it."),
+            format!("^{SHOWN_AS}$"): line("Replaces the title in the summary and on the dashboard. Declarations and JUnit names keep the title."),
             format!("^{ON_FAILURE}$"): line("The duty that a failure violates, in your own words. The message of a failure starts with it."),
         });
         for kind in schema["oneOf"].as_array_mut().into_iter().flatten() {

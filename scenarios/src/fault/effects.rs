@@ -18,6 +18,8 @@ pub(crate) const TIMEOUTS: [Outcome; 2] = [Outcome::TimedOutAnswer, Outcome::Tim
 pub(crate) struct Effects {
     /// The failures that it can cause.
     pub(crate) outcomes: Vec<Outcome>,
+    /// The only HTTP status of those failures, if it has one.
+    pub(crate) status: Option<u16>,
     /// The longest time that it usually adds.
     pub(crate) delay: Duration,
     /// Whether the target itself sends those failures, as its correct response.
@@ -49,9 +51,24 @@ impl Effects {
         effects
     }
 
+    /// Like [`Self::breaking_connections`], for a fault that needs a connection to have been accepted.
+    fn breaking_open_connections(others: &[Outcome]) -> Self {
+        let mut effects = Self::breaking_connections(others);
+        effects.outcomes.retain(|it| *it != Outcome::ConnectRefused);
+        effects
+    }
+
+    fn responding(status: u16, outcomes: &[Outcome]) -> Self {
+        Self {
+            status: Some(status),
+            ..Self::failing(outcomes)
+        }
+    }
+
     pub(crate) fn rejecting_for_good(codes: &[ProblemCode]) -> Self {
         Self {
             outcomes: codes.iter().copied().map(Outcome::Problem).collect(),
+            status: None,
             delay: Duration::ZERO,
             is_indirect: true,
             is_permanent: true,
@@ -117,7 +134,7 @@ impl Fault {
         use Outcome::{BrokenAnswer, Status3xx, StatusOther, TimedOutAnswer, TimedOutConnect};
         match self {
             Self::Refuse | Self::Partition => Effects::breaking_connections(&TIMEOUTS),
-            Self::Framing(_) | Self::FlipBit(_) => Effects::breaking_connections(&[
+            Self::Framing(_) | Self::FlipBit(_) => Effects::breaking_open_connections(&[
                 TimedOutAnswer,
                 TimedOutConnect,
                 BrokenAnswer,
@@ -125,7 +142,7 @@ impl Fault {
                 StatusOther,
             ]),
             Self::Reset(_) | Self::Close(_) | Self::Tls(_) => {
-                Effects::breaking_connections(&[BrokenAnswer])
+                Effects::breaking_open_connections(&[BrokenAnswer])
             }
             Self::Pause => Effects::delaying(TIMEOUT),
             // The end of the rule closes the connection.
@@ -144,12 +161,18 @@ impl Fault {
             Self::Delay(Cost::Normal(times) | Cost::LogNormal(times)) => {
                 Effects::delaying(times.p99)
             }
-            Self::Problem(problem) => Effects::failing(&[
-                Outcome::Problem(problem.code),
-                Outcome::of_status(problem.code.status()),
-            ]),
+            Self::Problem(problem) => Effects::responding(
+                problem.code.status(),
+                &[
+                    Outcome::Problem(problem.code),
+                    Outcome::of_status(problem.code.status()),
+                ],
+            ),
             Self::Page(200 | 304) => Effects::failing(&[BrokenAnswer, Status3xx]),
-            Self::Page(status) => Effects::failing(&[Outcome::of_check_in_status(*status as u16)]),
+            Self::Page(status) => {
+                let status = *status as u16;
+                Effects::responding(status, &[Outcome::of_check_in_status(status)])
+            }
             Self::Redirect(_) => Effects::failing(&[Status3xx]),
             Self::ContentType(_)
             | Self::Json(_)

@@ -3,9 +3,8 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use record::internal::{Details, INCIDENTS_SHOWN};
+use record::internal::{Details, INCIDENTS_SHOWN, Problem};
 use record::micros::Window;
-use record::summary::finding_title;
 use record::{Label as _, Outcome};
 use serde_json::{Value, json};
 
@@ -80,16 +79,15 @@ impl TimeCharts<'_> {
 
     pub(super) fn overview_marks(&self, details: &Details) -> Vec<Mark> {
         let mut marks = self.marks.clone();
-        let incidents = (1_usize..)
-            .zip(&details.findings)
-            .filter(|(_, finding)| finding.kind.is_incident());
-        for (number, finding) in incidents.take(INCIDENTS_SHOWN) {
-            marks.push(self.mark(
-                Kind::Finding,
-                format!("{number}. {}", finding_title(finding)),
-                &finding.periods,
-            ));
+        // An incident at another endpoint would only repeat the label of its problem.
+        for Problem { index, main, .. } in Problem::gather(&details.incidents)
+            .into_iter()
+            .take(INCIDENTS_SHOWN)
+        {
+            let name = format!("{}. {}", index + 1, main.label().replace('`', ""));
+            marks.push(self.mark(Kind::Finding, name, &main.windows()));
         }
+
         let mut steps = BTreeMap::<&str, Vec<Window>>::new();
         for step in &self.result.timeline {
             // A fault's band already marks the steps that start and end it.

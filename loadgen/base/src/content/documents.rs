@@ -79,6 +79,10 @@ impl DocumentHistory {
         self.defect.as_deref()
     }
 
+    pub(super) fn latest_generation(&self) -> Option<Generation> {
+        self.last.as_ref().map(|it| it.generation)
+    }
+
     pub(super) fn is_new(&mut self, raw: &RawJson) -> bool {
         match &mut self.last {
             Some(last) if last.raw.is_same_as(raw) => false,

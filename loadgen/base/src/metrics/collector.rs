@@ -209,6 +209,12 @@ impl MetricsCollector {
                 context,
             )
         };
+        for (endpoint, limit) in scenario.latency_limits_by_endpoint() {
+            collector
+                .sent
+                .requests_mut()
+                .add_latency_limit(endpoint, limit);
+        }
         // Agents must be named even if none of them starts the expected update.
         for expectation in &scenario.expect {
             if let Expected::Updated { to, .. } = &expectation.expected {

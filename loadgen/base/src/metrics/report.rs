@@ -201,7 +201,7 @@ fn transport_note(result: &RunResult, attribution: &Attribution<'_>) -> Option<S
             )
         } else {
             format!(
-                "{} failed to connect or timed out during {}",
+                "{} got no response during {}",
                 counted(failures.injected, "request", "requests"),
                 failures.causes()
             )

@@ -1,80 +1,134 @@
-//! The incidents as a table for the terminal.
+//! The incidents as a table for the terminal. What followed an incident is too long for a column, and ends the notes below its row.
 
-use agent_drive::secrets::scrub;
-use record::internal::{Details, INCIDENTS_SHOWN, Incident, pluralize};
-use record::summary::compact::WIDTH;
+use record::evaluation::grouped;
+use record::internal::{INCIDENTS_SHOWN, Incident, Problem, pluralize};
 
-use super::{INDENT, wrap};
-use crate::output::one_line;
+use super::INDENT;
+use crate::layout::{redacted_line, wrap};
 
-const COLUMNS: usize = Incident::HEADINGS.len();
+const HEADING: &str = "incidents, most important first (times are when the requests were sent):";
+const COLUMNS: usize = Incident::HEADINGS.len() - 1;
 /// How readily each column is wrapped. Words suffer less from that than times and counts.
-const WRAP_WEIGHTS: [usize; COLUMNS] = [2, 1, 3, 1, 3, 4];
+const WRAP_WEIGHTS: [usize; COLUMNS] = [2, 1, 3, 1, 3];
+/// A narrower table would have a word in each row of a cell.
+const TABLE_WIDTH_MIN: usize = 72;
 const GAP: &str = "  ";
 const NOTE_INDENT: &str = "    ";
-/// The widest column of times beside the paragraphs of 0.5.0.
-const TIMES_WIDTH_MAX: usize = 40;
 
 type Cells = [String; COLUMNS];
 
-pub(super) fn lines(details: &Details) -> Vec<String> {
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Detail {
+    /// One row for each event, with the main notes.
+    Brief,
+    /// One row for each incident, with all notes.
+    Full,
+}
+
+/// `omitted` counts the incidents that the result lacks.
+pub(super) fn lines(
+    incidents: &[Incident],
+    omitted: u64,
+    detail: Detail,
+    width: usize,
+) -> Vec<String> {
+    let mut problems = match detail {
+        Detail::Brief => Problem::gather(incidents),
+        Detail::Full => incidents.chunks(1).flat_map(Problem::gather).collect(),
+    };
     // The incidents that explain a failed expectation come first, and all of them are shown.
-    let all = &details.incidents;
-    let explaining = all.iter().filter(|it| !it.explains.is_empty()).count();
-    let shown = &all[..all.len().min(INCIDENTS_SHOWN.max(explaining))];
-    let mut lines = table(shown).unwrap_or_else(|| paragraphs(shown));
-    let not_shown = (all.len() - shown.len()) as u64;
-    if not_shown > 0 {
-        let more = pluralize(not_shown, "more incident");
+    let explaining = problems
+        .iter()
+        .filter(|it| !it.main.explains.is_empty())
+        .count();
+    let hidden = problems.split_off(problems.len().min(INCIDENTS_SHOWN.max(explaining)));
+
+    let mut lines = Vec::new();
+    if !problems.is_empty() {
+        lines.extend(wrap(HEADING, width, INDENT));
+        lines.extend(
+            table(&problems, detail, width).unwrap_or_else(|| paragraphs(&problems, detail, width)),
+        );
+    }
+
+    if let count @ 1.. = hidden.iter().map(|it| 1 + it.others.len() as u64).sum() {
+        let more = pluralize(count, "more incident");
         lines.push(format!("{INDENT}and {more} in the report"));
     }
-    if details.omitted_incidents > 0 {
-        let more = pluralize(details.omitted_incidents, "smaller incident");
+    if omitted > 0 {
+        let more = pluralize(omitted, "smaller incident");
         lines.push(format!("{INDENT}and {more}, only counted"));
     }
     lines
 }
 
-/// Redacts a text. This must precede wrapping, which could split a credential that contains a space.
-fn printable(text: &str) -> String {
-    one_line(&scrub(text))
-}
-
-/// `None` for the incidents of 0.5.0, which have no columns.
-fn table(incidents: &[Incident]) -> Option<Vec<String>> {
-    let mut rows = vec![(Incident::HEADINGS.map(str::to_owned), String::new())];
-    for incident in incidents {
-        let (cells, notes) = incident.cells_and_notes()?;
-        rows.push((cells.map(printable), printable(&notes)));
+/// `None` if it cannot fit `width`, and for the incidents of 0.5.0, which have no columns.
+fn table(problems: &[Problem<'_>], detail: Detail, width: usize) -> Option<Vec<String>> {
+    if width < TABLE_WIDTH_MIN {
+        return None;
     }
-    let widths = widths(&rows.iter().map(|(cells, _)| cells).collect::<Vec<_>>());
+
+    let [headings @ .., _] = Incident::HEADINGS;
+    let mut rows = vec![(headings.map(str::to_owned), String::new())];
+    for problem in problems {
+        let ([cells @ .., _], _) = problem.main.cells_and_notes()?;
+        rows.push((cells.map(redacted_line), notes(problem, detail)?));
+    }
+
+    let widths = widths(
+        &rows.iter().map(|(cells, _)| cells).collect::<Vec<_>>(),
+        width,
+    )?;
     let mut lines = Vec::new();
     for (cells, notes) in &rows {
         lines.extend(row_lines(cells, widths));
-        let notes = wrap(notes, WIDTH - NOTE_INDENT.len(), "");
+        let notes = wrap(notes, width - NOTE_INDENT.len(), "");
         lines.extend(notes.iter().map(|it| format!("{NOTE_INDENT}{it}")));
     }
     Some(lines)
 }
 
-/// Narrows the widest columns until the table fits, but breaks no word.
-fn widths(rows: &[&Cells]) -> [usize; COLUMNS] {
+fn notes(problem: &Problem<'_>, detail: Detail) -> Option<String> {
+    let row = problem.main.row.as_ref()?;
+    let mut notes = match &row.main_notes {
+        Some(main) if detail == Detail::Brief => main.clone(),
+        _ => row.notes.clone(),
+    };
+    notes.push(format!("Afterwards: {}.", row.afterwards));
+
+    let mut elsewhere: Vec<(&str, u64)> = Vec::new();
+    for other in &problem.others {
+        let endpoint = other.endpoints.first()?.label();
+        let affected = other.measured.as_ref()?.affected;
+        match elsewhere.iter_mut().find(|(known, _)| *known == endpoint) {
+            Some((_, count)) => *count += affected,
+            None => elsewhere.push((endpoint, affected)),
+        }
+    }
+    if !elsewhere.is_empty() {
+        let count = |(endpoint, count): &(&str, u64)| format!("{} on {endpoint}", grouped(*count));
+        let counts: Vec<_> = elsewhere.iter().map(count).collect();
+        notes.insert(0, format!("Also {}.", counts.join(", ")));
+    }
+    Some(redacted_line(&notes.join(" ")))
+}
+
+/// Narrows the widest columns until the table fits `width`. `None` if that would break a word.
+fn widths(rows: &[&Cells], width: usize) -> Option<[usize; COLUMNS]> {
     let width_within = |column: usize, limit: usize| {
         let lines = rows.iter().flat_map(|it| wrap(&it[column], limit, ""));
         lines.map(|it| it.chars().count()).max().unwrap_or(0)
     };
-    let mut widths: [usize; COLUMNS] = std::array::from_fn(|column| width_within(column, WIDTH));
+    let mut widths: [usize; COLUMNS] = std::array::from_fn(|column| width_within(column, width));
     let narrowest: [usize; COLUMNS] = std::array::from_fn(|column| width_within(column, 0));
-    let available = WIDTH - INDENT.len() - (COLUMNS - 1) * GAP.len();
+
+    let available = width - INDENT.len() - (COLUMNS - 1) * GAP.len();
     while widths.iter().sum::<usize>() > available {
         let wrappable = (0..COLUMNS).filter(|&column| widths[column] > narrowest[column]);
-        let Some(widest) = wrappable.max_by_key(|&column| widths[column] * WRAP_WEIGHTS[column])
-        else {
-            break;
-        };
+        let widest = wrappable.max_by_key(|&column| widths[column] * WRAP_WEIGHTS[column])?;
         widths[widest] = width_within(widest, widths[widest] - 1);
     }
-    widths
+    Some(widths)
 }
 
 fn row_lines(cells: &Cells, widths: [usize; COLUMNS]) -> Vec<String> {
@@ -92,17 +146,17 @@ fn row_lines(cells: &Cells, widths: [usize; COLUMNS]) -> Vec<String> {
     (0..height).map(line).collect()
 }
 
-fn paragraphs(incidents: &[Incident]) -> Vec<String> {
-    let times = incidents.iter().map(|it| it.when.chars().count());
-    let column = times.max().unwrap_or(0).min(TIMES_WIDTH_MAX);
+fn paragraphs(problems: &[Problem<'_>], detail: Detail, width: usize) -> Vec<String> {
     let mut lines = Vec::new();
-    for incident in incidents {
-        let mut when = printable(&incident.when);
-        let width = WIDTH - INDENT.len() - column - GAP.len();
-        for line in wrap(&printable(&incident.text), width, "") {
-            let when = std::mem::take(&mut when);
-            lines.push(format!("{INDENT}{when:column$}{GAP}{line}"));
-        }
+    for problem in problems {
+        let main = problem.main;
+        let text = match (&main.row, notes(problem, detail)) {
+            (Some(row), Some(notes)) => format!("{}. Agents: {}. {notes}", main.brief, row.agents),
+            _ => main.text.clone(),
+        };
+        let text = redacted_line(&format!("{}: {text}", main.when));
+        let rows = wrap(&text, width - INDENT.len(), INDENT);
+        lines.extend(rows.iter().map(|it| format!("{INDENT}{it}")));
     }
     lines
 }

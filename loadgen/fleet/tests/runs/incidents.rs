@@ -15,10 +15,13 @@ mod witness;
 use std::collections::BTreeMap;
 
 use fleet::virtual_time::{Options, Processors, Progress, Trace, Wire, simulate_scenario};
+use record::Micros;
 use record::internal::{Incident, Observed, RunResult, diagnose};
+use record::micros::Window;
+use record::summary::compact::injected_lines;
 use scenario::internal::Scenario;
 
-use self::log::{Log, Request};
+use self::log::{End, Log, Request};
 use self::witness::Witness;
 
 const MINUTE: u64 = 60;
@@ -33,13 +36,15 @@ const SIZES: [(u64, u64); 6] = [
     (3 * HOUR, 8),
     (DAY, 2),
 ];
-const FAULTS: [&str; 10] = [
+const FAULTS: [&str; 11] = [
     "fault.page = 502",
     "fault.page = 464",
     "fault.page = 413, when.endpoint = 'sync'",
     "fault.problem.code = 'internal'",
     "fault.problem.code = 'too_many_requests'",
     "fault.hang = 'before'",
+    // Only the scenario's own limit makes these responses slow.
+    "fault.delay = '130ms'",
     "fault.delay = '800ms'",
     "fault.delay = '3s'",
     "fault.reset = 'before'",
@@ -86,13 +91,14 @@ fn scenario_text(seed: u64, seconds: u64, agents: u64) -> String {
             "{{ at = '{at}s', do.inject = {{ name = 'f{number}', {fault}{selection}, lasts = '{lasts}s' }} }},\n"
         );
     }
+    let limit = random.choose(&["", ", { latency = { endpoint = 'sync', p99 = '120ms' } }"]);
     format!(
         "name = 'truth'
         seed = {seed}
         duration = '{seconds}s'
         population = [{{ name = 'nodes', count = {agents}, node.boot_time = '1s' }}]
         portal.document = {{ release = '2026.11.1', agent_version = '1.4.0' }}
-        expect = [{{ enrolled.exactly = 'all' }}]
+        expect = [{{ enrolled.exactly = 'all' }}{limit}]
         timeline = [\n{steps}]"
     )
 }
@@ -139,9 +145,14 @@ fn check(seed: u64, seconds: u64, agents: u64) -> Vec<Incident> {
     let (result, log) = simulate(&text);
     assert_eq!(log.len() as u64, result.account.total().started, "{text}");
     let incidents = incidents_without_knowing_the_faults(&result);
+    let all_time = Window {
+        from: Micros::ZERO,
+        until: Micros(u64::MAX),
+    };
+    let interval_ms = result.details.sent.steps(all_time)[0].length().0 / 1_000;
     let mut untrue = Vec::new();
     for incident in &incidents {
-        let witness = Witness::new(incident, &log, agents);
+        let witness = Witness::new(incident, &log, agents, interval_ms);
         let contradictions = witness.contradictions().into_iter();
         untrue.extend(
             contradictions.map(|it| format!("{it}, in: {}: {}", incident.when, incident.text)),
@@ -161,7 +172,57 @@ fn check(seed: u64, seconds: u64, agents: u64) -> Vec<Incident> {
         .filter(|it| !it.text.contains("Caused by fault"))
         .collect();
     assert!(unlabelled.is_empty(), "{text}\n{unlabelled:#?}");
+    check_named_faults(&text, &result.details.incidents);
+    check_injected_lines(&text, &result, &log);
     incidents
+}
+
+/// An incident with an HTTP status names only the faults that send that status.
+fn check_named_faults(scenario: &str, incidents: &[Incident]) {
+    for incident in incidents {
+        let fault = match incident.label().strip_prefix("HTTP ") {
+            None => continue,
+            Some("503") => "'internal'".to_owned(),
+            Some("429") => "'too_many_requests'".to_owned(),
+            Some(status) => format!("fault.page = {status}"),
+        };
+        for rest in incident.text.split("fault `").skip(1) {
+            let name = format!("name = '{}'", rest.split('`').next().unwrap());
+            let step = scenario.lines().find(|it| it.contains(&name)).unwrap();
+            assert!(step.contains(&fault), "{scenario}\n{}", incident.text);
+        }
+    }
+}
+
+/// Checks the lines about HTTP errors that a PASS would show.
+fn check_injected_lines(scenario: &str, result: &RunResult, log: &[Request]) {
+    for line in injected_lines(&result.details, result.run.window.until) {
+        let Some((count, rest)) = line.split_once(" × HTTP ") else {
+            continue;
+        };
+        let end = End::Status(rest[..3].parse().unwrap());
+        let affected: Vec<_> = log.iter().filter(|it| it.end == end).collect();
+        let stated = witness::number(count.trim_start_matches("injected: "));
+        assert_eq!(stated, affected.len() as u64, "{scenario}\n{line}");
+
+        let latest: BTreeMap<_, _> = affected
+            .iter()
+            .map(|it| ((&it.agent, &it.endpoint), it.sent_ms))
+            .collect();
+        let back_at = |(sender, at): (&(&String, &String), &u64)| {
+            let mut later = log.iter().filter(|it| it.sent_ms > *at && !it.has_failed());
+            Some(
+                later
+                    .find(|it| (&it.agent, &it.endpoint) == *sender)?
+                    .ended_ms,
+            )
+        };
+        let back: Option<Vec<u64>> = latest.iter().map(back_at).collect();
+        let logged = back.map(|it| it.into_iter().max().unwrap().div_ceil(1_000));
+        let stated = rest.split_once("; all agents back by ");
+        let stated = stated.map(|(_, time)| witness::ms(time) / 1_000);
+        assert_eq!(stated, logged, "{scenario}\n{line}");
+    }
 }
 
 #[test]

@@ -2,8 +2,7 @@
 //!
 //! A recovery needs so many normal requests that their probability would be below 0.1 % if the symptom had gone on. If the symptom was
 //! a failure, or kept affecting the same agents, each affected agent needs a normal request. A regular incident must have missed a
-//! repetition. `normal from` means that the endpoint had no further incident; slow responses that are too few for an incident can still
-//! occur.
+//! repetition. The row itself shows only what was measured: see [`Later`].
 
 use super::Recovery;
 use super::agents::AffectedAgents;
@@ -58,12 +57,13 @@ impl Aftermath {
             && during.gap_probability(later) < SIGNIFICANCE_LEVEL
             && has_missed_repetition(episode, &after);
         // A slow agent needs no later request to count as recovered. A failed one does, because it may have given up.
-        let awaits_agents =
-            agents.unrecovered > 0 && (episode.symptom().is_failure() || agents.are_same);
+        let awaits_agents = agents.unrecovered > 0
+            && (episode.symptom().is_failure() || agents.are_concentrated(episode));
         if is_absent && !awaits_agents {
             let others = neighbours().flat_map(Episode::buckets);
             let next = others.filter(|it| it.end > last.end).map(|it| it.start);
-            let normal = last.end..next.min().unwrap_or(course.requests.end);
+            let start = first_request(course, last.end).unwrap_or(last.end);
+            let normal = start..next.min().unwrap_or(course.requests.end);
             return Self {
                 recovery: Recovery::Recovered,
                 is_ongoing: false,
@@ -93,6 +93,57 @@ impl Aftermath {
     }
 }
 
+/// The requests that followed an incident at its endpoint, from the first of them until its symptom's next incident.
+pub(super) struct Later {
+    pub(super) buckets: Buckets,
+    pub(super) sent: u64,
+    /// The successes with the right content.
+    pub(super) ok: u64,
+    /// That of all successes.
+    pub(super) median: Option<Micros>,
+}
+
+impl Later {
+    /// `None` if no request followed. `from` is the bucket after the incident.
+    pub(super) fn of(episode: &Episode<'_>, from: usize, all: &[Episode<'_>]) -> Option<Self> {
+        let course = episode.course;
+        let requests = course.requests;
+        let endpoint = course.track.endpoint;
+
+        let start = first_request(course, from)?;
+        let recurrences = all
+            .iter()
+            .filter(|it| it.course.track.endpoint == endpoint)
+            .filter(|it| it.symptom().is_like(episode.symptom()))
+            .flat_map(Episode::buckets)
+            .map(|it| it.start);
+        let end = recurrences.filter(|it| *it > start).min();
+        let buckets = start..end.unwrap_or(requests.end);
+
+        // A response can fail several checks, but has only one document.
+        let is_wrong = |symptom: &Symptom| match episode.symptom() {
+            own @ Symptom::FailedCheck { .. } => symptom == own,
+            _ => matches!(symptom, Symptom::Document { .. }),
+        };
+        let is_success = |it: Ending| it.endpoint == endpoint && it.outcome.is_success();
+        let successes = requests.durations(&buckets, &is_success);
+        Some(Self {
+            sent: sum(&course.sent, &buckets) - course.undecided(&buckets),
+            ok: sum(&requests.successes_without(endpoint, &is_wrong), &buckets),
+            median: (successes.count() > 0).then(|| successes.median()),
+            buckets,
+        })
+    }
+}
+
+/// The first bucket from `from` on that has a request with a known end. Agents can wait for a long time after a failure.
+fn first_request(course: &Course<'_>, from: usize) -> Option<usize> {
+    (from..course.requests.len).find(|&bucket| {
+        let sent = course.sent[bucket];
+        sent > 0 && sent > course.undecided(&(bucket..bucket + 1))
+    })
+}
+
 /// Whether a regular incident would have come again in this time. True for any other.
 fn has_missed_repetition(episode: &Episode<'_>, after: &Buckets) -> bool {
     episode.every.is_none_or(|every| {
@@ -114,7 +165,7 @@ fn reaches_end(episode: &Episode<'_>, agents: &AffectedAgents, during: Counts, l
     if rest > pause {
         return false;
     }
-    if agents.unrecovered >= agents.count && (agents.are_same || later == 0) {
+    if agents.unrecovered >= agents.count && (agents.are_concentrated(episode) || later == 0) {
         return true;
     }
     if ends_in_queue(course) {

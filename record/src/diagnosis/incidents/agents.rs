@@ -6,15 +6,22 @@ use serde::{Deserialize, Serialize};
 
 use super::course::{Course, Period};
 use super::episodes::Episode;
-use super::requests::is_periodic;
+use super::periods::SIGNIFICANCE_LEVEL;
+use super::requests::{is_periodic, sum};
+use crate::diagnosis::comparison::poisson_tail_bound;
 use crate::micros::Micros;
 use crate::result::{PopulationPart, Protocol};
-use crate::sent::{Spell, SpellNames};
+use crate::sent::{AgentCount, Ranking, Spell, SpellNames};
 
 /// The same agents are affected each time if they have this many affected requests on average, and if chance would have spread those
 /// over this many times as many agents.
 pub(super) const REPEATS_MIN: u64 = 3;
 const CONCENTRATION_MIN: f64 = 1.4;
+/// Agents are affected alike if their counts are within this factor.
+const ALIKE_FACTOR: u64 = 4;
+/// Up to this many agents are all named if the symptom kept affecting them. Otherwise only a few are.
+pub(super) const AGENTS_NAMED_MAX: u64 = 10;
+pub(super) const EXAMPLES_MAX: usize = 3;
 
 /// The agents that sent the affected requests.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -72,7 +79,9 @@ impl AffectedAgents {
             count: least,
             is_lower_bound,
             of: fleet,
-            are_same: !is_lower_bound && are_same(episode, least, fleet),
+            are_same: !is_lower_bound
+                && are_concentrated(episode, least, fleet)
+                && are_affected_alike(&course.track.ranking),
             names: names.agents.first().to_vec(),
             clusters: names.clusters.all().unwrap_or_default().to_vec(),
             populations: names.populations.all().unwrap_or_default().to_vec(),
@@ -80,6 +89,56 @@ impl AffectedAgents {
             recovered_by_us: recoveries.max().unwrap_or_default(),
         }
     }
+
+    /// Whether the symptom spared far more agents than chance would. Unlike `are_same`, this allows some that had it only by chance.
+    pub(super) fn are_concentrated(&self, episode: &Episode<'_>) -> bool {
+        !self.is_lower_bound && are_concentrated(episode, self.count, self.of)
+    }
+
+    /// The agents that had the symptom far more often in the whole run than chance explains, the most affected first. Without such
+    /// agents, it returns examples if the symptom spared the others.
+    pub(super) fn most_affected<'a>(&self, episode: &Episode<'a>) -> &'a [AgentCount] {
+        let course = episode.course;
+        let fleet = self.of.max(1) as f64;
+        let mean = sum(&course.affected, &(0..course.requests.len)) as f64 / fleet;
+        let stands_out = |it: &AgentCount| {
+            it.count >= REPEATS_MIN
+                && fleet * poisson_tail_bound(it.count, mean) < SIGNIFICANCE_LEVEL
+        };
+        let ranking = &course.track.ranking.most;
+        let len = match ranking.partition_point(stands_out) {
+            0 if !self.are_concentrated(episode) => 0,
+            0 if self.count <= AGENTS_NAMED_MAX => {
+                ranking.partition_point(|it| ALIKE_FACTOR * it.count >= ranking[0].count)
+            }
+            0 | Ranking::LEN_MAX => EXAMPLES_MAX.min(ranking.len()),
+            len => len,
+        };
+
+        // The agents of another incident with this symptom say nothing about this one.
+        let agents = &ranking[..len];
+        let overlaps = |it: &AgentCount| it.first <= episode.last() && episode.first() <= it.last;
+        let is_main_incident = 2.0 * episode.count() as f64 > mean * fleet;
+        let belong = agents.iter().all(|it| episode.includes(it))
+            || is_main_incident && agents.iter().all(overlaps);
+        if belong { agents } else { &[] }
+    }
+}
+
+impl Episode<'_> {
+    /// Whether it has all of the agent's requests with its symptom.
+    pub(super) fn includes(&self, agent: &AgentCount) -> bool {
+        let is_unbroken = self.periods.windows(2).all(|it| it[0].end == it[1].start);
+        is_unbroken && self.first() <= agent.first && agent.last <= self.last()
+    }
+}
+
+/// False if some agents had the symptom much more rarely than others, as by a stray slow response.
+fn are_affected_alike(ranking: &Ranking) -> bool {
+    let most = ranking.most.first().map_or(0, |it| it.count);
+    ranking
+        .fewest
+        .is_some_and(|fewest| fewest > 1 && ALIKE_FACTOR * fewest >= most)
 }
 
 /// The populations that use the endpoint of this course.
@@ -123,7 +182,7 @@ fn bounds(episode: &Episode<'_>, named: u64) -> AgentBounds {
     AgentBounds { least, most }
 }
 
-fn are_same(episode: &Episode<'_>, agents: u64, fleet: u64) -> bool {
+fn are_concentrated(episode: &Episode<'_>, agents: u64, fleet: u64) -> bool {
     let affected = episode.count();
     let sent = episode.sent();
     let course = episode.course;

@@ -23,32 +23,23 @@ pub(super) struct Course<'a> {
 impl<'a> Course<'a> {
     pub(super) fn new(requests: &'a Requests<'a>, track: &'a Track) -> Self {
         let affected = track.by_bucket(requests.len);
-        let is_success = |it: Ending| it.endpoint == track.endpoint && it.outcome.is_success();
-        let successes = || requests.by_bucket(&is_success, &CompactBins::count);
         let normal = match track.symptom {
-            Symptom::NoResponse | Symptom::Error { .. } => successes(),
-            Symptom::Slow { at_least } => {
-                requests.by_bucket(&is_success, &|it| it.count() - it.count_from(at_least))
+            Symptom::NoResponse | Symptom::Error { .. } => {
+                requests.successes_without(track.endpoint, &|_| false)
             }
-            Symptom::Reconnect | Symptom::Document { .. } | Symptom::FailedCheck { .. } => {
-                let pairs = successes().into_iter().zip(&affected);
-                pairs.map(|(all, it)| all.saturating_sub(*it)).collect()
+            Symptom::Slow { .. }
+            | Symptom::Reconnect
+            | Symptom::Document { .. }
+            | Symptom::FailedCheck { .. } => {
+                requests.successes_without(track.endpoint, &|it| *it == track.symptom)
             }
-        };
-        // The target cannot have had a symptom in a request that a fault kept from it.
-        let is_counted = |ending: Ending| {
-            ending.endpoint == track.endpoint
-                && (track.origin == Origin::Injected
-                    || ending.origin != Origin::Injected
-                    || ending.outcome.is_success()
-                    || matches!(track.symptom, Symptom::FailedCheck { .. }))
         };
         Self {
             requests,
             track,
             affected,
             normal,
-            sent: requests.by_bucket(&is_counted, &CompactBins::count),
+            sent: requests.by_bucket(&|it| is_counted(track, it)),
         }
     }
 
@@ -93,6 +84,13 @@ impl<'a> Course<'a> {
         }
     }
 
+    /// The requests that a crash or the end of the run cut off before they could count as having no response.
+    pub(super) fn undecided(&self, buckets: &Buckets) -> u64 {
+        let is_aborted = |it: Ending| is_counted(self.track, it) && it.outcome == Outcome::Aborted;
+        let aborted = self.requests.durations(buckets, &is_aborted);
+        aborted.count() - aborted.count_from(ABORTED_WAIT_MIN)
+    }
+
     /// The agents of `earlier` whose next request with the symptom is in `later`, without a normal one in between.
     pub(super) fn carried_over(&self, earlier: &Period, later: &Period) -> u64 {
         let buckets = self.buckets(earlier);
@@ -115,4 +113,13 @@ impl<'a> Course<'a> {
             .map(new_agents)
             .fold(0, u64::saturating_add)
     }
+}
+
+/// The target cannot have had a symptom in a request that a fault kept from it.
+fn is_counted(track: &Track, ending: Ending) -> bool {
+    ending.endpoint == track.endpoint
+        && (track.origin == Origin::Injected
+            || ending.origin != Origin::Injected
+            || ending.outcome.is_success()
+            || matches!(track.symptom, Symptom::FailedCheck { .. }))
 }

@@ -2,15 +2,15 @@
 //!
 //! A row's times are the edges of its intervals. If an edge is 10 s or more from the nearest affected request, the row shows the times
 //! of the first and last affected request instead, and a note gives the number of all requests with the longer time that this number
-//! covers. A row of syncs or check-ins says `the same` agents only if it lasted two sync intervals. If only its slowest responses keep
-//! affecting the same agents, a note names those agents.
+//! covers. A row of syncs or check-ins says `the same` agents only if it lasted two sync intervals, and affected each of them about as
+//! often. If only its slowest responses keep affecting a few agents, a note names those agents.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use protocol::time::Timestamp;
 
-use super::aftermath::Aftermath;
-use super::agents::{self, AffectedAgents, REPEATS_MIN};
+use super::aftermath::{Aftermath, Later};
+use super::agents::{self, AGENTS_NAMED_MAX, AffectedAgents, EXAMPLES_MAX, REPEATS_MIN};
 use super::episodes::Episode;
 use super::periods::{self, Counts};
 use super::requests::{Buckets, LONG_WAIT, is_periodic, sum};
@@ -25,9 +25,6 @@ use crate::plural::pluralize;
 use crate::sent::{Origin, Symptom};
 
 const CAUSES_NAMED_MAX: usize = 3;
-/// Up to this many agents are all named if the symptom kept affecting them. Otherwise only a few are.
-const AGENTS_NAMED_MAX: u64 = 10;
-const EXAMPLES_MAX: usize = 3;
 /// Longer lists of names are replaced by their count, because a verdict is one short line.
 const CITED_NAMES_BYTES_MAX: usize = 36;
 /// If a bucket's edge is this far from the nearest affected request, the times of the requests are shown instead.
@@ -37,6 +34,7 @@ struct Description<'a> {
     episode: &'a Episode<'a>,
     agents: AffectedAgents,
     aftermath: Aftermath,
+    later: Option<Later>,
     /// The buckets that are counted. They reach to the end of the run if the incident did.
     periods: Vec<Buckets>,
     causes: Vec<&'a Cause>,
@@ -106,6 +104,7 @@ pub(super) fn citation(episode: &Episode<'_>, all: &[Episode<'_>], names_endpoin
     let mut text = match episode.symptom() {
         Symptom::Slow { .. } => "slow responses".to_owned(),
         Symptom::FailedCheck { .. } => "failures".to_owned(),
+        symptom if symptom.is_stale_document() => "stale documents".to_owned(),
         _ => description.symptom_name(),
     };
     if names_endpoint {
@@ -120,6 +119,8 @@ pub(super) fn citation(episode: &Episode<'_>, all: &[Episode<'_>], names_endpoin
         text += &format!(" on {}", pluralize(agents.count, "agent"));
     } else if agents.are_same {
         text += &format!(" on the same {}", pluralize(agents.count, "agent"));
+    } else if let Some(count) = description.dominant_agents() {
+        text += &format!(" mostly on {}", pluralize(count, "agent"));
     }
     let preposition = match episode.every {
         Some(_) => "",
@@ -167,6 +168,7 @@ impl<'a> Description<'a> {
             episode,
             agents,
             aftermath,
+            later: Later::of(episode, periods[periods.len() - 1].end, all),
             periods,
             causes,
         }
@@ -174,17 +176,24 @@ impl<'a> Description<'a> {
 
     fn row(&self) -> Row {
         let affected = grouped(self.episode.count());
-        let notes = [
+        let main_notes = [
             self.origin(),
+            self.server_timing(),
+            self.affected_agents(),
+            most_affected(self.episode, &self.agents).map(|it| format!("most affected{it}")),
+            self.slowest_agents(),
+            self.return_of_agents(),
+        ];
+        let further_notes = [
             self.repetitions(),
             self.share_of_wide_buckets(),
             self.peak().map(describe_peak),
-            self.server_timing(),
-            self.affected_agents(),
-            self.slowest_agents(),
-            self.return_of_agents(),
             self.utc(),
         ];
+        let sentences = |notes: &[Option<String>]| -> Vec<String> {
+            notes.iter().flatten().map(|it| sentence(it)).collect()
+        };
+
         Row {
             what: self.symptom_name(),
             requests: if self.has_wide_buckets() {
@@ -194,7 +203,8 @@ impl<'a> Description<'a> {
             },
             agents: self.agent_count(),
             afterwards: self.afterwards(),
-            notes: notes.iter().flatten().map(|it| sentence(it)).collect(),
+            notes: [sentences(&main_notes), sentences(&further_notes)].concat(),
+            main_notes: Some(sentences(&main_notes)),
         }
     }
 
@@ -315,15 +325,11 @@ impl<'a> Description<'a> {
     fn symptom_name(&self) -> String {
         let symptom = self.episode.symptom();
         match symptom {
-            Symptom::NoResponse => "no response".to_owned(),
+            Symptom::NoResponse | Symptom::FailedCheck { .. } => symptom.label(),
             Symptom::Error { outcome, status } => self.error(*outcome, *status),
-            Symptom::Slow { .. } => format!("slow: {}", self.slowness()),
+            Symptom::Slow { at_least } => format!("slow: {}", self.slowness(*at_least)),
             Symptom::Reconnect => "new connections".to_owned(),
-            Symptom::Document { .. } if symptom.is_stale_document() => {
-                format!("stale document: {}", self.detail())
-            }
-            Symptom::Document { .. } => format!("wrong document: {}", self.detail()),
-            Symptom::FailedCheck { name } => format!("failed check `{name}`"),
+            Symptom::Document { .. } => format!("{}: {}", symptom.label(), self.detail()),
         }
     }
 
@@ -335,7 +341,7 @@ impl<'a> Description<'a> {
                 status: Some(_), ..
             } => format!("got {}", self.symptom_name()),
             Symptom::Error { status: None, .. } => format!("failed with {}", self.symptom_name()),
-            Symptom::Slow { .. } => format!("took {}", self.slowness()),
+            Symptom::Slow { at_least } => format!("took {}", self.slowness(*at_least)),
             Symptom::Reconnect => "needed a new connection without any failure".to_owned(),
             Symptom::Document { .. } => format!("got a {}", self.symptom_name()),
             Symptom::FailedCheck { .. } => self.symptom_name(),
@@ -356,16 +362,22 @@ impl<'a> Description<'a> {
         if durations.at(0.1) < LONG_WAIT {
             return error;
         }
-        format!("{error} after {}", range(&durations))
+        format!("{error} after {}", range(&durations, Micros::ZERO))
     }
 
-    fn slowness(&self) -> String {
-        let course = self.episode.course;
-        let endpoint = course.track.endpoint;
-        let usual = course.requests.usual[endpoint]
-            .filter(|it| it.0 < course.requests.slow_from(endpoint).0 / 2);
-        let instead = usual.map_or_else(String::new, |it| format!(" instead of {}", rounded(it)));
-        format!("{}{instead}", range(&self.episode.durations()))
+    fn slowness(&self, at_least: Micros) -> String {
+        let requests = self.episode.course.requests;
+        let endpoint = self.episode.course.track.endpoint;
+        let range = range(&self.episode.durations(), at_least);
+        match requests.usual[endpoint] {
+            Some(usual) if usual.0 < at_least.0 / 2 => {
+                format!("{range} instead of {}", rounded(usual))
+            }
+            _ if at_least < requests.slow_from(endpoint) => {
+                format!("{range} (limit {})", at_least.since(Micros(1)))
+            }
+            _ => range,
+        }
     }
 
     /// What was wrong with the documents.
@@ -499,13 +511,15 @@ impl<'a> Description<'a> {
         if agents.count >= agents.of {
             return None;
         }
+
         let is_repeated = self.episode.count() / REPEATS_MIN >= agents.count;
         let is_few = !agents.is_lower_bound
             && (agents.count <= EXAMPLES_MAX as u64
                 || is_repeated && agents.count <= AGENTS_NAMED_MAX);
         let mut parts = Vec::new();
-        if is_few || agents.are_same {
-            parts.push(list_agents(agents));
+        let most = most_affected(self.episode, agents);
+        if is_few && most.is_none() {
+            parts.push(agents.names.join(", "));
         }
         if !is_few && !agents.clusters.is_empty() {
             parts.push(in_groups("cluster", &agents.clusters));
@@ -517,18 +531,24 @@ impl<'a> Description<'a> {
         (!parts.is_empty()).then(|| format!("affected: {}", parts.join(", ")))
     }
 
+    /// The number of the most affected agents, if they sent at least three quarters of the affected requests.
+    fn dominant_agents(&self) -> Option<u64> {
+        let most = self.agents.most_affected(self.episode);
+        let theirs: u64 = most.iter().map(|it| it.count).sum();
+        let are_included = most.iter().all(|it| self.episode.includes(it));
+        (are_included && 4 * theirs >= 3 * self.episode.count()).then_some(most.len() as u64)
+    }
+
     fn slowest_agents(&self) -> Option<String> {
         let slowest = self.episode.slowest.as_deref()?;
         let Symptom::Slow { at_least } = slowest.symptom() else {
             return None;
         };
-        let agents = AffectedAgents::of(slowest);
-        Some(format!(
-            "the {} that took at least {at_least} came from only {}: {}",
-            grouped(slowest.count()),
-            pluralize(agents.count, "agent"),
-            list_agents(&agents)
-        ))
+        if !self.agents.most_affected(self.episode).is_empty() {
+            return None;
+        }
+        let agents = most_affected(slowest, &AffectedAgents::of(slowest))?;
+        Some(format!("most responses of at least {at_least}{agents}"))
     }
 
     fn recovered_at(&self) -> Option<Micros> {
@@ -561,26 +581,34 @@ impl<'a> Description<'a> {
         ))
     }
 
+    /// Such as `354 of 354 ok from 84 s, median 450 ms`.
     fn afterwards(&self) -> String {
         let requests = self.episode.course.requests;
-        let is_active = self.episode.origin == Origin::Injected
-            && self.causes.iter().any(|it| it.is_active_at_end);
-        let from = self.counted().until.format_elapsed();
-        match (self.aftermath.recovery, &self.aftermath.normal) {
-            (Recovery::Recovered, None) => "recovered, but other incidents went on".to_owned(),
-            (Recovery::Recovered, Some(normal)) if normal.end == requests.end => {
-                format!("normal from {from}")
+        let Some(later) = &self.later else {
+            let is_active = self.episode.origin == Origin::Injected
+                && self.causes.iter().any(|it| it.is_active_at_end);
+            return match self.aftermath.recovery {
+                Recovery::NotRecovered => "did not recover",
+                _ if is_active => "the fault was still active",
+                Recovery::Recovered | Recovery::Partial | Recovery::Unknown => "no requests",
             }
-            (Recovery::Recovered, Some(normal)) => {
-                let until = requests.time(normal.end).format_elapsed();
-                format!("normal from {from} to {until}")
-            }
-            (Recovery::NotRecovered, _) => "did not recover".to_owned(),
-            (Recovery::Unknown | Recovery::Partial, _) if is_active => {
-                "the fault was still active".to_owned()
-            }
-            (Recovery::Unknown | Recovery::Partial, _) => "the run cannot tell".to_owned(),
+            .to_owned();
+        };
+
+        let window = requests.window(&later.buckets);
+        let mut text = format!(
+            "{} of {} ok from {}",
+            grouped(later.ok),
+            grouped(later.sent),
+            window.from.format_elapsed()
+        );
+        if later.buckets.end < requests.end {
+            text += &format!(" to {}", window.until.format_elapsed());
         }
+        if let Some(median) = later.median {
+            text += &format!(", median {}", rounded(median));
+        }
+        text
     }
 }
 
@@ -594,13 +622,19 @@ fn describe_peak(peak: Peak) -> String {
     )
 }
 
-fn list_agents(agents: &AffectedAgents) -> String {
-    if agents.count <= AGENTS_NAMED_MAX {
-        return agents.names.join(", ");
-    }
-    let examples = &agents.names[..EXAMPLES_MAX.min(agents.names.len())];
-    let more = grouped(agents.count - examples.len() as u64);
-    format!("{} and {more} more", examples.join(", "))
+/// The end of a note, such as `: n-1 (19), n-2 (18)`.
+fn most_affected(episode: &Episode<'_>, agents: &AffectedAgents) -> Option<String> {
+    let most = agents.most_affected(episode);
+    let scope = if most.iter().all(|it| episode.includes(it)) {
+        ""
+    } else {
+        " in the whole run"
+    };
+    let counts: Vec<_> = most
+        .iter()
+        .map(|it| format!("{} ({})", it.agent, grouped(it.count)))
+        .collect();
+    (!counts.is_empty()).then(|| format!("{scope}: {}", counts.join(", ")))
 }
 
 /// Such as ``only in populations `a`, `b` ``.
@@ -636,13 +670,13 @@ fn next_second(at: Micros) -> Micros {
     Micros::from_seconds(at.0 / 1_000_000 + 1)
 }
 
-/// From the shortest to the longest duration.
-fn range(durations: &CompactBins) -> String {
-    let shortest = durations.quantile(0.0).unwrap_or_default();
-    let longest = durations.quantile(1.0).unwrap_or_default();
+/// From the shortest to the longest duration. Their lowest bin can begin below `at_least`.
+fn range(durations: &CompactBins, at_least: Micros) -> String {
+    let shortest = durations.quantile(0.0).unwrap_or_default().max(at_least);
+    let longest = durations.quantile(1.0).unwrap_or_default().max(at_least);
     let is_within_a_quarter = 4 * longest.0 <= 5 * shortest.0;
     if is_within_a_quarter {
-        return format!("about {}", rounded(durations.median()));
+        return format!("about {}", rounded(durations.median().max(at_least)));
     }
     format!("{} to {}", rounded(shortest), rounded(longest))
 }

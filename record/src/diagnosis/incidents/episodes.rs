@@ -5,6 +5,9 @@
 //! the fleet has ten slow responses, and five for each of those agents. Three take 75 times the usual time, a limit that is kept
 //! between 1 s and 15 s. They explain a failed `latency` expectation. New connections are an incident only after a success, and only if
 //! connections usually stay open.
+//!
+//! The scenario's latency limit is a second threshold, if it is the lower one. Responses above it are an incident if they are most of
+//! those in their time, or explain a failed expectation.
 
 use super::agents::AffectedAgents;
 use super::course::{Course, Period};
@@ -48,7 +51,7 @@ pub(super) struct Episode<'a> {
     pub(super) is_notable: bool,
     /// The indexes of the failed expectations that it explains.
     pub(super) explains: Vec<usize>,
-    /// The slowest of its responses, if those went to the same few agents although the others did not.
+    /// The slowest of its responses, if those went mostly to a few agents although the others did not.
     pub(super) slowest: Option<Box<Self>>,
 }
 
@@ -116,6 +119,21 @@ impl<'a> Episode<'a> {
         all
     }
 
+    /// Whether its responses are some of the slowest of `other`.
+    pub(super) fn is_within(&self, other: &Self) -> bool {
+        let (ours, theirs) = (self.course.track, other.course.track);
+        let outer = other.buckets();
+        let is_covered = |inner: &Buckets| {
+            outer
+                .iter()
+                .any(|it| it.start <= inner.start && inner.end <= it.end)
+        };
+        (ours.endpoint, ours.origin) == (theirs.endpoint, theirs.origin)
+            && ours.symptom.is_like(&theirs.symptom)
+            && ours.symptom > theirs.symptom
+            && self.buckets().iter().all(is_covered)
+    }
+
     /// The damage that it did, as an equivalent number of failed requests.
     pub(super) fn harm(&self) -> f64 {
         let each = match self.symptom() {
@@ -176,16 +194,36 @@ impl<'a> Episode<'a> {
 
 pub(super) fn find<'a>(courses: &'a [Course<'a>]) -> Vec<Episode<'a>> {
     let mut episodes = Vec::new();
+    let mut over_limit = Vec::new();
     for course in courses {
         let track = course.track;
         let whole = 0..track.spells.len();
         match track.symptom {
             _ if whole.is_empty() => {}
-            Symptom::Slow { at_least } if at_least != course.requests.slow_from(track.endpoint) => {
+            Symptom::Slow { at_least } if at_least == course.requests.slow_from(track.endpoint) => {
+                episodes.extend(slow_episodes(courses, course, whole));
             }
-            Symptom::Slow { .. } => episodes.extend(slow_episodes(courses, course, whole)),
+            Symptom::Slow { at_least } => {
+                if Some(at_least) == course.requests.over_limit_from(track.endpoint) {
+                    over_limit.extend(divide(course, whole));
+                }
+            }
             _ => episodes.extend(divide(course, whole)),
         }
+    }
+
+    for mut whole in over_limit {
+        // A percentile allows some responses above its limit.
+        let is_widespread = 2 * whole.count() > whole.sent();
+        whole.is_notable &= is_widespread;
+
+        // Of two thresholds for mostly the same responses, the lower one shows when the problem ended.
+        let is_same = |it: &mut Episode<'_>| it.is_within(&whole) && 2 * it.count() > whole.count();
+        for same in episodes.extract_if(.., is_same).collect::<Vec<_>>() {
+            whole.is_notable |= same.is_notable;
+            whole.slowest = same.slowest;
+        }
+        episodes.push(whole);
     }
     episodes
 }
@@ -209,10 +247,10 @@ fn slow_episodes<'a>(
             episodes.extend(stalls);
             continue;
         }
-        if !AffectedAgents::of(&episode).are_same {
+        if !AffectedAgents::of(&episode).are_concentrated(&episode) {
             let part = |(course, period)| Episode::new(course, episode.origin, vec![period], None);
             let mut parts = slower.into_iter().map(part);
-            let slowest = parts.find(|it| AffectedAgents::of(it).are_same);
+            let slowest = parts.find(|it| AffectedAgents::of(it).are_concentrated(it));
             episode.slowest = slowest.map(Box::new);
         }
         episodes.push(episode);

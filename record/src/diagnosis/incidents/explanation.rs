@@ -54,6 +54,8 @@ pub enum Measure {
     FailedCheck(String),
     /// Time without a successful sync: at least `length` for one agent, and at least `share` of the whole fleet's time.
     Absence { length: Micros, share: f64 },
+    /// Agents that lacked a new document for `length`: this `share` of them.
+    LateDocuments { length: Micros, share: f64 },
 }
 
 impl Measure {
@@ -64,7 +66,7 @@ impl Measure {
             Self::AnyOutcomeOf(ref outcomes) => outcomes.contains(&outcome),
             Self::OtherOutcomes(expected) => outcome != expected && outcome != Outcome::Aborted,
             Self::Slower { outcome: only, .. } => only.is_none_or(|it| it == outcome),
-            Self::FailedCheck(_) | Self::Absence { .. } => false,
+            Self::FailedCheck(_) | Self::Absence { .. } | Self::LateDocuments { .. } => false,
         }
     }
 
@@ -87,7 +89,8 @@ pub(super) fn explain(
     let mut of_other_agents = 0;
     for (index, episode) in episodes.iter().enumerate() {
         let endpoint = episode.course.track.endpoint;
-        if failed.endpoint.is_some_and(|it| it != endpoint) {
+        let is_counted_twice = episodes.iter().any(|it| counts_better(failed, it, episode));
+        if failed.endpoint.is_some_and(|it| it != endpoint) || is_counted_twice {
             continue;
         }
         let agents = AffectedAgents::of(episode);
@@ -97,16 +100,13 @@ pub(super) fn explain(
             weight => of_other_agents += weight,
         }
     }
+
+    let populations = requests.observed.populations.iter();
+    let scope = populations.filter(|it| failed.population.as_ref().is_none_or(|n| *n == it.name));
+    let agents = scope.map(|it| it.agent_count()).sum::<u64>() as f64;
     let needed = match failed.measure {
-        Measure::Absence { share, .. } => {
-            let scope = requests
-                .observed
-                .populations
-                .iter()
-                .filter(|it| failed.population.as_ref().is_none_or(|n| *n == it.name));
-            let agents: u64 = scope.map(|it| it.agent_count()).sum();
-            (share * agents as f64 * failed.window.length().0 as f64) as u64
-        }
+        Measure::Absence { share, .. } => (share * agents * failed.window.length().0 as f64) as u64,
+        Measure::LateDocuments { share, .. } => (share * agents) as u64,
         _ => counted_requests(requests, failed).saturating_sub(of_other_agents),
     };
     let total = weights
@@ -128,6 +128,15 @@ pub(super) fn explain(
     let names_endpoint = failed.endpoint.is_none();
     let citation = description::citation(&episodes[main], episodes, names_endpoint);
     Some(citation + others)
+}
+
+/// Whether `one` and `other` have two thresholds for the same slow responses, and that of `one` suits the expectation.
+fn counts_better(failed: &FailedExpectation, one: &Episode<'_>, other: &Episode<'_>) -> bool {
+    let has_all = |episode: &Episode<'_>| match (episode.symptom(), &failed.measure) {
+        (Symptom::Slow { at_least }, Measure::Slower { limit, .. }) => at_least <= limit,
+        _ => true,
+    };
+    one.is_within(other) && has_all(one) || other.is_within(one) && !has_all(other)
 }
 
 /// Whether some of these agents may be among those that the expectation is about.
@@ -152,12 +161,20 @@ fn counted_requests(requests: &Requests<'_>, failed: &FailedExpectation) -> u64 
     durations.count_from(failed.measure.duration_min())
 }
 
-/// How much an episode contributes: in requests, or for an absence in microseconds of all its agents.
+/// How much an episode contributes: in requests, for late documents in agents, and for an absence in microseconds of all its agents.
 fn weight(failed: &FailedExpectation, episode: &Episode<'_>, agents: &AffectedAgents) -> u64 {
     let course = episode.course;
     if let Measure::Absence { length, .. } = failed.measure {
         return absence(failed.window, length, episode, agents);
     }
+    if let Measure::LateDocuments { length, .. } = failed.measure {
+        // A document can be set an interval before a sync, and arrives an interval after the last stale one.
+        let interval = course.requests.interval;
+        let lasted = episode.last().since(episode.first()) + interval + interval;
+        let explains = episode.symptom().is_stale_document() && lasted >= length;
+        return if explains { agents.count } else { 0 };
+    }
+
     let is_counted = match episode.symptom() {
         Symptom::NoResponse => [Outcome::TimedOutAnswer, Outcome::TimedOutConnect]
             .into_iter()
@@ -178,7 +195,9 @@ fn weight(failed: &FailedExpectation, episode: &Episode<'_>, agents: &AffectedAg
     let count = |buckets: &Buckets| {
         let shared = buckets.start.max(measured.start)..buckets.end.min(measured.end);
         match failed.measure {
-            Measure::Slower { limit, .. } => course.durations(&shared).count_from(limit),
+            Measure::Slower { limit, .. } if !matches!(episode.symptom(), Symptom::Slow { at_least } if *at_least > limit) => {
+                course.durations(&shared).count_from(limit)
+            }
             _ => sum(&course.affected, &shared),
         }
     };

@@ -33,14 +33,38 @@ pub(super) fn causes<'a>(course: &Course<'a>, periods: &[Period]) -> Vec<&'a Cau
     let mut causes = Vec::new();
     for period in periods {
         let windows = sending_times(course, period);
-        for (cause, reach) in possible_causes(course, period) {
-            let identity = (cause.is_active_at_end, &cause.name);
-            if windows.iter().any(|it| overlap(*it, reach)) && names.insert(identity) {
+        let reaches = |reach: Window| windows.iter().any(|it| overlap(*it, reach));
+        let mut possible = possible_causes(course, period);
+        possible.retain(|(_, reach)| reaches(*reach));
+
+        // The tolerances that keep the target from being blamed must not add a neighbouring or a weaker fault to a better one.
+        let fits = |(cause, reach): &(&Cause, Window)| {
+            let exact = Window {
+                from: cause.window.from,
+                until: reach.until.since(SLACK + Micros(1)),
+            };
+            reaches(exact) && is_slow_enough(course, cause)
+        };
+        if possible.iter().any(fits) {
+            possible.retain(fits);
+        }
+
+        for (cause, _) in possible {
+            if names.insert((cause.is_active_at_end, &cause.name)) {
                 causes.push(cause);
             }
         }
     }
     causes
+}
+
+/// Whether the cause's delay alone can make a usual response slow. True for other symptoms.
+fn is_slow_enough(course: &Course<'_>, cause: &Cause) -> bool {
+    let Symptom::Slow { at_least } = course.track.symptom else {
+        return true;
+    };
+    let usual = course.requests.usual[course.track.endpoint].unwrap_or_default();
+    cause.delay + usual + usual >= at_least
 }
 
 /// Whether all affected requests were sent while the scenario could cause their symptom.
@@ -54,7 +78,11 @@ fn is_injected(course: &Course<'_>, period: &Period) -> bool {
         until: at,
     });
     let mut windows = sending_times(course, period).into_iter().chain(instants);
-    windows.all(|sent| causes.iter().any(|(_, reach)| overlap(sent, *reach)))
+    let covers_times = windows.all(|sent| causes.iter().any(|(_, reach)| overlap(sent, *reach)));
+
+    let names = agents::names(course, std::slice::from_ref(period));
+    let is_reached = |name: &String| causes.iter().any(|(it, _)| it.reaches_population(name));
+    covers_times && names.populations.first().iter().all(is_reached)
 }
 
 /// For each bucket with affected requests, the time in which they were sent.
@@ -96,24 +124,24 @@ fn possible_causes<'a>(course: &Course<'a>, period: &Period) -> Vec<(&'a Cause, 
         cause.is_marked && track.origin != Origin::Injected && track.symptom != Symptom::Reconnect
     };
     let reaches_agents = |cause: &Cause| {
+        let populations = names.populations.all();
         cause.populations.is_empty()
-            || names
-                .populations
-                .all()
-                .is_some_and(|all| all.iter().all(|it| cause.populations.contains(it)))
+            || populations.is_none_or(|all| all.iter().any(|it| cause.reaches_population(it)))
     };
-    let lag = match track.symptom {
-        // An agent that has followed a wrong clock must correct itself again.
-        Symptom::Reconnect
-        | Symptom::Error {
+
+    let two_intervals = course.requests.interval + course.requests.interval;
+    let lag = |cause: &Cause| match track.symptom {
+        Symptom::Reconnect => two_intervals,
+        // An agent that has followed a wrong clock must correct itself again. It follows one only after a rejection.
+        Symptom::Error {
             outcome: Outcome::Problem(ProblemCode::ClockSkew),
             ..
-        } => course.requests.interval + course.requests.interval,
+        } if sum(&course.affected, &course.requests.buckets(cause.window)) > 0 => two_intervals,
         _ => Micros::ZERO,
     };
     let reach = |cause: &Cause| Window {
         from: cause.window.from.since(SLACK),
-        until: cause.window.until + lag + SLACK,
+        until: cause.window.until + lag(cause) + SLACK,
     };
     let causes = observed.causes.iter().chain(observed.side_effects);
     causes

@@ -8,12 +8,12 @@ use std::ops::Range;
 
 use protocol::endpoint::Endpoint;
 
-use super::Seconds;
+use super::{Measure, Seconds};
 use crate::diagnosis::Observed;
 use crate::label::ByLabel;
 use crate::latencies::{CompactBins, LatencyKind};
 use crate::micros::{Micros, Window};
-use crate::sent::{Ending, SLOW_LEVELS};
+use crate::sent::{Ending, SLOW_LEVELS, Symptom};
 
 /// A slow response takes about this many times the usual time, and this much longer.
 const SLOW_FACTOR: u64 = 4;
@@ -73,6 +73,20 @@ impl<'a> Requests<'a> {
             .unwrap_or(highest)
     }
 
+    /// The shortest duration that exceeds a latency limit of the scenario, if that is below [`Self::slow_from`]. A limit that the run
+    /// failed comes first.
+    pub(super) fn over_limit_from(&self, endpoint: Endpoint) -> Option<Micros> {
+        let has_failed = |level: &Micros| {
+            self.observed.failed_expectations.iter().any(|failed| {
+                failed.endpoint.is_none_or(|it| it == endpoint)
+                    && matches!(failed.measure, Measure::Slower { limit, .. } if limit + Micros(1) == *level)
+            })
+        };
+        let levels = self.observed.sent.over_limits(endpoint).iter().copied();
+        let mut lower = levels.filter(|it| *it < self.slow_from(endpoint));
+        lower.clone().find(has_failed).or_else(|| lower.next())
+    }
+
     /// The generator's greatest lateness while the requests of these buckets waited for `wait`.
     pub(super) fn lateness(&self, buckets: &Buckets, wait: Micros) -> Micros {
         let latencies = self.observed.series.latencies();
@@ -113,17 +127,29 @@ impl<'a> Requests<'a> {
         (window.from.0 / width) as usize..window.until.0.div_ceil(width) as usize
     }
 
-    /// The number of selected requests in each bucket, as `count` finds it in their durations.
-    pub(super) fn by_bucket(
+    /// The number of an endpoint's successes in each bucket, without those that have a selected symptom.
+    pub(super) fn successes_without(
         &self,
-        selects: &dyn Fn(Ending) -> bool,
-        count: &dyn Fn(&CompactBins) -> u64,
+        endpoint: Endpoint,
+        selects: &dyn Fn(&Symptom) -> bool,
     ) -> Vec<u64> {
+        let mut counts = self.by_bucket(&|it| it.endpoint == endpoint && it.outcome.is_success());
+        let tracks = self.observed.sent.tracks().iter();
+        for track in tracks.filter(|it| it.endpoint == endpoint && selects(&it.symptom)) {
+            for (count, affected) in counts.iter_mut().zip(track.by_bucket(self.len)) {
+                *count = count.saturating_sub(affected);
+            }
+        }
+        counts
+    }
+
+    /// The number of selected requests in each bucket.
+    pub(super) fn by_bucket(&self, selects: &dyn Fn(Ending) -> bool) -> Vec<u64> {
         let mut counts = vec![0; self.len];
         let groups = self.observed.sent.groups().iter();
         for group in groups.filter(|it| selects(it.ending)) {
             for (total, durations) in counts.iter_mut().zip(group.durations.buckets()) {
-                *total += count(durations);
+                *total += durations.count();
             }
         }
         counts

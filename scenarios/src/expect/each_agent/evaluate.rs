@@ -217,12 +217,15 @@ fn sentence(
     }
     let heading = evaluation
         .violated_duty()
-        .or(expectation.title.as_deref())
+        .or(expectation.shown_title())
         .map_or_else(String::new, |it| format!("{it}: "));
     let population = expectation.population.as_ref();
+    let count = match rule.value(reactions) {
+        0 if !rule.requires_reaction() => "none".to_owned(),
+        count => grouped(count),
+    };
     let mut text = format!(
-        "{heading}{} of {}{} {}",
-        grouped(rule.value(reactions)),
+        "{heading}{count} of {}{} {}",
         pluralize(triggered, "agent"),
         population.map_or_else(String::new, |name| format!(" in `{name}`")),
         rule.result_phrase(triggered == 1)

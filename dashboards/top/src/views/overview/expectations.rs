@@ -1,7 +1,8 @@
 //! The overview's list of expectations: the state, the title and the value of each, the worst first.
 
 use ratatui::text::Line;
-use record::{Evaluation, Snapshot, Verdict};
+use record::evaluation::Bound;
+use record::{Evaluation, Quantity, Snapshot, Verdict};
 
 use super::panels::Panel;
 use crate::text::{display_width, fit_width, rule, span, wrapped};
@@ -117,7 +118,7 @@ pub(super) fn panel(scene: &Scene<'_>, width: u16) -> Panel {
     }
 }
 
-/// The title or the formula, and the value. The text before the value is cut to fit `width`, unless further details follow.
+/// The title or the formula, the value and the limit. The text before the value is cut to fit `width`, unless further details follow.
 fn brief(theme: Theme, evaluation: &Evaluation, title: Option<&str>, width: usize) -> String {
     let text = title.map_or_else(|| evaluation.headline(), str::to_owned);
     let value = evaluation.formatted_value();
@@ -142,8 +143,21 @@ fn brief(theme: Theme, evaluation: &Evaluation, title: Option<&str>, width: usiz
             format!("{text}{value}{}", violation.unwrap_or_default())
         }
         State::NoData | State::Skipped => format!("{text}{value} ({})", evaluation.place),
-        State::NotYet if !is_whole_formula => fitted(value_and_limit),
-        State::NotYet | State::Passing | State::Pending | State::Passed => fitted(value),
+        _ if is_whole_formula => fitted(value),
+        State::NotYet => fitted(value_and_limit),
+        // A limit of "all" is still zero while there is nothing to count.
+        State::Pending
+            if matches!(
+                evaluation.bound,
+                Bound::AtLeast(Quantity::Count(0)) | Bound::Exactly(Quantity::Count(0))
+            ) =>
+        {
+            fitted(value)
+        }
+        State::Pending if title.is_none() => fitted(value),
+        State::Passing | State::Pending | State::Passed => {
+            fitted(format!("{value} ({})", evaluation.bound))
+        }
     }
 }
 

@@ -9,9 +9,9 @@ use protocol::id::ReleaseVersion;
 use record::agents::AgentName;
 use record::history::HistoryEventKind::{Problem, Routine, State};
 use record::history::{AgentHistory, HistoryEventKind, visit_rankings};
-use record::internal::{Event, Wait};
+use record::internal::{Event, Wait, error_name};
 use record::series::Gauge;
-use record::{Fleet, Micros};
+use record::{Fleet, Label as _, Micros};
 
 use super::MetricsCollector;
 
@@ -75,17 +75,16 @@ impl MetricsCollector {
         let Some((endpoint, outcome)) = agent.last_call else {
             return;
         };
-        let status = status.map_or_else(String::new, |status| format!("HTTP {status} "));
-        let code = code.map_or_else(|| outcome.to_string(), str::to_owned);
+        let error = error_name(outcome, status, code);
         let injected = if agent.interference.caused(outcome) {
             " (injected)"
         } else {
             ""
         };
-        let detail = detail.filter(|it| *it != code);
+        let detail = detail.filter(|it| *it != code.unwrap_or(outcome.label()));
         let detail = detail.map_or_else(String::new, |detail| format!(": {detail}"));
         let release = release.map_or_else(String::new, |it| format!(", naming release {it}"));
-        let text = format!("{endpoint}: {status}{code}{release}{injected}{detail}");
+        let text = format!("{endpoint}: {error}{release}{injected}{detail}");
         let failure = Event {
             duration: agent.request_duration(),
             ..event(agent.request_ended, Problem, &text)

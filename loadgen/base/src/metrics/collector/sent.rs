@@ -3,7 +3,7 @@
 use protocol::endpoint::Endpoint;
 use record::fleet::OperationEnd;
 use record::internal::{
-    Ending, Occurrence, Origin, Sender, SentRecorder, SentRequests, Symptom, Waiting,
+    ContentKind, Ending, Occurrence, Origin, Sender, SentRecorder, SentRequests, Symptom, Waiting,
     WrongResponses,
 };
 use record::{Micros, Outcome, Sample};
@@ -85,7 +85,26 @@ impl MetricsCollector {
             let symptom = Symptom::Document { kind: defect.kind };
             let detail = defect.detail.clone();
             self.record_content_symptom(index, Endpoint::Sync, symptom, &detail);
+        } else if self.has_superseded_document(index) {
+            let symptom = Symptom::Document {
+                kind: ContentKind::OldDocument,
+            };
+            let detail = "a newer one had been set";
+            self.record_content_symptom(index, Endpoint::Sync, symptom, detail);
         }
+    }
+
+    /// Whether the portal had confirmed a newer document before the agent sent its latest sync. That violates no invariant, because
+    /// a portal may take time to spread a document.
+    fn has_superseded_document(&self, index: usize) -> bool {
+        let agent = &self.agents[index];
+        agent.documents.iter().any(|newer| {
+            newer.since < agent.request_started
+                && self
+                    .content
+                    .latest_generation(index)
+                    .is_some_and(|received| received < newer.generation)
+        })
     }
 
     fn record_content_symptom(

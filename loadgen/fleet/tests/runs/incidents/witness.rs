@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use record::internal::{Incident, Row, Symptom};
+use record::internal::{Incident, Recovery, Row, Symptom};
 
 use super::log::{End, Request};
 
@@ -12,6 +12,7 @@ const TIME_TOLERANCE_MS: u64 = 11_000;
 /// Durations are stored to 6.25 %, and printed with two digits. `about` covers a range of 25 %.
 const DURATION_TOLERANCE: f64 = 0.12;
 const ABOUT_TOLERANCE: f64 = 0.4;
+const WHOLE_RUN: Range<u64> = 0..u64::MAX;
 
 pub(super) struct Witness<'a> {
     incident: &'a Incident,
@@ -21,11 +22,13 @@ pub(super) struct Witness<'a> {
     /// The printed times, in milliseconds.
     periods: Vec<Range<u64>>,
     fleet: u64,
+    /// The width of the intervals in which the run counted its requests.
+    interval_ms: u64,
     contradictions: Vec<String>,
 }
 
 /// Such as `2 min 4 s`.
-fn ms(text: &str) -> u64 {
+pub(super) fn ms(text: &str) -> u64 {
     let words: Vec<_> = text.split(' ').collect();
     let part = |pair: &[&str]| {
         let unit = match pair[1] {
@@ -51,13 +54,18 @@ fn period(text: &str) -> Range<u64> {
 }
 
 /// The number with which a text starts.
-fn number(text: &str) -> u64 {
+pub(super) fn number(text: &str) -> u64 {
     let word = text.split(' ').next().unwrap();
     word.replace(',', "").parse().unwrap()
 }
 
 impl<'a> Witness<'a> {
-    pub(super) fn new(incident: &'a Incident, log: &'a [Request], fleet: u64) -> Self {
+    pub(super) fn new(
+        incident: &'a Incident,
+        log: &'a [Request],
+        fleet: u64,
+        interval_ms: u64,
+    ) -> Self {
         let periods = if incident.every_s.is_some() {
             incident
                 .windows()
@@ -74,6 +82,7 @@ impl<'a> Witness<'a> {
             requests: log.iter().filter(|it| it.endpoint == endpoint).collect(),
             periods,
             fleet,
+            interval_ms,
             contradictions: Vec::new(),
         }
     }
@@ -84,6 +93,7 @@ impl<'a> Witness<'a> {
         self.check_durations();
         self.check_agents();
         self.check_afterwards();
+        self.check_recovery();
         for note in &self.row.notes {
             self.check_note(note.trim_end_matches('.'));
         }
@@ -124,6 +134,10 @@ impl<'a> Witness<'a> {
             .copied()
             .filter(|it| periods.iter().any(|period| period.contains(&it.sent_ms)))
             .collect()
+    }
+
+    fn sent_during(&self, period: Range<u64>) -> Vec<&'a Request> {
+        self.sent_in(&[period])
     }
 
     fn affected_in(&self, periods: &[Range<u64>]) -> Vec<&'a Request> {
@@ -199,6 +213,7 @@ impl<'a> Witness<'a> {
         else {
             return;
         };
+        let text = text.trim_end_matches(" (limit 120 ms)");
         let (range, usual) = text.split_once(" instead of ").unwrap_or((text, "50 ms"));
         // The simulated network takes 10 to 80 ms.
         self.require((10..=80).contains(&ms(usual)), "the usual time");
@@ -228,22 +243,101 @@ impl<'a> Witness<'a> {
         } else if let Some(same) = count.strip_prefix("the same ") {
             self.compare("agents", number(same), agents);
             self.require(self.affected().len() >= 3 * agents, "the same agents");
+            let counts = Self::counts_by_agent(&self.affected_in(&[WHOLE_RUN]));
+            let most = counts.values().max().unwrap();
+            self.require(
+                counts.values().all(|it| 4 * it >= *most),
+                "the same agents, alike",
+            );
         } else {
             self.compare("agents", number(count), agents);
         }
     }
 
+    fn counts_by_agent(requests: &[&'a Request]) -> BTreeMap<&'a str, usize> {
+        let mut counts = BTreeMap::new();
+        for request in requests {
+            *counts.entry(request.agent.as_str()).or_default() += 1;
+        }
+        counts
+    }
+
+    /// Such as `n-1 (19), n-2 (18)`.
+    fn check_ranking(&mut self, ranking: &str, requests: &[&'a Request]) {
+        let mut counts = Self::counts_by_agent(requests);
+        let mut fewest = u64::MAX;
+        for entry in ranking.trim_end_matches(')').split("), ") {
+            let (agent, count) = entry.split_once(" (").unwrap();
+            self.compare(agent, number(count), counts.remove(agent).unwrap_or(0));
+            fewest = fewest.min(number(count));
+        }
+        self.require(counts.values().all(|it| *it as u64 <= fewest), ranking);
+    }
+
+    /// Such as `354 of 354 ok from 84 s, median 450 ms`.
     fn check_afterwards(&mut self) {
         let text = self.row.afterwards.as_str();
+        let end = 1_000 * self.incident.periods.last().unwrap().until_s;
+        let Some((share, rest)) = text.split_once(" ok from ") else {
+            let is_unrecovered = self.incident.recovery == Recovery::NotRecovered;
+            self.require(
+                text == if is_unrecovered {
+                    "did not recover"
+                } else {
+                    "no requests"
+                },
+                text,
+            );
+            return self.require(self.sent_during(end..u64::MAX).is_empty(), text);
+        };
+
+        let (times, median) = rest.split_once(", median ").unzip();
+        let times = period(times.unwrap_or(rest));
+        let requests = self.sent_during(times.clone());
+        let ok = requests
+            .iter()
+            .filter(|it| it.end == End::Success { is_stale: false });
+        self.compare("ok afterwards", number(share), ok.count());
+        self.compare(
+            "sent afterwards",
+            number(share.split_once(" of ").unwrap().1),
+            requests.len(),
+        );
+
+        self.require(
+            self.sent_during(end..times.start).is_empty(),
+            "no request is skipped",
+        );
+        let first_interval = times.start..times.start + self.interval_ms;
+        self.require(
+            !self.sent_during(first_interval).is_empty(),
+            "it starts with a request",
+        );
+
+        let successes = requests.iter().filter(|it| !it.has_failed());
+        let mut durations: Vec<_> = successes.map(|it| it.duration_ms() as f64).collect();
+        durations.sort_by(f64::total_cmp);
+        self.require(
+            median.is_some() != durations.is_empty(),
+            "a median of the successes",
+        );
+        if let Some(stated) = median.map(|it| ms(it) as f64) {
+            let low = durations[(durations.len() - 1) / 2] * (1.0 - DURATION_TOLERANCE);
+            let high = durations[durations.len() / 2] * (1.0 + DURATION_TOLERANCE);
+            self.require((low..=high).contains(&stated), "the median");
+        }
+    }
+
+    fn check_recovery(&mut self) {
         let recoveries = self.recoveries();
         let unrecovered = recoveries.values().filter(|it| it.is_none()).count();
         let affected = self.affected();
         let last = affected.last().map_or(0, |it| it.sent_ms);
         let later = self.requests.iter().filter(|it| it.sent_ms > last);
         let normal = later.filter(|it| self.is_normal(it)).count();
-        match text {
-            "the run cannot tell" => {}
-            "did not recover" => {
+        match self.incident.recovery {
+            Recovery::Unknown | Recovery::Partial => {}
+            Recovery::NotRecovered => {
                 self.require(affected.len() >= 5, "enough affected requests");
                 self.require(
                     unrecovered >= recoveries.len().min(3),
@@ -251,17 +345,24 @@ impl<'a> Witness<'a> {
                 );
                 let share = affected.len() as f64 / self.sent_in(&self.periods).len() as f64;
                 let is_plausible = (1.0 - share).powi(normal as i32) > 1e-3;
-                self.require(is_plausible || unrecovered == recoveries.len(), text);
+                self.require(
+                    is_plausible || unrecovered == recoveries.len(),
+                    "no recovery",
+                );
             }
-            _ => {
+            Recovery::Recovered => {
                 self.require(normal >= 5, "enough normal requests");
-                self.require(self.incident.failures() == 0 || unrecovered == 0, text);
-                if let Some(times) = text.strip_prefix("normal from ") {
-                    let requests = self.sent_in(&[period(times)]);
+                self.require(
+                    self.incident.failures() == 0 || unrecovered == 0,
+                    "the recovery",
+                );
+                if let Some(time) = self.incident.measured.as_ref().unwrap().normal {
+                    let requests = self.sent_during(1_000 * time.from_s..1_000 * time.until_s);
                     let is_right = |it: &&Request| it.end == End::Success { is_stale: false };
-                    self.require(requests.len() >= 5 && requests.iter().all(is_right), text);
-                } else {
-                    assert_eq!(text, "recovered, but other incidents went on");
+                    self.require(
+                        requests.len() >= 5 && requests.iter().all(is_right),
+                        "the normal time",
+                    );
                 }
             }
         }
@@ -276,25 +377,18 @@ impl<'a> Witness<'a> {
             let counted = [period(rest.split_once(" from ").unwrap().1)];
             self.compare("sent", number(rest), self.sent_in(&counted).len());
         } else if let Some(rest) = note.strip_prefix("Affected: ") {
-            let (names, more) = rest.split_once(" and ").unwrap_or((rest, "0"));
-            let names: BTreeSet<_> = names.split(", ").collect();
-            self.require(names.iter().all(|it| recoveries.contains_key(it)), note);
-            self.compare(
-                "agents",
-                names.len() as u64 + number(more),
-                recoveries.len(),
-            );
-        } else if let Some((count, rest)) = note.split_once(" that took at least ") {
-            let (limit, rest) = rest.split_once(" came from only ").unwrap();
-            let mut slowest = self.affected();
-            slowest.retain(|it| it.duration_ms() >= ms(limit));
-            let count = number(count.trim_start_matches("The "));
-            self.compare("the slowest", count, slowest.len());
-            let agents: BTreeSet<_> = slowest.iter().map(|it| it.agent.as_str()).collect();
-            self.compare("their agents", number(rest), agents.len());
-            let names = rest.split_once(": ").unwrap().1;
-            let mut names = names.split(" and ").next().unwrap().split(", ");
-            self.require(names.all(|it| agents.contains(it)), note);
+            let names: BTreeSet<_> = rest.split(", ").collect();
+            self.require(names.iter().eq(recoveries.keys()), note);
+        } else if let Some(rest) = note.strip_prefix("Most ") {
+            let (subject, ranking) = rest.split_once(": ").unwrap();
+            let (subject, mut requests) = match subject.strip_suffix(" in the whole run") {
+                Some(subject) => (subject, self.affected_in(&[WHOLE_RUN])),
+                None => (subject, self.affected()),
+            };
+            if let Some(limit) = subject.strip_prefix("responses of at least ") {
+                requests.retain(|it| it.duration_ms() >= ms(limit));
+            }
+            self.check_ranking(ranking, &requests);
         } else if note.starts_with("Each affected agent had a successful ") {
             let by = ms(note.split_once(" by ").unwrap().1);
             let ends = recoveries
