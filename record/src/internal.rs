@@ -32,7 +32,7 @@ pub use crate::micros::describe_offset;
 pub use crate::observed::{
     OBSERVED_STEPS_MAX, OBSERVED_URLS_MAX, ObservedMetrics, ObservedSeries, ObservedTarget,
     PROCESS_CPU, PROCESS_FILES, PROCESS_MEMORY, Repeated, SERIES_PER_METRIC_MAX,
-    SERIES_PER_URL_MAX, SLOW_READ,
+    SERIES_PER_URL_MAX, SLOW_READ, SeveralProcesses,
 };
 pub use crate::panic::Panic;
 pub use crate::plural::pluralize;

@@ -1,6 +1,6 @@
 //! The series that `--observe` read from a target's Prometheus metrics. They are only shown, and no verdict depends on them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -64,17 +64,39 @@ pub struct ObservedTarget {
     /// The reads that were not started, because the previous one was slow or large.
     #[serde(skip_serializing_if = "crate::is_default")]
     pub skipped_reads: Option<Repeated>,
-    /// The reads at which a counter had fallen, or the process had another start time.
+    /// The reads at which a counter had fallen or vanished, or the process had another start time.
     #[serde(skip_serializing_if = "crate::is_default")]
     pub resets: Option<Repeated>,
+    /// Set if several processes seem to respond at the URL. `series` then has no rates.
+    #[serde(skip_serializing_if = "crate::is_default")]
+    pub several_processes: Option<SeveralProcesses>,
+    /// The counters of which a series has no rate, because it both fell and jumped.
+    #[serde(skip_serializing_if = "crate::is_default")]
+    pub erratic_counters: BTreeSet<String>,
     /// The default and the named series for which no read had a value.
     #[serde(skip_serializing_if = "crate::is_default")]
     pub missing: Vec<String>,
-    /// By metric, the highest number of series that the limits left out of one read.
+    /// The page's metrics whose names are nearest to the missing ones.
+    #[serde(skip_serializing_if = "crate::is_default")]
+    pub nearest: Vec<String>,
+    /// By metric, the number of series that the limits left out. It can be too low if series come and go.
     #[serde(skip_serializing_if = "crate::is_default")]
     pub omitted_series: BTreeMap<String, u64>,
     /// At most 64, and at most 8 with one name.
     pub series: Vec<ObservedSeries>,
+}
+
+/// The first sign that several processes respond at one URL, and the time of the read that showed it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum SeveralProcesses {
+    /// The process's start time returned to an earlier value.
+    StartTimeReturnedAt(Micros),
+    /// The CPU time fell, although the start time stayed the same.
+    CpuTimeFellAt(Micros),
+    /// Counters fell for the second time, on a page without a start time.
+    CountersFellAgainAt(Micros),
 }
 
 /// How often something happened, and when it first did.
@@ -134,16 +156,8 @@ impl ObservedTarget {
                 skipped.when()
             ));
         }
-        if let Some(resets) = self.resets {
-            remarks.push(format!(
-                "a counter fell or the process's start time changed in {}, {}; the rate has a gap there",
-                pluralize(resets.count, "read"),
-                resets.when()
-            ));
-        }
-        if !self.missing.is_empty() {
-            remarks.push(format!("no values for {}", self.missing.join(", ")));
-        }
+        remarks.extend(self.rate_remarks());
+        remarks.extend(self.missing_remark());
         remarks.extend(self.omitted_series.iter().map(|(name, count)| {
             format!(
                 "left out {} series of {name}, because the limit is {SERIES_PER_METRIC_MAX} per metric and {SERIES_PER_URL_MAX} \
@@ -152,6 +166,42 @@ impl ObservedTarget {
             )
         }));
         remarks
+    }
+
+    fn rate_remarks(&self) -> Vec<String> {
+        if let Some(sign) = self.several_processes {
+            return vec![format!(
+                "no rates, such as CPU: {}. Each value of a gauge is from whichever process responded. Export the sum of all workers, \
+                 as the multiprocess mode of Python's client does",
+                sign.describe()
+            )];
+        }
+
+        let resets = self.resets.map(|resets| {
+            format!(
+                "a counter fell or vanished, or the process's start time changed, in {}, {}; the rate has a gap there",
+                pluralize(resets.count, "read"),
+                resets.when()
+            )
+        });
+        let erratic = self.erratic_counters.iter().map(|name| {
+            format!(
+                "no rate for a series of {name}: it both fell and jumped, so its values may be from different processes"
+            )
+        });
+        resets.into_iter().chain(erratic).collect()
+    }
+
+    fn missing_remark(&self) -> Option<String> {
+        if self.missing.is_empty() {
+            return None;
+        }
+        let mut remark = format!("no values for {}", self.missing.join(", "));
+        if !self.nearest.is_empty() {
+            let nearest = self.nearest.join(", ");
+            remark += &format!("; the nearest that the page has for --observe-series: {nearest}");
+        }
+        Some(remark)
     }
 
     fn failure_remark(&self) -> Option<String> {
@@ -167,6 +217,26 @@ impl ObservedTarget {
             format!("{} of {reads}", grouped(failed.count))
         };
         Some(format!("{summary} failed, {}: {error}", failed.when()))
+    }
+}
+
+impl SeveralProcesses {
+    fn describe(self) -> String {
+        const SHARED: &str = "so several processes respond at this URL";
+        match self {
+            Self::StartTimeReturnedAt(at) => format!(
+                "the process's start time returned to an earlier value at {}, {SHARED}",
+                at.format_whole_seconds()
+            ),
+            Self::CpuTimeFellAt(at) => format!(
+                "the CPU time fell at {} without a new start time, {SHARED}",
+                at.format_whole_seconds()
+            ),
+            Self::CountersFellAgainAt(at) => format!(
+                "counters fell for the second time at {}, and the page has no start time that tells a restart from another worker",
+                at.format_whole_seconds()
+            ),
+        }
     }
 }
 

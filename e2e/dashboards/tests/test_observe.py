@@ -1,12 +1,16 @@
 """`--observe` with the official Python client and with the mock portal, and its charts in the report."""
 
 import json
+import os
+import socket
+import sys
 import threading
 import time
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from statistics import median
 from subprocess import PIPE
+from urllib.request import urlopen
 
 import prometheus_client as client
 import pytest
@@ -21,6 +25,29 @@ duration = "12s"
 generator = { lateness_p99_at_most = "30s", dropped_share_at_most = 1.0 }
 population = [{ name = "nodes", count = 5, tempo = 0.05, node = { boot_time = "0s" } }]
 expect = [{ enrolled = { exactly = "all" } }]
+"""
+GUNICORN_APP = """
+import os, time
+import prometheus_client as client
+from prometheus_client import multiprocess
+
+requests = client.Counter("http_requests", "Requests.", ["route"])
+for number in range(8):
+    requests.labels(f"idle-{number}")
+
+def app(environ, start_response):
+    start_response("200 OK", [])
+    route = environ["PATH_INFO"][1:]
+    if route == "hold":
+        time.sleep(0.2)
+    if route != "metrics":
+        requests.labels(route).inc()
+        return [b""]
+    registry = client.REGISTRY
+    if "PROMETHEUS_MULTIPROC_DIR" in os.environ:
+        registry = client.CollectorRegistry()
+        multiprocess.MultiProcessCollector(registry)
+    return [client.generate_latest(registry)]
 """
 
 
@@ -134,6 +161,55 @@ def test_restart_is_a_gap_and_never_a_negative_rate(loadgen, serve):
     assert target["resets"]["count"] == 1 and "a counter fell" in done.stderr
     assert None in target["series"][-1]["values"]
     assert all(0 < it < 1000 for it in values(target, "app_requests_total"))
+
+
+@pytest.fixture
+def gunicorn(start):
+    """Starts gunicorn and gives its metrics URL. A client keeps one worker busy, so that several respond to the reads."""
+    done = threading.Event()
+    threads = []
+
+    def keep_busy(url):
+        while not done.is_set():
+            urlopen(f"{url}/hold").close()
+
+    def gunicorn(workers, **variables):
+        Path("app.py").write_text(GUNICORN_APP)
+        with socket.create_server(("127.0.0.1", 0)) as listener:
+            options = [f"--workers={workers}", f"--bind=fd://{listener.fileno()}", "--no-control-socket"]
+            start(
+                sys.executable, "-m", "gunicorn", *options, "app:app", pass_fds=[listener.fileno()], env=os.environ | variables
+            )
+            url = f"http://127.0.0.1:{listener.getsockname()[1]}"
+        urlopen(f"{url}/metrics").close()
+        threads.append(threading.Thread(target=keep_busy, args=[url]))
+        threads[-1].start()
+        return f"{url}/metrics"
+
+    yield gunicorn
+    done.set()
+    for thread in threads:
+        thread.join()
+
+
+def test_gunicorn_in_both_modes_and_with_one_worker(loadgen, gunicorn):
+    Path("shared").mkdir()
+    urls = [gunicorn(4), gunicorn(4, PROMETHEUS_MULTIPROC_DIR="shared"), gunicorn(1)]
+    options = [f"--observe={it}" for it in urls]
+    done, [separate, summed, single] = observe(loadgen, *options, "--observe-series=http_requests", "--duration=40s")
+
+    assert [it["name"] for it in separate["series"]] == DEFAULTS[1:]
+    assert f"note: --observe {urls[0]}: no rates, such as CPU: " in done.stderr
+    assert summed["missing"] == DEFAULTS
+    assert 0 <= median(values(single, DEFAULTS[0])) < 1
+    for target in (summed, single):
+        assert not {"resets", "several_processes", "erratic_counters"} & set(target)
+        [busy] = [it["values"] for it in target["series"] if it.get("labels") == {"route": "hold"}]
+        assert 0 < median(it for it in busy if it is not None) < 7
+        assert target["omitted_series"] == {"http_requests_total": 1}
+
+    done, _ = observe(loadgen, options[1], "--duration=4s")
+    assert "the nearest that the page has for --observe-series: http_requests_total" in done.stderr
 
 
 def test_mock_portal_with_a_token(loadgen, start):

@@ -4,8 +4,11 @@
 //! never waits for a read. The threads are not attached to the run's `PanicLog`, because nothing here may change the verdict.
 
 mod exposition;
+mod nearest;
+mod process;
 mod recorder;
 mod selector;
+mod series;
 mod url;
 
 use std::convert::Infallible;

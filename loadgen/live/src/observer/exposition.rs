@@ -54,7 +54,19 @@ pub(super) fn is_exposition(text: &str) -> bool {
     first.and_then(parse_sample).is_some()
 }
 
-/// The samples with a finite value whose names start with one of `prefixes`.
+/// Each line that is no comment, after the name that it starts with. This is much cheaper than parsing the lines.
+pub(super) fn named_lines(text: &str) -> impl Iterator<Item = (&str, &str)> {
+    let lines = text.lines().map(str::trim_start);
+    lines
+        .filter(|line| !line.starts_with('#'))
+        .filter_map(|line| {
+            let name_onwards = line.trim_start_matches(['{', '"']);
+            let (name, _) = name_onwards.split_once(['{', '"', ' ', '\t'])?;
+            Some((name, line))
+        })
+}
+
+/// The samples whose names start with one of `prefixes`.
 pub(super) fn samples<'a>(text: &'a str, prefixes: &'a [&str]) -> impl Iterator<Item = Sample> {
     let mut declaration = None;
     text.lines().filter_map(move |line| {
@@ -70,7 +82,7 @@ pub(super) fn samples<'a>(text: &'a str, prefixes: &'a [&str]) -> impl Iterator<
         if !prefixes.iter().any(|it| name_onwards.starts_with(it)) {
             return None;
         }
-        let mut sample = parse_sample(line).filter(|it| it.value.is_finite())?;
+        let mut sample = parse_sample(line)?;
         let declared = declaration.as_ref();
         if let Some(is_counter) = declared.and_then(|it| is_declared_counter(it, &sample.name)) {
             sample.is_counter = is_counter;
@@ -110,7 +122,7 @@ mod tests {
             .collect();
         assert_eq!(
             found.join(", "),
-            "a_total 1 false, b 2 true, c_total 3 true, c_created 4 false, d 5 false, d_sum 6 true, e_total 7 true, f.g -8 false"
+            "a_total 1 false, b 2 true, b NaN true, c_total 3 true, c_created 4 false, d 5 false, d_sum 6 true, e_total 7 true, f.g -8 false"
         );
     }
 

@@ -45,12 +45,16 @@ impl Selector {
     }
 
     pub(super) fn matches(&self, sample: &Sample) -> bool {
-        let suffix = sample.name.strip_prefix(&self.name);
         // As in Prometheus, an empty label equals an absent one.
         let has_label = |(name, value): (&String, &String)| {
             sample.labels.get(name).map_or("", String::as_str) == value
         };
-        suffix.is_some_and(|it| SUFFIXES.contains(&it)) && self.labels.iter().all(has_label)
+        self.matches_name(&sample.name) && self.labels.iter().all(has_label)
+    }
+
+    pub(super) fn matches_name(&self, name: &str) -> bool {
+        let suffix = name.strip_prefix(&self.name);
+        suffix.is_some_and(|it| SUFFIXES.contains(&it))
     }
 }
 
