@@ -13,6 +13,8 @@ use std::thread;
 
 use fleet_sim::simulation::schedule::Schedule;
 use record::Exit;
+use record::evaluation::grouped;
+use record::internal::pluralize;
 use record::result::Protocol;
 use scenario::draft::Draft;
 use scenario::finding::{Check, Failure};
@@ -55,8 +57,17 @@ struct State {
     runs: u64,
     is_out_of_time: bool,
     is_stopped: bool,
+    /// `None` unless schedules are searched.
+    search: Option<SearchProgress>,
     /// The smallest failing scenario so far.
     smallest: Option<ScenarioSize>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct SearchProgress {
+    planned: u64,
+    finished: u64,
+    failed: u64,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -97,13 +108,24 @@ impl Explorer {
     /// A progress line.
     pub fn status(&self) -> String {
         let state = self.state();
-        match state.smallest {
-            None => format!("runs: {}", state.runs),
-            Some(ScenarioSize { agents, steps }) => {
-                let runs = state.runs;
-                format!("runs: {runs}; shrinking, agents: {agents}, steps: {steps}")
-            }
+        if let Some(ScenarioSize { agents, steps }) = state.smallest {
+            return format!(
+                "shrinking: {} and {} still fail, after {} in all",
+                pluralize(agents, "agent"),
+                pluralize(steps as u64, "step"),
+                pluralize(state.runs, "run")
+            );
         }
+
+        let Some(search) = state.search else {
+            return "running the scenario".to_owned();
+        };
+        let failures = match search.failed {
+            0 => "no failure".to_owned(),
+            failed => format!("{} failed", grouped(failed)),
+        };
+        let planned = pluralize(search.planned, "schedule");
+        format!("{} of {planned}, {failures}", grouped(search.finished))
     }
 
     /// Runs the schedule of each seed on the fleet of `scenario`, whose file is `fleet`. Stops at the
@@ -138,6 +160,15 @@ impl Explorer {
                 failure.map(|failure| Case::new(schedule.draft().clone(), failure))
             }))
         };
+
+        let publish = |search: &Search| {
+            self.state().search = Some(SearchProgress {
+                planned: count as u64,
+                finished: search.schedules,
+                failed: search.failed,
+            });
+        };
+        publish(&Search::default());
         let search = Mutex::new(Search::default());
         let end = self.first(count, |index| {
             if index > 0 && self.state().is_out_of_time {
@@ -151,9 +182,14 @@ impl Explorer {
             };
             let mut search = lock(&search);
             search.schedules += 1;
-            search.add(seed, case?);
-            (!keep_going).then_some(Ok(true))
+            let has_failed = case.is_some();
+            if let Some(case) = case {
+                search.add(seed, case);
+            }
+            publish(&search);
+            (has_failed && !keep_going).then_some(Ok(true))
         });
+
         let mut search = search.into_inner().unwrap_or_else(PoisonError::into_inner);
         // Other CPUs may have run later seeds, which must not change the result.
         if let Some((index, has_failed)) = end

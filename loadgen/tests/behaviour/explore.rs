@@ -125,7 +125,7 @@ fn interrupt_ends_search() {
     let dir = TestDir::new();
     let mut command = dir.loadgen(&["explore", "steady", "--runs", "999999999"]);
     let mut process = RunningProcess::start(&mut command);
-    process.wait_for_line("runs: ");
+    process.wait_for_line(" of 999,999,999 schedules, no failure");
     process.signal("-INT");
     process.wait().assert_verdict(130, "ABORTED");
 }
