@@ -160,7 +160,10 @@ impl ExpectedCount {
             (detail, hint.to_owned())
         } else if too_few {
             let hint = match result.nearest.first() {
-                None => "no similar request; GET /journal lists all requests".to_owned(),
+                None => {
+                    "no similar request; `mock-portal journal` or GET /journal lists all requests"
+                        .to_owned()
+                }
                 Some(miss) => format!(
                     "{} is the nearest: its {} is {}",
                     if miss.entry.is_in_flight() {

@@ -37,6 +37,21 @@ fn error_field<'a>(body: &'a Value, field: &str) -> &'a str {
     body[field].as_str().unwrap_or("no reason given")
 }
 
+/// The advice for a missing resource. The portal's own hint names an HTTP call, and the user of this program needs a command.
+fn not_found_hint(path: &str) -> Option<String> {
+    let segments: Vec<&str> = path.split('/').collect();
+    match segments[..] {
+        ["", "clusters", cluster, ..] => Some(format!(
+            "`mock-portal token --cluster {cluster} --node NAME` creates it"
+        )),
+        ["", "operations", _] => {
+            Some("`mock-portal operation add` creates one and prints its ID".to_owned())
+        }
+        ["", "faults", _] => Some("`mock-portal fault list` lists them".to_owned()),
+        _ => None,
+    }
+}
+
 impl Client {
     pub(super) fn new(lab: LabOptions) -> anyhow::Result<Self> {
         let runtime = tokio::runtime::Builder::new_current_thread()
@@ -92,6 +107,11 @@ impl Client {
         if status == StatusCode::NOT_FOUND && response["hint"].is_null() {
             let url = protocol::text::mask_url(&self.url(path));
             bail!("{url} responded with status 404, and not as a control API does; {USE_LAB_URL}");
+        }
+        if status == StatusCode::NOT_FOUND
+            && let Some(hint) = not_found_hint(path)
+        {
+            response["hint"] = hint.into();
         }
         Err(ApiError(response).into())
     }

@@ -157,6 +157,31 @@ fn commands_work_without_the_base_path() {
     }
 }
 
+#[test]
+fn missing_resource_error_advises_a_command() {
+    let lab = Lab::start();
+    let error_of = |line: &str| String::from_utf8(lab.run(line).stderr).unwrap();
+    let token = "no cluster c1; `mock-portal token --cluster c1 --node NAME` creates it";
+    for (line, expected) in [
+        ("document show c1", token),
+        ("operation add c1 snapshot.save", token),
+        ("operation show op_x", "`mock-portal operation add` creates"),
+        ("fault clear x", "`mock-portal fault list` lists them"),
+        ("journal verify --at-least 1", "`mock-portal journal`"),
+    ] {
+        let error = error_of(line);
+        assert!(error.contains(expected), "{line}: {error}");
+    }
+
+    // Other errors of the same calls keep the portal's hint.
+    lab.stdout_of("token --cluster c1 --node n1");
+    let error = error_of("operation add c1 snapshot.save --params 7");
+    assert!(
+        error.contains("rejected") && !error.contains("mock-portal token"),
+        "{error}"
+    );
+}
+
 #[tokio::test]
 async fn control_api_guesses_work_or_show_the_working_form() {
     let running = server(|_| {}).await;
