@@ -121,6 +121,10 @@ impl Condition {
         self.code == kind.code
     }
 
+    pub(crate) fn is_only_information(&self) -> bool {
+        self.severity == Severity::Info
+    }
+
     pub(crate) fn is_about(&self, kind: &Kind, subject: &str) -> bool {
         self.is(kind) && self.subject.as_deref() == Some(subject)
     }

@@ -166,6 +166,14 @@ impl Health {
             .or_else(|| pending().map(Unapplied::Pending))
     }
 
+    /// The message of the first condition that is a warning or critical.
+    #[doc(hidden)]
+    pub fn first_warning(&self) -> Option<&str> {
+        let mut conditions = self.conditions.iter();
+        let condition = conditions.find(|it| !it.is_only_information())?;
+        Some(&condition.message)
+    }
+
     fn message_of(&self, kind: &Kind) -> Option<&str> {
         let condition = self
             .conditions

@@ -31,7 +31,7 @@ Exit codes:
 const STATUS: &str = "\
 Exit codes with --wait:
   0 ready   1 failed   2 wrong usage   4 idle until an operator acts   5 timed out
-  6 the desired state was rejected (only with --applied)
+  6 the desired state was rejected (only with --applied or --healthy)
 Without --wait, the exit code is 0 in every state of the agent.";
 
 const SNAPSHOT_LIST: &str = "\
@@ -147,6 +147,9 @@ pub(crate) enum AgentCommand {
         /// Also wait for the next sync, and until its desired state is applied or rejected.
         #[arg(long, requires = "wait", env = "PBX_AGENT_APPLIED", value_parser = yes_or_no())]
         applied: bool,
+        /// Like --applied, and also wait until no warning is left, such as an add-on that is starting.
+        #[arg(long, requires = "wait", env = "PBX_AGENT_HEALTHY", value_parser = yes_or_no())]
+        healthy: bool,
         /// Longest wait, such as 90s or 1h30m; 0s checks once.
         #[arg(
             long,
@@ -161,6 +164,9 @@ pub(crate) enum AgentCommand {
         /// Print a summary to read, instead of JSON.
         #[arg(long, env = "PBX_AGENT_TEXT", value_parser = yes_or_no())]
         text: bool,
+        /// Print JSON, which is the default. Overrides --text.
+        #[arg(long)]
+        json: bool,
     },
     /// List snapshots, or check one before a restore. Changes nothing.
     #[command(subcommand)]

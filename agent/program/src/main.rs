@@ -124,14 +124,25 @@ fn run_command(command: AgentCommand, root: &Root) -> Result<(), Failure> {
         AgentCommand::Status {
             wait,
             applied,
+            healthy,
             timeout,
             text,
+            json,
         } => {
             require_root("status", root)?;
+            // A script that asks for JSON must get it even if PBX_AGENT_TEXT is set.
+            let as_text = text && !json;
             if wait {
-                status::wait(root, applied, timeout, text)
+                let goal = if healthy {
+                    status::Goal::Healthy
+                } else if applied {
+                    status::Goal::Applied
+                } else {
+                    status::Goal::Ready
+                };
+                status::wait(root, goal, timeout, as_text)
             } else {
-                status::show(root, text)
+                status::show(root, as_text)
             }
         }
         AgentCommand::Snapshot(command) => {

@@ -14,6 +14,14 @@ use crate::{Failure, build, print_line, read_config, runtime};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
+/// The state that `--wait` waits for. Each includes the earlier ones.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Goal {
+    Ready,
+    Applied,
+    Healthy,
+}
+
 pub(crate) fn read(root: &Root) -> Result<Health, StateError> {
     let config = read_config(root, &Dialect::default())
         .map(|it| it.base)
@@ -38,7 +46,7 @@ pub(crate) fn show(root: &Root, as_text: bool) -> Result<(), Failure> {
 /// Prints the status once the agent is ready or idle, or after `timeout`.
 pub(crate) fn wait(
     root: &Root,
-    needs_document: bool,
+    goal: Goal,
     timeout: Duration,
     as_text: bool,
 ) -> Result<(), Failure> {
@@ -50,12 +58,12 @@ pub(crate) fn wait(
         loop {
             polls.tick().await;
             let health = read(root)?;
-            let outcome = outcome(&health, needs_document, timeout);
+            let outcome = outcome(&health, goal, timeout);
             let is_final = match outcome {
                 Err(Failure::TimedOut(_)) => false,
                 Err(Failure::Idle(_)) => true,
                 // The caller may just have changed the document, which the agent learns at its next sync.
-                _ => !needs_document || health.status.last_sync != earlier_sync,
+                _ => goal == Goal::Ready || health.status.last_sync != earlier_sync,
             };
             if is_final || started.elapsed() >= timeout {
                 return print(&health, as_text).and(outcome);
@@ -65,7 +73,7 @@ pub(crate) fn wait(
 }
 
 /// The result of a wait that ends now.
-fn outcome(health: &Health, needs_document: bool, timeout: Duration) -> Result<(), Failure> {
+fn outcome(health: &Health, goal: Goal, timeout: Duration) -> Result<(), Failure> {
     let status = &health.status;
     let seconds = timeout.as_secs_f64();
     if let (Some(Phase::Idle), Some(reason)) = (health.phase, &status.idle_reason) {
@@ -81,8 +89,13 @@ fn outcome(health: &Health, needs_document: bool, timeout: Duration) -> Result<(
             "the agent is not ready after {seconds} s: {cause}"
         )));
     }
-    match health.unapplied().filter(|_| needs_document) {
-        None => Ok(()),
+    match health.unapplied().filter(|_| goal != Goal::Ready) {
+        None => match health.first_warning().filter(|_| goal == Goal::Healthy) {
+            None => Ok(()),
+            Some(warning) => Err(Failure::TimedOut(anyhow!(
+                "the node is not healthy after {seconds} s: {warning}"
+            ))),
+        },
         Some(Unapplied::Pending(cause)) => Err(Failure::TimedOut(anyhow!(
             "the desired state is not applied after {seconds} s: {cause}"
         ))),

@@ -194,6 +194,20 @@ fn wait_reports_why_the_agent_is_not_ready() {
 }
 
 #[test]
+fn status_json_overrides_the_text_setting() {
+    let lab = Lab::new();
+    let status = |arguments: &[&str]| {
+        let mut command = lab.agent(arguments);
+        let output = command.env("PBX_AGENT_TEXT", "yes").output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        output.stdout
+    };
+    let json: Value = serde_json::from_slice(&status(&["status", "--json"])).unwrap();
+    assert_eq!(json["enrolled"], false);
+    assert!(status(&["status"]).starts_with(b"version "));
+}
+
+#[test]
 fn stopped_agent_is_not_ready() {
     let lab = Lab::new();
     let agent = lab.start();

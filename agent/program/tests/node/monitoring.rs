@@ -247,6 +247,24 @@ fn failed_add_on_is_the_only_alert_until_it_is_corrected() {
     lab.wait_for_alerts(&[]);
 }
 
+// rule CMD-10
+#[test]
+fn only_healthy_waits_for_a_warning_to_end() {
+    let lab = Lab::new();
+    let _agent = lab.start_installed(&lab.script("1.4.0"));
+    lab.set_document_with("2026.11.1", "1.4.0", false);
+    lab.assert_wait(&["--healthy", "--timeout=2m"], 0, "");
+
+    let config = lab.read(CONFIG);
+    lab.write(CONFIG, &format!("{config}http_proxy: http://127.0.0.1:1\n"));
+    lab.wait_for_alerts(&["invalid_config"]);
+    lab.assert_wait(&["--healthy", "--timeout=1s"], 5, "not healthy after 1 s");
+    lab.assert_wait(&["--applied", "--timeout=2m"], 0, "");
+
+    lab.write(CONFIG, &config);
+    lab.assert_wait(&["--healthy", "--timeout=2m"], 0, "");
+}
+
 // rule UPD-8
 #[test]
 fn status_names_the_version_that_is_being_downloaded() {
