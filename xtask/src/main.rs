@@ -48,6 +48,8 @@ enum Command {
     Dist(dist::Options),
     /// Build pbx-agent in several versions with a test key, for `loadgen run --builds target/test-agents`.
     TestAgents(test_agents::Options),
+    /// Build DIR/pbx-agent, which trusts the portal of the node that `mock-portal node DIR` has prepared.
+    TrialAgent(test_agents::TrialOptions),
     /// Regenerate the command reference, build the manual in target/manual and check its links.
     Manual(manual::Options),
     /// Regenerate the pictures of the dashboard and the report in docs/pictures.
@@ -74,6 +76,9 @@ fn run(cli: Cli) -> Result<()> {
         Command::Prove(options) => extended_tests::run(&project, &options, &mut io::stdout()),
         Command::Dist(options) => dist::run(&project, &options, &mut io::stdout()),
         Command::TestAgents(options) => test_agents::run(&project, &options, &mut io::stdout()),
+        Command::TrialAgent(options) => {
+            test_agents::build_trial(&project, &options, &mut io::stdout())
+        }
         Command::Manual(options) => manual::run(&project, &options, &mut io::stdout()),
         Command::Pictures(options) => pictures::run(&project, &options, &mut io::stdout()),
         Command::Tidy => tidy::run(&project.root, &mut io::stdout()).map(drop),

@@ -2,6 +2,8 @@
 //!
 //! Unlike the published agent, these are linked dynamically, so that libfaketime can move their clocks. By default, all
 //! versions are one build with the `lab` feature, which obeys a scenario's tempo.
+//!
+//! `cargo xtask trial-agent` makes one such build without that feature, for the node of `mock-portal node`.
 
 use std::fs;
 use std::io::Write;
@@ -32,6 +34,14 @@ pub(crate) struct Options {
     real_timers: bool,
 }
 
+/// Options of `cargo xtask trial-agent`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct TrialOptions {
+    /// The node's directory.
+    #[arg(value_name = "DIR")]
+    directory: PathBuf,
+}
+
 /// How the agents measure their waits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Timers {
@@ -52,6 +62,38 @@ pub(crate) fn run(project: &Project, options: &Options, out: &mut impl Write) ->
         "try: loadgen run storm-426 --agents 6 --builds {}",
         directory.display()
     )?)
+}
+
+/// Builds the agent that a node's document names, with its portal's release keys, and puts it into the node's directory.
+pub(crate) fn build_trial(
+    project: &Project,
+    options: &TrialOptions,
+    out: &mut impl Write,
+) -> Result<()> {
+    let directory = &options.directory;
+    let setting = |name: &str| {
+        let file = directory.join(name);
+        fs::read_to_string(&file).with_context(|| {
+            format!(
+                "cannot read {} (start `mock-portal node {}` first)",
+                file.display(),
+                directory.display()
+            )
+        })
+    };
+    let keys = setting("release-keys")?;
+    let version = setting("agent-version")?;
+
+    eprintln!("xtask: building pbx-agent {version} with the portal's release key …");
+    let binary = compile(project, Timers::Real, &version, &keys)?;
+
+    // A running agent's file cannot be written, but it can be replaced.
+    let new = directory.join("pbx-agent.new");
+    let agent = directory.join("pbx-agent");
+    fs::copy(binary, &new)
+        .and_then(|_| fs::rename(&new, &agent))
+        .with_context(|| format!("write {}", agent.display()))?;
+    Ok(writeln!(out, "built {}", agent.display())?)
 }
 
 /// Replaces the directory of the builds, and returns its path.

@@ -144,14 +144,23 @@ def free_address():
         return f"127.0.0.1:{listener.getsockname()[1]}"
 
 
+def test_readme_has_the_first_commands_of_try_the_agent():
+    [block] = [it for it in blocks("README.md", "sh") if "mock-portal node" in it]
+    commands = [command.strip() for line in block.splitlines() for command in line.split("#")[0].split("&&")]
+    tested = [command for it in blocks("docs/try-the-agent.md", "console") for command, _ in steps(it)]
+    assert commands == tested[: len(commands)]
+
+
 def test_try_the_agent(shell, run, tmp_path):
     """Each command that keeps running has a shell of its own. A `text` block is the next part of the agent's log."""
     lab = free_address()
-    ports = f"export MOCK_PORTAL_LISTEN=127.0.0.1:0 MOCK_PORTAL_LAB={lab} MOCK_PORTAL_LAB_URL=http://{lab}/_lab/v1\n"
+    prelude = f"export MOCK_PORTAL_LISTEN=127.0.0.1:0 MOCK_PORTAL_LAB={lab} MOCK_PORTAL_LAB_URL=http://{lab}/_lab/v1\n"
+    # The reader is in the checkout, and the test is not.
+    prelude += 'cargo() { env -C "$CHECKOUT" cargo "$1" "$2" "$PWD/$3"; }\n'
     terminals = {
         "mock-portal serve": "portal.log",
         "mock-portal node node1": "node.log",
-        "pbx-agent --root node1 run": "agent.log",
+        "node1/pbx-agent --root node1 run": "agent.log",
     }
 
     def wait_for(shown, log):
@@ -170,11 +179,12 @@ def test_try_the_agent(shell, run, tmp_path):
                 continue
             for command, shown in steps(block):
                 if command in terminals:
-                    running.enter_context(shell(ports + command, terminals[command]))
+                    running.enter_context(shell(prelude + command, terminals[command]))
                     wait_for(shown, terminals[command])
                 else:
-                    [printed] = run([command], ports)
+                    [printed] = run([command], prelude)
                     assert matches(shown, printed, has_exact_numbers=False), f"the page is stale for `{command}`:\n{printed}"
     assert "succeeded" in agent_log
+    assert "release keys: none" in run(["pbx-agent version"])[0], "the trial build has replaced the plain one"
     for log in terminals.values():
         assert "panicked at" not in (tmp_path / log).read_text()

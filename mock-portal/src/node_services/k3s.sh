@@ -5,7 +5,8 @@ root=${0%/usr/local/bin/k3s}
 snapshots=$root/var/lib/rancher/k3s/server/db/snapshots
 case "$1 $2" in
 "etcd-snapshot save")
-  name=$4-n-1-$(date +%s)
+  node=$(cat "$root/etc/hostname" 2>/dev/null) || node=n-1
+  name=$4-$node-$(date +%s)
   # A scenario cannot know the node and the time that k3s appends.
   [ -e "$root/exact-names" ] && name=$4
   mkdir -p "$snapshots" "$root/bucket/f"

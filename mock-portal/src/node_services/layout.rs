@@ -13,6 +13,8 @@ pub const KUBECONFIG: &str = "etc/rancher/k3s/k3s.yaml";
 pub const ACTIVE_UNITS: &str = "run/pbx-agent/units";
 /// The file that the k3s stand-in copies for a snapshot.
 pub const DATASTORE: &str = "snapshot";
+/// While this file exists, the k3s stand-in appends neither the node nor the time to a snapshot's name.
+pub const EXACT_NAMES: &str = "exact-names";
 pub const BOOT_ID: &str = "boot-1";
 const K3S_CONFIG: &str = "etc/rancher/k3s/config.yaml";
 
@@ -25,16 +27,11 @@ pub struct FixedFile {
 }
 
 /// The k3s stand-in, and what it and the agent need from the host.
-pub const K3S_FILES: [FixedFile; 3] = [
+pub const K3S_FILES: [FixedFile; 2] = [
     FixedFile {
         path: "usr/local/bin/k3s",
         mode: 0o755,
         content: K3S,
-    },
-    FixedFile {
-        path: "exact-names",
-        mode: 0o644,
-        content: "",
     },
     FixedFile {
         path: "proc/sys/kernel/random/boot_id",

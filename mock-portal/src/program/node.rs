@@ -29,12 +29,12 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 const HELP: &str = "\
 The agent is real, and needs no root. k3s, the Kubernetes API, the S3 bucket, the
-metadata service and systemd are stand-ins. See docs/try-the-agent.md.
+metadata service, systemd and the boot image are stand-ins. See docs/try-the-agent.md.
 
 Example, with a terminal for each line:
   mock-portal serve
-  mock-portal node node1      prints the next command, and things to try
-  pbx-agent --root node1 run";
+  mock-portal node node1      prints the next commands, and things to try
+  cargo xtask trial-agent node1 && node1/pbx-agent --root node1 run";
 
 /// Options of `node`.
 #[derive(Debug, Args)]
@@ -157,6 +157,7 @@ impl Node {
         }
         self.directory.write_stand_in_files(&self.record)?;
         self.directory.update_connection(&self.connection)?;
+        self.write_trial_settings()?;
         self.start_stand_ins()?;
         self.print_instructions()
     }
@@ -214,8 +215,14 @@ impl Node {
                 .write_config(&self.record, &self.connection, &token)?;
         }
         self.start_stand_ins()?;
+        self.write_trial_settings()?;
         drop(lock);
         self.print_instructions()
+    }
+
+    fn write_trial_settings(&self) -> anyhow::Result<()> {
+        let build = self.portal.trial_build(&self.record)?;
+        self.directory.write_trial_settings(&build)
     }
 
     fn wait_for_stopped_agent(&self) -> anyhow::Result<AgentLock> {

@@ -126,6 +126,45 @@ fn printed_commands_work_when_pasted() {
 }
 
 #[test]
+fn snapshot_name_gets_the_node_and_the_time() {
+    let temporary = tempfile::tempdir().unwrap();
+    let directory = temporary.path().join("n7");
+    let portal = PortalProcess::on_free_ports(&[]);
+    Node::start(&directory, &portal).0.interrupt();
+    // As in a directory of an earlier version.
+    fs::write(directory.join("exact-names"), "").unwrap();
+    let _node = Node::start(&directory, &portal);
+
+    fs::write(directory.join("snapshot"), "data").unwrap();
+    let output = Command::new(directory.join("usr/local/bin/k3s"))
+        .args(["etcd-snapshot", "save", "--name", "try-2"])
+        .output()
+        .unwrap();
+    assert!(output.status.success(), "{output:?}");
+    let mut uploads = fs::read_dir(directory.join("bucket/f")).unwrap();
+    let name = uploads.next().unwrap().unwrap().file_name();
+    let time = name.to_str().unwrap().strip_prefix("try-2-n7-").unwrap();
+    assert!(time.parse::<u64>().unwrap() > 1_700_000_000, "{name:?}");
+}
+
+#[test]
+fn trial_build_is_deleted_only_if_the_portal_has_another_key() {
+    let temporary = tempfile::tempdir().unwrap();
+    let directory = temporary.path().join("n");
+    let build = directory.join("pbx-agent");
+    for (seed, is_kept) in [("1", false), ("1", true), ("2", false)] {
+        let portal = PortalProcess::on_free_ports(&["--seed", seed]);
+        Node::start(&directory, &portal).0.interrupt();
+        assert_eq!(
+            fs::read_to_string(directory.join("release-keys")).unwrap(),
+            portal.ready["release_keys"][0]["public"]
+        );
+        assert_eq!(build.exists(), is_kept, "seed {seed}");
+        fs::write(&build, "a build").unwrap();
+    }
+}
+
+#[test]
 fn directory_with_other_files_is_left_alone() {
     let temporary = tempfile::tempdir().unwrap();
     let file = temporary.path().join(".notes");

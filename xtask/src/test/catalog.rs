@@ -344,6 +344,7 @@ pub(super) const TIERS: &[Tier] = &[
             PBX_AGENT,
             SITE_AGENT,
             Files("e2e/reference_portal"),
+            Files("xtask/src/test_agents.rs"),
             Files("README.md"),
             Files("docs"),
         ],

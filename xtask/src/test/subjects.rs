@@ -165,6 +165,7 @@ pub(super) const TUTORIALS: Subject = Paths(&[
     "agent/node/src/status",
     "mock-portal/src/node_services",
     "mock-portal/src/program/node",
+    "xtask/src/test_agents",
     "e2e/reference_portal",
 ]);
 pub(super) const FRONT_ENDS: Subject = Paths(&[

@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 
 pub use mock_portal::internal::node_services::layout::has_started_k3s;
 use mock_portal::internal::node_services::layout::{
-    ACTIVE_UNITS, BOOT_ID, DATASTORE, K3S_FILES, new_datastore, read_setting,
+    ACTIVE_UNITS, BOOT_ID, DATASTORE, EXACT_NAMES, K3S_FILES, new_datastore, read_setting,
 };
 use tokio::time::Instant;
 
@@ -31,6 +31,7 @@ impl Host {
         for file in K3S_FILES {
             node.write(file.path, file.mode, file.content)?;
         }
+        node.write(EXACT_NAMES, 0o644, "")?;
         node.spec
             .kubernetes
             .booted(node.spec.name.as_str(), BOOT_ID);

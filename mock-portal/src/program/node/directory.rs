@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use agent_drive::files::{Durability, replace};
 use anyhow::{Context as _, anyhow};
 use mock_portal::internal::node_services::layout::{
-    AGENT_CONFIG, DATASTORE, K3S_FILES, KUBECONFIG, config_line, kubeconfig,
+    AGENT_CONFIG, DATASTORE, EXACT_NAMES, K3S_FILES, KUBECONFIG, config_line, kubeconfig,
 };
 use mock_portal::internal::node_services::{Folder, METADATA_PATH};
 use protocol::id::{NodeName, ServerId};
@@ -16,13 +16,21 @@ use rand::TryRng as _;
 use rand::rngs::SysRng;
 use serde::{Deserialize, Serialize};
 
-use super::portal::Connection;
+use super::portal::{Connection, TrialBuild};
 use crate::program::{Failure, usage};
 
 const RECORD: &str = "mock-portal-node.json";
 /// The agent locks this directory while it runs.
 const AGENT_STATE: &str = "var/lib/pbx-agent";
 const CA: &str = "etc/pbx-agent/portal-ca.pem";
+/// `cargo xtask trial-agent` compiles the contents of these two files into [`TRIAL_AGENT`]. No agent reads them.
+const RELEASE_KEYS: &str = "release-keys";
+const AGENT_VERSION: &str = "agent-version";
+pub(super) const TRIAL_AGENT: &str = "pbx-agent";
+const BOOT_ENTRY: &str = "stand-in.efi";
+/// The EFI variable in which systemd-boot names the booted entry.
+const SELECTED_ENTRY: &str =
+    "sys/firmware/efi/efivars/LoaderEntrySelected-4a67b082-0a4c-41cf-b6c7-440b29bb8c4f";
 /// What belongs to one enrollment. The agent's state is last, so that an interrupted move is repeated.
 const ENROLLMENT_FILES: [&str; 5] = ["etc", "run", "bucket", DATASTORE, "var"];
 /// Leaves room for a number within the limits of node names and cluster IDs.
@@ -209,8 +217,26 @@ impl Directory {
         for file in K3S_FILES {
             self.write(file.path, file.mode, file.content)?;
         }
+        // Earlier versions wrote this file.
+        self.remove(EXACT_NAMES)?;
         self.write("etc/hostname", 0o644, &format!("{}\n", record.name))?;
-        self.write(KUBECONFIG, 0o600, &kubeconfig(&record.stand_ins_url()))
+        self.write(KUBECONFIG, 0o600, &kubeconfig(&record.stand_ins_url()))?;
+
+        let image = format!("efi/EFI/Linux/{BOOT_ENTRY}");
+        self.write(&image, 0o644, "A stand-in for a boot image.\n")?;
+        // Four bytes of attributes precede the value, which is in UTF-16LE.
+        let value: String = BOOT_ENTRY.chars().flat_map(|it| [it, '\0']).collect();
+        self.write(SELECTED_ENTRY, 0o644, &format!("\x06\0\0\0{value}\0\0"))
+    }
+
+    /// Also deletes a trial build for other keys, which would reject every document.
+    pub(super) fn write_trial_settings(&self, build: &TrialBuild) -> anyhow::Result<()> {
+        let stored = fs::read_to_string(self.path.join(RELEASE_KEYS));
+        if stored.is_ok_and(|it| it != build.release_keys) {
+            self.remove(TRIAL_AGENT)?;
+        }
+        self.write(AGENT_VERSION, 0o644, &build.agent_version)?;
+        self.write(RELEASE_KEYS, 0o644, &build.release_keys)
     }
 
     pub(super) fn write_config(
@@ -252,6 +278,14 @@ impl Directory {
             text += &config_line("ca_file", &format!("/{CA}"));
         }
         self.write(AGENT_CONFIG, 0o600, &(text + other_lines))
+    }
+
+    fn remove(&self, name: &str) -> anyhow::Result<()> {
+        let file = self.path.join(name);
+        match fs::remove_file(&file) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+            removed => removed.with_context(|| format!("cannot delete {}", file.display())),
+        }
     }
 
     fn write(&self, name: &str, mode: u32, content: &str) -> anyhow::Result<()> {

@@ -7,10 +7,9 @@ use anyhow::Context as _;
 use reqwest::Url;
 
 use super::NodeOptions;
-use super::directory::NodeRecord;
+use super::directory::{NodeRecord, TRIAL_AGENT};
 use crate::program::{Failure, usage};
 
-const AGENT: &str = "pbx-agent";
 /// The default of `serve --lab`.
 const DEFAULT_LAB_ADDRESS: &str = "127.0.0.1:8471";
 
@@ -52,8 +51,8 @@ impl Instructions {
     pub(super) fn text(&self, root: &Path, node: &NodeRecord) -> String {
         let name = &node.name;
         let place = root.display();
-        let (agent, preparation) = self.find_agent();
-        let agent = format!("{} --root {}", quote_path(&agent), quote_path(root));
+        let directory = quote_path(root);
+        let agent = format!("{} --root {directory}", quote_path(&root.join(TRIAL_AGENT)));
         let dialect = self.dialect_option();
         let portal = quote_path(&self.program);
         let lab = if self.has_default_address() {
@@ -77,13 +76,16 @@ The agent is real. These parts are stand-ins:
   S3 bucket         files in the node's directory
   metadata service  returns a random server ID
   systemd           the agent only notes its units in files
+  boot image        a small file that never boots
 
-{preparation}Start the agent in another terminal:
+An agent applies documents only if it was built with the portal's release key. In another
+terminal, go to the checkout, build such an agent (about a minute), and start it:
+  cargo xtask trial-agent {directory}
   {agent} run{dialect}
 
 Then try these in a further one. The agent syncs about every 30 s, so each can take that long.
 {token_note}  # Its status. The portal's view is at {page}
-  {agent} status --wait --text
+  {agent} status --wait --healthy --text
   # Save a snapshot, and list its copies once the agent has logged the result.
   {portal} operation add {name} snapshot.save --params '{{\"name\": \"first\"}}'{lab}
   {agent} snapshot list
@@ -92,46 +94,11 @@ Then try these in a further one. The agent syncs about every 30 s, so each can t
   # Take the portal down for 40 s. The agent retries until it is back.
   {portal} fault add outage refuse --lasts 40s{lab}
 
-Expect the agent to report that it has no boot image and no release key, and that it therefore
-cannot identify its image and rejects the portal's document. Syncs and snapshots need neither.
+Without a checkout, run any pbx-agent instead. It syncs and saves snapshots, but rejects the document.
 
 Serving the stand-ins until Ctrl-C.
 "
         )
-    }
-
-    /// The agent beside this program or else in `PATH`, and what the user must do first if there is none.
-    fn find_agent(&self) -> (PathBuf, &'static str) {
-        let sibling = self.program.with_file_name(AGENT);
-        #[expect(
-            clippy::disallowed_methods,
-            reason = "it is not a setting of this program"
-        )]
-        let path = std::env::var_os("PATH").unwrap_or_default();
-        let in_path = std::env::split_paths(&path)
-            .map(|directory| directory.join(AGENT))
-            .filter(|file| file.is_absolute());
-        if let Some(found) = std::iter::once(sibling.clone())
-            .chain(in_path)
-            .find(|file| file.is_file())
-        {
-            return (found, "");
-        }
-        // Cargo puts the agent beside this program if both have the same profile.
-        match self.program.parent().and_then(Path::file_name) {
-            Some(profile) if profile == "debug" => (
-                sibling,
-                "pbx-agent is not built yet. Build it in the checkout:\n  cargo build --bin pbx-agent\n\n",
-            ),
-            Some(profile) if profile == "release" => (
-                sibling,
-                "pbx-agent is not built yet. Build it in the checkout:\n  cargo build --release --bin pbx-agent\n\n",
-            ),
-            _ => (
-                AGENT.into(),
-                "pbx-agent is not in PATH. Install it from a checkout:\n  cargo install --locked --path agent/program\n\n",
-            ),
-        }
     }
 
     fn lab_address(&self) -> String {

@@ -20,12 +20,21 @@ use crate::program::{Failure, read_dialect, read_file, usage};
 const CONNECT_ATTEMPTS: u32 = 5;
 /// Limits the search for a free name.
 const SAME_NAMES_MAX: u32 = 1_000;
+/// An add-on of the mock's first release that requires no other.
+const ADDON: &str = "cert-manager";
 
 /// How the agent reaches the portal.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Connection {
     pub agents_url: String,
     pub ca_pem: Option<String>,
+}
+
+/// What an agent must be built with, to apply the node's document without updating itself.
+pub(super) struct TrialBuild {
+    /// In the format of `PBX_RELEASE_KEYS`.
+    pub release_keys: String,
+    pub agent_version: String,
 }
 
 /// What the portal knows about a node.
@@ -173,10 +182,29 @@ impl Portal {
             .flatten()
             .find(|release| release["latest"] == true)
             .context("the portal has no release")?;
-        let document = document(node, &latest["version"]);
+        let document = document(node, latest);
         self.client
             .put(&format!("/clusters/{}/desired", node.name), &document)?;
         Ok(token.to_owned())
+    }
+
+    pub(super) fn trial_build(&self, node: &NodeRecord) -> anyhow::Result<TrialBuild> {
+        let releases = self.client.get("/releases")?;
+        let keys: Option<Vec<&str>> = releases["release_keys"]
+            .as_array()
+            .and_then(|keys| keys.iter().map(|key| key["public"].as_str()).collect());
+        let keys = keys.context("GET /releases returned no `release_keys`")?;
+
+        let cluster = self
+            .client
+            .get(&format!("/clusters/{}/desired", node.name))?;
+        let version = cluster["desired"]["agent_version"]
+            .as_str()
+            .context("the node's document has no `agent_version`")?;
+        Ok(TrialBuild {
+            release_keys: keys.join(","),
+            agent_version: version.to_owned(),
+        })
     }
 
     /// `None` for a 404.
@@ -194,13 +222,18 @@ impl Portal {
     }
 }
 
-/// The desired state. Its purpose is the bucket, which the enrollment response takes from it. It names the agent of this build, so
-/// that an agent that accepts it downloads no other.
+/// The desired state, with the stand-in bucket, and with [`ADDON`] if the release has it.
 fn document(node: &NodeRecord, release: &Value) -> Value {
     let folder = node.folder();
+    let available = release["addons"].as_array().into_iter().flatten();
+    let addons: Vec<Value> = available
+        .filter(|name| *name == ADDON)
+        .map(|name| json!({"name": name, "enabled": true, "options": {"replicas": 2}}))
+        .collect();
     json!({
-        "release": release,
-        "agent_version": env!("CARGO_PKG_VERSION"),
+        "release": release["version"],
+        "addons": addons,
+        "agent_version": release["agent_version"],
         "host": {"snapshot_schedule": "0 */6 * * *", "snapshot_retention": 14, "ingress_mode": "bundled"},
         "maintenance_window": {"days": ["sun"], "start": "02:00", "duration_minutes": 120, "time_zone": "UTC"},
         "secrets": {
