@@ -164,7 +164,10 @@ fn missing_resource_error_advises_a_command() {
     let token = "no cluster c1; `mock-portal token --cluster c1 --node NAME` creates it";
     for (line, expected) in [
         ("document show c1", token),
-        ("operation add c1 snapshot.save", token),
+        (
+            r#"operation add c1 snapshot.save --params {"name":"a"}"#,
+            token,
+        ),
         ("operation show op_x", "`mock-portal operation add` creates"),
         ("fault clear x", "`mock-portal fault list` lists them"),
         ("journal verify --at-least 1", "`mock-portal journal`"),

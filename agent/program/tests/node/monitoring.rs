@@ -8,6 +8,7 @@ use crate::lab::{Agent, Lab};
 
 const BINARY: &str = env!("CARGO_BIN_EXE_pbx-agent");
 const INSTALLED: &str = "var/lib/pbx-agent/bin/pbx-agent";
+const CONFIG: &str = "etc/pbx-agent/config.yaml";
 const METRICS: &str = "pbx-agent.prom";
 
 impl Lab {
@@ -316,7 +317,6 @@ fn crashes_raise_an_alert_and_orderly_restarts_do_not() {
 // rule UPD-9
 #[test]
 fn update_waits_while_the_agent_could_not_start_again() {
-    const CONFIG: &str = "etc/pbx-agent/config.yaml";
     let lab = Lab::new();
     let mut agent = lab.start_installed(&lab.script("1.4.0"));
     let config = lab.read(CONFIG);
