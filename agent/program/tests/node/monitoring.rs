@@ -8,6 +8,7 @@ use crate::lab::{Agent, Lab};
 
 const BINARY: &str = env!("CARGO_BIN_EXE_pbx-agent");
 const INSTALLED: &str = "var/lib/pbx-agent/bin/pbx-agent";
+const CONFIG: &str = "etc/pbx-agent/config.yaml";
 const METRICS: &str = "pbx-agent.prom";
 
 impl Lab {
@@ -247,6 +248,24 @@ fn failed_add_on_is_the_only_alert_until_it_is_corrected() {
     lab.wait_for_alerts(&[]);
 }
 
+// rule CMD-10
+#[test]
+fn only_healthy_waits_for_a_warning_to_end() {
+    let lab = Lab::new();
+    let _agent = lab.start_installed(&lab.script("1.4.0"));
+    lab.set_document_with("2026.11.1", "1.4.0", false);
+    lab.assert_wait(&["--healthy", "--timeout=2m"], 0, "");
+
+    let config = lab.read(CONFIG);
+    lab.write(CONFIG, &format!("{config}http_proxy: http://127.0.0.1:1\n"));
+    lab.wait_for_alerts(&["invalid_config"]);
+    lab.assert_wait(&["--healthy", "--timeout=1s"], 5, "not healthy after 1 s");
+    lab.assert_wait(&["--applied", "--timeout=2m"], 0, "");
+
+    lab.write(CONFIG, &config);
+    lab.assert_wait(&["--healthy", "--timeout=2m"], 0, "");
+}
+
 // rule UPD-8
 #[test]
 fn status_names_the_version_that_is_being_downloaded() {
@@ -298,7 +317,6 @@ fn crashes_raise_an_alert_and_orderly_restarts_do_not() {
 // rule UPD-9
 #[test]
 fn update_waits_while_the_agent_could_not_start_again() {
-    const CONFIG: &str = "etc/pbx-agent/config.yaml";
     let lab = Lab::new();
     let mut agent = lab.start_installed(&lab.script("1.4.0"));
     let config = lab.read(CONFIG);
