@@ -5,7 +5,7 @@
 pub use crate::checkin::report::{Daemon, INSECURE_TRANSPORT, Report};
 pub use crate::dialect::headers::{HeaderField, HeaderTemplate, HeaderValues, SignatureExtras};
 pub use crate::dialect::invalid_part::InvalidParts;
-pub use crate::dialect::requests::{LabelError, RequestMismatch};
+pub use crate::dialect::requests::{AddedValue, LabelError, RequestMismatch};
 pub use crate::dialect::template::RequestValues;
 pub use crate::facade::Unrepresentable;
 pub use crate::key_file::{KeyFormatError, MOCK_KEY_HEADING, PemKey, key_file_text};

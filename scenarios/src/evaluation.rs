@@ -16,10 +16,11 @@ use record::verdict::{Decision, Exit, Findings, Verdict, decide};
 
 use crate::expect::Evidence;
 use crate::expect::each_agent::Stage;
-use crate::expect::expectation::Expectation;
+use crate::expect::expectation::{Expectation, Expected};
 use crate::expect::missing_data::EarlyEnd;
 use crate::failed_checks::Outcomes;
 use crate::invariants::PortalKind;
+use crate::no_enrollment::Rejection;
 use crate::response_checks::ResponseCheck;
 use crate::scenario::validated::Scenario;
 use crate::{diagnosis, failures, worst_failure};
@@ -80,6 +81,7 @@ impl Scenario {
             } else {
                 Expectation::evaluate
             };
+            let has_rejected_key = Rejection::of(result).is_some_and(Rejection::has_stopped_run);
             let stage = if is_cut_short {
                 Stage::CutShort
             } else {
@@ -96,7 +98,12 @@ impl Scenario {
                     return evaluation;
                 }
                 let evidence = self.evidence_for(index, &evidence, &details.cohorts);
-                let mut evaluation = evaluate(expectation, &evidence);
+                let mut evaluation = match expectation.expected {
+                    Expected::Enrolled { .. } if has_rejected_key => {
+                        expectation.evaluate(&evidence)
+                    }
+                    _ => evaluate(expectation, &evidence),
+                };
                 if !is_cut_short {
                     coarse_peaks.extend(expectation.decide_sparse_peak(&evidence, &mut evaluation));
                 }
@@ -175,7 +182,7 @@ impl Scenario {
             self.expect.iter().zip(&mut evaluations).enumerate()
         {
             if let Some(skip) = skips.expectation(expectation, has_documents) {
-                skip.apply(evaluation);
+                skips.mark_skipped(expectation, evaluation);
                 skipped += 1;
                 if !skip.is_optional || skipped == self.expect.len() {
                     findings.no_data.push(evaluation.to_string());
@@ -285,6 +292,7 @@ impl Scenario {
         if decision.exit == Exit::Overloaded {
             evaluations.iter_mut().for_each(Evaluation::withdraw_blame);
         }
+        self.explain_no_enrollment(result, details, &mut evaluations, &mut decision);
         self.word_reactions(details, &evaluations);
         result.expectations = evaluations;
         result.set_decision(&decision);

@@ -25,6 +25,7 @@ mod form;
 #[doc(hidden)]
 pub mod internal;
 pub mod invariants;
+mod no_enrollment;
 pub mod node;
 mod obstacles;
 mod overload;

@@ -5,6 +5,7 @@ pub(crate) mod client;
 pub(crate) mod load;
 pub(crate) mod ramp;
 mod real_pace;
+mod secret_labels;
 pub(crate) mod short_duration;
 pub(crate) mod tempo;
 pub(crate) mod validated;

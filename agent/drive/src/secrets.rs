@@ -8,7 +8,7 @@ mod identifiers;
 mod recognize;
 mod shapes;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::path::Path;
 use std::sync::{LazyLock, PoisonError, RwLock, RwLockReadGuard};
@@ -36,6 +36,8 @@ struct Registry {
     distinctive: SecretSet,
     /// See [`add_own_path`].
     own_paths: BTreeSet<String>,
+    /// The labels that a dialect sends under a name such as `api_key`.
+    secret_labels: BTreeSet<String>,
 }
 
 static REGISTRY: LazyLock<RwLock<Registry>> = LazyLock::new(RwLock::default);
@@ -85,15 +87,56 @@ pub(crate) fn add_header(name: &str, value: &str) {
     }
 }
 
-/// Registers the values that a dialect adds under a name such as `api_key`.
+/// Registers the values of a dialect's headers, and those that it adds under a name such as `api_key`.
 #[doc(hidden)]
 pub fn add_dialect(dialect: &protocol::dialect::Dialect) {
-    for (keys, text) in dialect.added_strings() {
-        // A template such as `{node_name}` is no secret.
-        let is_placeholder = text.starts_with('{') && text.ends_with('}');
-        if !is_placeholder && keys.iter().any(|key| is_sensitive_name(key)) {
-            add_credential(&text.replace("{{", "{").replace("}}", "}"));
+    for header in dialect.signature_headers() {
+        if header.is_constant() {
+            add_header(header.name(), header.template());
+        } else {
+            for key in recognize::in_header_template(header.template()) {
+                add_credential(key);
+            }
         }
+    }
+
+    for value in dialect.added_values() {
+        if !value.keys.iter().any(|key| is_sensitive_name(key)) {
+            continue;
+        }
+        for literal in &value.literals {
+            if value.is_constant {
+                add_credential_with_parts(literal);
+            } else {
+                recognize::keys_in_literal(literal).for_each(add_credential);
+            }
+        }
+        let mut registry = REGISTRY.write().unwrap_or_else(PoisonError::into_inner);
+        registry.secret_labels.extend(value.labels);
+    }
+    add_labels(dialect.labels());
+}
+
+/// Whether a label holds a credential, by its own name or by that under which a registered dialect sends it.
+#[doc(hidden)]
+pub fn is_secret_label(name: &str) -> bool {
+    is_sensitive_name(name) || registry().secret_labels.contains(name)
+}
+
+/// Registers the labels that [hold a credential](is_secret_label).
+#[doc(hidden)]
+pub fn add_labels(labels: &BTreeMap<String, String>) {
+    for (name, value) in labels {
+        if is_secret_label(name) {
+            add_credential_with_parts(value);
+        }
+    }
+}
+
+/// A server may quote `Bearer KEY` without its first word.
+fn add_credential_with_parts(value: &str) {
+    for part in recognize::in_header(value) {
+        add_credential(&part);
     }
 }
 

@@ -12,6 +12,7 @@ mod offences;
 mod pool;
 mod public_values;
 mod redactor;
+mod rejection;
 mod store;
 
 pub use self::capture::Capture;
@@ -22,4 +23,5 @@ pub use self::offences::{Offences, Source};
 pub use self::pool::build_pool;
 pub use self::public_values::{Values, normalize};
 pub use self::redactor::Redactor;
+pub use self::rejection::RejectionMask;
 pub use self::store::{Recording, Store, StoredCapture};

@@ -5,6 +5,8 @@ mod attribution;
 pub mod collector;
 pub mod headroom;
 mod intent;
+#[doc(hidden)]
+pub mod keys;
 pub mod pressure;
 pub mod report;
 pub mod sites;

@@ -396,6 +396,7 @@ struct RunTotals<'a> {
 
 impl<'a> RunTotals<'a> {
     fn new(scenario: &'a Scenario, options: &'a Options, reached: Duration) -> Self {
+        crate::plan::secrets::register_credentials(&Default::default(), scenario);
         let whole = scenario.window();
         let window = Window {
             until: Micros::from(reached).max(whole.from).min(whole.until),

@@ -323,10 +323,13 @@ impl Probe {
             (self.print)(&self.mask.own(&line));
         }
         let raw = self.session.transmit(request)?;
-        let body = match fleet_base::evidence::error_text(raw.status, &raw.body) {
-            Some(text) => self.mask.message(text),
-            None => self.mask.body(&raw.body),
-        };
+        let rejection = self.mask.rejection(request, raw.status, &raw.body);
+        let body = rejection.unwrap_or_else(|| {
+            match fleet_base::evidence::error_text(raw.status, &raw.body) {
+                Some(text) => self.mask.message(text),
+                None => self.mask.body(&raw.body),
+            }
+        });
         let header = |name| {
             raw.headers
                 .get(name)

@@ -14,7 +14,7 @@ use fleet_base::panics::{self, PanicLog};
 use fleet_base::plan::population::split;
 use fleet_base::plan::preflight::{self, Requirements, Split, fit_scenario, fit_with_cpu};
 use fleet_base::plan::preflight_failed;
-use fleet_base::plan::secrets::canaries;
+use fleet_base::plan::secrets::{canaries, register_credentials};
 use fleet_base::setup::dialect::embedded_dialect;
 use fleet_base::setup::external::ValidatedTarget;
 use fleet_base::setup::host_addresses::ManagerAccess;
@@ -84,6 +84,8 @@ pub(super) fn prepare_part(
     part: ShardId,
     processes: Option<&dyn ProcessSetup>,
 ) -> Result<PreparedRun, NotStarted> {
+    let sent = target.as_ref().map_or(dialect, |it| it.client.dialect());
+    register_credentials(sent, &scenario);
     let ranges = split(&scenario.populations, part.index, part.count);
     let is_loopback = target.as_ref().is_none_or(|target| target.is_loopback);
     let requirements = Requirements {

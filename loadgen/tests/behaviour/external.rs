@@ -2,6 +2,7 @@
 
 mod control_address;
 mod diagnosis;
+mod first_contact;
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -312,8 +313,11 @@ fn agents_have_distinct_and_reproducible_identities() {
     // Another seed yields other keys, for which the tokens count as already used.
     let (output, dir) = run("2");
     let last = output.assert_verdict(1, "FAIL").to_owned();
-    let expected = "FAIL all agents are enrolled: 0 of 5 (at the end), violated by n-1 in c-1, n-2 in c-2, n-3 in c-3, n-4 in c-4, n-5 in c-5";
-    assert_eq!(last, expected);
+    assert!(
+        last.starts_with("FAIL no agent enrolled: HTTP 401 token_used: ")
+            && last.ends_with("; next: create new tokens, and repeat the run"),
+        "{last}"
+    );
     let note = "5 agents have given up (`token_refused`) and send no more requests; the first: its last request ended as `token_used`";
     assert!(output.stderr.contains(note), "{output:#?}");
     let line = dir.result().account.endpoint(Endpoint::Enroll).clone();

@@ -1,4 +1,5 @@
-//! Runs against a stand-in for the Manager of mieweb/opensource-server: source addresses, its rate limiter and missing sites.
+//! Runs against a stand-in for the Manager of mieweb/opensource-server: source addresses, its rate limiter, missing sites and
+//! a rejected key.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::BufReader;
@@ -354,5 +355,67 @@ fn run_continues_unless_a_needed_site_is_missing() {
             let rest = format!("{fault}\n{ALL_ENROLLED}");
             assert_eq!(run(&StandIn::with_sites(4).url(), &rest, 1, "FAIL"), None);
         });
+    });
+}
+
+#[test]
+fn run_stops_when_every_key_is_rejected_and_keeps_its_exit_code() {
+    let share = "warm_up = '1m'\nexpect = [{ share = { endpoint = 'check-in', outcome = 'not_modified', at_least = 0.9 } }]";
+    let latency =
+        "expect = [{ latency = { endpoint = 'check-in', outcome = 'not_modified', p99 = '1s' } }]";
+    std::thread::scope(|scope| {
+        for (expectations, option, code, verdict) in [
+            (ALL_ENROLLED, "--shards=2", 1, "FAIL"),
+            (share, "--source-address=127.0.9.1", 1, "FAIL"),
+            (latency, "--shards=1", 5, "NO_DATA"),
+        ] {
+            scope.spawn(move || {
+                let manager = StandIn::with_sites(4);
+                let dir = four_hosts("2m", expectations);
+                dir.write("key", "Wrong-key-4711");
+                let output = dir.run(&["--manager", &manager.url(), "--api-key-file=key", option]);
+                let reason = output.assert_verdict(code, verdict);
+                assert!(
+                    reason.contains("no host checked in: HTTP 401 unauthorized"),
+                    "{reason}"
+                );
+                assert!(
+                    reason.contains("with the API key in key (--api-key-file)"),
+                    "{reason}"
+                );
+                assert!(dir.result().stopped.is_some());
+                assert!(!output.stdout.contains("inject a fault"), "{output:#?}");
+            });
+        }
+    });
+}
+
+/// Each run lasts longer than it takes to confirm a rejected key.
+#[test]
+fn run_continues_if_a_rejection_is_allowed_injected_or_partial() {
+    let injected = format!(
+        "{ALL_ENROLLED}\ntimeline = [{{ at = '0s', do.inject = {{ name = 'x', fault.page = 401 }} }}]"
+    );
+    let one_trusted = "--source-address=127.0.0.1,127.0.9.2,127.0.9.3,127.0.9.4";
+    std::thread::scope(|scope| {
+        for (rest, option, code, verdict) in [
+            (
+                "expect = [{ enrolled = { exactly = 0 } }]",
+                "--shards=1",
+                0,
+                "PASS",
+            ),
+            (injected.as_str(), "--shards=1", 1, "FAIL"),
+            (ALL_ENROLLED, one_trusted, 1, "FAIL"),
+        ] {
+            scope.spawn(move || {
+                let manager = StandIn::with_sites(4);
+                let dir = four_hosts("12s", rest);
+                dir.write("key", "Wrong-key-4711");
+                dir.run(&["--manager", &manager.url(), "--api-key-file=key", option])
+                    .assert_verdict(code, verdict);
+                assert_eq!(dir.result().stopped, None);
+            });
+        }
     });
 }

@@ -8,7 +8,7 @@ use super::location::{Location, Step, edit};
 use super::messages::{Kind, Message};
 use super::omissions::Omissions;
 use super::plan::{ITEM, PATH_DEPTH_MAX, WireField, format_path, wire_fields};
-use super::requests::RequestMismatch;
+use super::requests::{LabelError, RequestMismatch, check_size};
 use super::tables::{NOT_FINITE, Section, Setting};
 use super::template::{Context, Placeholder, RequestValues, Template, TemplateError};
 use crate::endpoint::Endpoint;
@@ -301,6 +301,20 @@ impl Additions {
 
     pub(super) fn placeholders(&self) -> impl Iterator<Item = &Placeholder> {
         self.0.iter().flat_map(|it| it.value.placeholders())
+    }
+
+    /// Checks the limits again, with the labels in place of their placeholders.
+    pub(super) fn check_labels(&self, context: Context<'_>) -> Result<(), LabelError> {
+        let check = |additions: Vec<&Addition>, part, bytes_max| {
+            let size = |it: &&Addition| it.path.len() + it.value.render(context).to_string().len();
+            let placeholders = additions.iter().flat_map(|it| it.value.placeholders());
+            check_size(part, bytes_max, placeholders, context, || {
+                additions.iter().map(size).sum()
+            })
+        };
+        let of_items = self.0.iter().filter(|it| it.path.contains(ITEM));
+        check(self.0.iter().collect(), "a request", ADDED_BYTES_MAX)?;
+        check(of_items.collect(), "each item of a list", ITEM_BYTES_MAX)
     }
 
     /// Adds the fields to a translated body.

@@ -115,6 +115,11 @@ impl HeaderTemplate {
         self.fields.iter().any(|it| it.field == field)
     }
 
+    /// Whether the header has no placeholders.
+    pub fn is_constant(&self) -> bool {
+        self.fields.is_empty()
+    }
+
     /// Whether the header is a single field, without any text.
     pub fn is_plain(&self) -> bool {
         self.prefix.is_empty() && matches!(&self.fields[..], [only] if only.suffix.is_empty())

@@ -10,7 +10,7 @@ use super::file::{DialectError, DialectFile};
 use super::omissions::{self, Omissions};
 use super::tables::{ENDPOINTS, Section, endpoint_key};
 use super::target::{PathTemplate, Query};
-use super::template::{Context, Placeholder, RequestValues};
+use super::template::{Context, Placeholder, RequestValues, Template};
 use super::{Dialect, Message};
 use crate::endpoint::{Endpoint, Route};
 use crate::json::JsonError;
@@ -56,6 +56,54 @@ pub enum LabelError {
         name: String,
         expected: &'static str,
     },
+    #[error(
+        "with the label {name}, the dialect adds more than {bytes_max} bytes to {part}; shorten the label, or use it less often"
+    )]
+    TooLong {
+        name: String,
+        part: &'static str,
+        bytes_max: usize,
+    },
+}
+
+/// A string or a number in `[add]` or `[query]`.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct AddedValue<'a> {
+    /// The keys that lead to it from its table.
+    pub keys: Vec<&'a str>,
+    /// Whether it has no placeholders.
+    pub is_constant: bool,
+    /// The text between its placeholders.
+    pub literals: Vec<String>,
+    /// The names of the labels that it contains.
+    pub labels: Vec<String>,
+}
+
+/// Checks that the labels among `placeholders` leave a `part` of a request within its limit. `size` renders that part.
+pub(super) fn check_size<'a>(
+    part: &'static str,
+    bytes_max: usize,
+    placeholders: impl Iterator<Item = &'a Placeholder>,
+    context: Context<'_>,
+    size: impl FnOnce() -> usize,
+) -> Result<(), LabelError> {
+    let mut bytes_by_label = BTreeMap::<&str, usize>::new();
+    for name in placeholders.filter_map(Placeholder::label) {
+        *bytes_by_label.entry(name).or_default() += context.labels.get(name).map_or(0, String::len);
+    }
+    // The sum comes first, so that a huge value is never rendered.
+    let label_bytes: usize = bytes_by_label.values().sum();
+    match bytes_by_label.into_iter().max_by_key(|(_, bytes)| *bytes) {
+        Some((name, _)) if label_bytes > bytes_max || size() > bytes_max => {
+            Err(LabelError::TooLong {
+                name: name.to_owned(),
+                part,
+                bytes_max,
+            })
+        }
+        _ => Ok(()),
+    }
 }
 
 /// The shape of each endpoint that has one.
@@ -187,6 +235,14 @@ impl Dialect {
         }
         let mut file = self.0.file.clone();
         file.labels.extend(used);
+        let context = Context {
+            values: &RequestValues::default(),
+            labels: &file.labels,
+        };
+        for shape in &self.0.shapes {
+            shape.additions.check_labels(context)?;
+            shape.query.check_labels(context)?;
+        }
         Ok(Self::compile(file, &self.0.url_prefix).expect("labels do not affect the validity"))
     }
 
@@ -258,30 +314,46 @@ impl Dialect {
         Self::compile(file, "").expect("these omissions have been compiled before")
     }
 
-    /// Each string in `[add]`, `[query]` and `[labels]`, with the keys that lead to it from its table.
+    /// The values of `[labels]`.
     #[doc(hidden)]
-    pub fn added_strings(&self) -> Vec<(Vec<&str>, &str)> {
+    pub fn labels(&self) -> &BTreeMap<String, String> {
+        &self.0.file.labels
+    }
+
+    /// Each string and number in `[add]` and `[query]`.
+    #[doc(hidden)]
+    pub fn added_values(&self) -> Vec<AddedValue<'_>> {
         let file = &self.0.file;
-        let mut strings: Vec<_> = file
-            .labels
-            .iter()
-            .map(|(name, value)| (vec![name.as_str()], value.as_str()))
-            .collect();
         let tables = file.add.values().chain(file.query.values());
         let mut pending: Vec<_> = tables.map(|table| (Vec::new(), &table.0)).collect();
+        let mut values = Vec::new();
         while let Some((keys, value)) = pending.pop() {
-            match value {
-                Value::String(text) => strings.push((keys, text)),
-                Value::Array(items) => pending.extend(items.iter().map(|it| (keys.clone(), it))),
-                Value::Object(fields) => pending.extend(
-                    fields
-                        .iter()
-                        .map(|(name, it)| ([&keys[..], &[name.as_str()]].concat(), it)),
-                ),
-                Value::Null | Value::Bool(_) | Value::Number(_) => {}
-            }
+            let template = match value {
+                // A value that every endpoint overrides has not been validated.
+                Value::String(text) => Template::parse(text, file.body_time_format)
+                    .unwrap_or_else(|_| Template::literal(text.clone())),
+                Value::Number(number) => Template::literal(number.to_string()),
+                Value::Array(items) => {
+                    pending.extend(items.iter().map(|it| (keys.clone(), it)));
+                    continue;
+                }
+                Value::Object(fields) => {
+                    for (name, field) in fields {
+                        pending.push(([&keys[..], &[name.as_str()]].concat(), field));
+                    }
+                    continue;
+                }
+                Value::Null | Value::Bool(_) => continue,
+            };
+            let labels = template.placeholders().filter_map(Placeholder::label);
+            values.push(AddedValue {
+                keys,
+                is_constant: template.placeholders().next().is_none(),
+                literals: template.literals().map(str::to_owned).collect(),
+                labels: labels.map(str::to_owned).collect(),
+            });
         }
-        strings
+        values
     }
 }
 

@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::endpoints::parameter;
 use super::file::{DialectError, DialectFile};
-use super::requests::RequestMismatch;
+use super::requests::{LabelError, RequestMismatch, check_size};
 use super::tables::{NOT_FINITE, Section, Setting};
 use super::template::{Context, Placeholder, RequestValues, Template};
 use crate::endpoint::Endpoint;
@@ -260,6 +260,21 @@ impl Query {
 
     pub(super) fn placeholders(&self) -> impl Iterator<Item = &Placeholder> {
         self.0.values().flatten().flat_map(Template::placeholders)
+    }
+
+    /// Checks the limit again, with the labels in place of their placeholders.
+    pub(super) fn check_labels(&self, context: Context<'_>) -> Result<(), LabelError> {
+        check_size(
+            "a query",
+            QUERY_BYTES_MAX,
+            self.placeholders(),
+            context,
+            || {
+                let mut query = String::new();
+                self.write(context, &mut query);
+                query.len()
+            },
+        )
     }
 
     pub(super) fn write(&self, context: Context<'_>, target: &mut String) {

@@ -123,6 +123,13 @@ impl Placeholder {
         }
     }
 
+    pub(super) fn label(&self) -> Option<&str> {
+        match self {
+            Self::Label { name, .. } => Some(name),
+            _ => None,
+        }
+    }
+
     /// The sender's name that this placeholder stands for, if it is known.
     pub(super) fn known_name<'a>(&self, values: &RequestValues<'a>) -> Option<&'a str> {
         match self {
@@ -207,6 +214,14 @@ impl Template {
         self.0.iter().filter_map(|part| match part {
             Part::Placeholder(placeholder) => Some(placeholder),
             Part::Text(_) => None,
+        })
+    }
+
+    /// The text between the placeholders.
+    pub(super) fn literals(&self) -> impl Iterator<Item = &str> {
+        self.0.iter().filter_map(|part| match part {
+            Part::Text(text) => Some(text.as_str()),
+            Part::Placeholder(_) => None,
         })
     }
 

@@ -295,6 +295,46 @@ fn labels_of_a_population_override_the_file_and_must_fit() {
 }
 
 #[test]
+fn labels_count_towards_the_size_limits() {
+    let repeated = "{labels.l}".repeat(100);
+    for (file, fitting, too_long, limit) in [
+        (
+            json!({"add": {"all": {"a": repeated}}}),
+            81,
+            82,
+            "8192 bytes to a request",
+        ),
+        (
+            json!({"add": {"all": {"a": "{labels.l}", "b": ["{labels.l}"]}}}),
+            4_000,
+            4_095,
+            "8192 bytes to a request",
+        ),
+        (
+            json!({"add": {"sync_request": {"addons[].a": "{labels.l}"}}}),
+            200,
+            250,
+            "256 bytes to each item",
+        ),
+        (
+            json!({"query": {"all": {"a": repeated}}}),
+            20,
+            21,
+            "2048 bytes to a query",
+        ),
+    ] {
+        let dialect = dialect(file);
+        let labeled = |bytes| dialect.with_labels(&[("l".to_owned(), "x".repeat(bytes))].into());
+        labeled(fitting).unwrap();
+        let error = labeled(too_long).unwrap_err().to_string();
+        assert!(
+            error.contains("the label l,") && error.contains(limit),
+            "{error}"
+        );
+    }
+}
+
+#[test]
 fn dialect_without_these_settings_serializes_as_before() {
     let file = json!(Dialect::default());
     for key in ["add", "omit", "query", "labels"] {

@@ -3,6 +3,7 @@
 use record::result::RunInfo;
 
 use super::ramp::RAMP;
+use super::secret_labels::hidden_as_in;
 use super::validated::{Overrides, Scenario};
 use crate::timeline::entry::{Action, TimelineEntry};
 use crate::validation::ValidationErrors;
@@ -26,6 +27,8 @@ pub fn load_differences(
     baseline: &RunInfo,
     candidate: &RunInfo,
 ) -> Result<Vec<&'static str>, UnreadableScenario> {
+    let baseline = &hidden_as_in(baseline, candidate);
+    let candidate = &hidden_as_in(candidate, baseline);
     let as_written = |run: &RunInfo| {
         Scenario::parse_redacted(&run.scenario, &run.scenario_toml, Overrides::default())
     };

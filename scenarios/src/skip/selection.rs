@@ -87,29 +87,57 @@ impl<'a> Skips<'_, 'a> {
 
     /// Why a timeline action is skipped, if it is.
     pub fn step(self, action: &Action) -> Option<Skip<'a>> {
+        self.step_needs(action).into_iter().next()
+    }
+
+    fn step_needs(self, action: &Action) -> Vec<Skip<'a>> {
         if let Some(reason) = self.scenario.processes.step(action) {
             let is_optional = self.scenario.processes.withholds(action)
                 && self.scenario.optional.contains(&Capability::Operation);
-            return Some(Skip {
+            return vec![Skip {
                 reason,
                 is_optional,
-            });
+            }];
         }
-        self.lacks(action.capability()?).or_else(|| {
-            let needed = action.needed_release()?;
-            let is_new = self
-                .scenario
-                .timeline
-                .iter()
-                .any(|step| publishes(&step.action, needed));
-            self.lacks(Capability::Release)
-                .filter(|_| is_new)
-                .or_else(|| self.lacks(Capability::ReleaseKey))
-        })
+        let mut needs = Vec::from_iter(action.capability());
+        if let Some(needed) = action.needed_release() {
+            let mut steps = self.scenario.timeline.iter();
+            let is_new = steps.any(|step| publishes(&step.action, needed));
+            needs.extend(is_new.then_some(Capability::Release));
+            needs.push(Capability::ReleaseKey);
+        }
+        needs.into_iter().filter_map(|it| self.lacks(it)).collect()
     }
 
     /// Why an expectation is skipped, if it is. `has_documents` is false if no agent received a document.
     pub fn expectation(self, expectation: &Expectation, has_documents: bool) -> Option<Skip<'a>> {
+        let needs = self.expectation_needs(expectation, has_documents, |action| {
+            Vec::from_iter(self.step(action))
+        });
+        let skip = needs.into_iter().min_by_key(|skip| skip.is_optional)?;
+        Some(Skip {
+            is_optional: skip.is_optional || expectation.allow_empty,
+            ..skip
+        })
+    }
+
+    /// Marks the `evaluation` of an expectation that is skipped, and names everything that it needs.
+    #[doc(hidden)]
+    pub fn mark_skipped(self, expectation: &Expectation, evaluation: &mut Evaluation) {
+        Skip::required(&self.describe_needs(expectation)).apply(evaluation);
+    }
+
+    /// It does not depend on what happens in the run, so the start and the end agree.
+    fn describe_needs(self, expectation: &Expectation) -> String {
+        join_reasons(&self.expectation_needs(expectation, false, |action| self.step_needs(action)))
+    }
+
+    fn expectation_needs(
+        self,
+        expectation: &Expectation,
+        has_documents: bool,
+        of_step: impl Fn(&Action) -> Vec<Skip<'a>>,
+    ) -> Vec<Skip<'a>> {
         let steps = self
             .scenario
             .timeline
@@ -136,19 +164,15 @@ impl<'a> Skips<'_, 'a> {
             timeline,
             ..
         } = self.scenario;
-        let skip = steps
-            .filter_map(|step| self.step(&step.action))
+        steps
+            .flat_map(|step| of_step(&step.action))
             .chain(direct)
             .chain(
                 processes
                     .expectation(expectation, timeline)
                     .map(Skip::required),
             )
-            .min_by_key(|skip| skip.is_optional)?;
-        Some(Skip {
-            is_optional: skip.is_optional || expectation.allow_empty,
-            ..skip
-        })
+            .collect()
     }
 
     /// Why an invariant checker will have no events to check, if a skipped step is the cause.
@@ -190,8 +214,8 @@ impl<'a> Skips<'_, 'a> {
         }
         let mut repetitions: Vec<_> = repetitions.into_iter().collect();
         repetitions.sort_by_key(|(_, steps)| steps[0].0);
-        repetitions.into_iter().map(|(text, mut steps)| {
-            let (_, at, skip) = steps.remove(0);
+        repetitions.into_iter().map(move |(text, mut steps)| {
+            let (index, at, skip) = steps.remove(0);
             let later = match &steps[..] {
                 [] => String::new(),
                 [(_, second_at, _)] => format!(" and {}", duration_text(*second_at)),
@@ -205,7 +229,7 @@ impl<'a> Skips<'_, 'a> {
                 format!(
                     "skipped step at {}{later}: {text} ({})",
                     duration_text(at),
-                    skip.reason
+                    join_reasons(&self.step_needs(&self.scenario.timeline[index].action))
                 ),
                 skip,
             )
@@ -220,7 +244,7 @@ impl<'a> Skips<'_, 'a> {
                 format!(
                     "skipped expectation: {} ({})",
                     expectation.text(),
-                    skip.reason
+                    self.describe_needs(expectation)
                 ),
                 skip,
             ))
@@ -288,8 +312,8 @@ impl<'a> Skips<'_, 'a> {
     }
 }
 
-impl Skip<'_> {
-    fn required(reason: &'static str) -> Self {
+impl<'a> Skip<'a> {
+    fn required(reason: &'a str) -> Self {
         Self {
             reason,
             is_optional: false,
@@ -304,6 +328,24 @@ impl Skip<'_> {
         evaluation.broke = None;
         self.reason.clone_into(&mut evaluation.place);
     }
+}
+
+/// The distinct reasons, as in "needs --control and --release-key". A result stores each of them only as text.
+fn join_reasons(skips: &[Skip<'_>]) -> String {
+    let mut needs = Vec::new();
+    let mut others = Vec::new();
+    for skip in skips {
+        let (list, text) = match skip.reason.strip_prefix("needs ") {
+            Some(need) => (&mut needs, need),
+            None => (&mut others, skip.reason),
+        };
+        if !list.contains(&text) {
+            list.push(text);
+        }
+    }
+    let needs = (!needs.is_empty()).then(|| format!("needs {}", needs.join(" and ")));
+    others.extend(needs.as_deref());
+    others.join("; ")
 }
 
 /// Whether `action` publishes the release `version`.

@@ -5,6 +5,8 @@ use std::path::Path;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
+use super::identifiers::is_resource_name;
+
 /// The ends of the words that mark a name as that of a credential, as in `PGPASSWORD`, besides [`redaction::SECRET_WORDS`].
 const SENSITIVE: &str = "auth authentication cookie credentials creds jwt key \
                          pass pw pwd secrets session sessionid sig signature";
@@ -24,6 +26,8 @@ const PASSWORD_OPTIONS: [(&str, &str); 6] = [
     ("redis-cli", "-a"),
     ("sshpass", "-p"),
 ];
+/// A shorter word next to a placeholder is syntax, such as `v1` or `ed25519`.
+const LITERAL_KEY_BYTES_MIN: usize = 8;
 /// From this length on, a word that mixes letters and digits is treated as a key.
 const OPAQUE_BYTES_MIN: usize = 32;
 
@@ -90,6 +94,42 @@ pub(super) fn in_header(value: &str) -> Vec<String> {
         parts.push(password_of(&String::from_utf8_lossy(&pair)).to_owned());
     }
     parts
+}
+
+/// The keys in a header that also has placeholders, such as `Signature api_key="KEY", sig="{signature}"` or `KEY:{signature}`.
+pub(super) fn in_header_template(template: &str) -> Vec<&str> {
+    let is_scheme = |word: &str| word.chars().all(is_name_char);
+    let parameters = match template.split_once(' ') {
+        Some((scheme, rest)) if is_scheme(scheme) => rest,
+        _ => template,
+    };
+    let mut keys = Vec::new();
+    for parameter in parameters.split([' ', ',', ';']) {
+        let setting = parameter.trim_end_matches('=').split_once('=');
+        match setting.filter(|(name, _)| name.chars().all(is_name_char)) {
+            Some((name, _)) if !is_sensitive_name(name) => {}
+            Some((_, value)) if !value.contains(['{', '(']) => {
+                keys.push(value.trim_matches(['"', '\'']));
+            }
+            Some((_, value)) => keys.extend(keys_outside_placeholders(value)),
+            None => keys.extend(keys_outside_placeholders(parameter)),
+        }
+    }
+    keys
+}
+
+fn keys_outside_placeholders(text: &str) -> impl Iterator<Item = &str> {
+    text.split(['{', '}']).step_by(2).flat_map(keys_in_literal)
+}
+
+/// The words of the text next to a placeholder that can be a key, unlike `Bearer` or `content-digest`.
+pub(super) fn keys_in_literal(text: &str) -> impl Iterator<Item = &str> {
+    text.split(|it| !is_key_char(it))
+        .map(|word| word.trim_matches(['-', '_', '/']))
+        .filter(|word| {
+            let is_unusual = |it: char| it.is_ascii_digit() || it.is_ascii_uppercase();
+            word.len() >= LITERAL_KEY_BYTES_MIN && word[1..].contains(is_unusual)
+        })
 }
 
 /// Some services take a key as the user name, without a password.
@@ -177,6 +217,7 @@ fn in_script(script: &str) -> Vec<String> {
         }
         // A bare argument that looks like a key.
         if is_opaque(word)
+            && (!is_resource_name(word) || is_sensitive_name(word))
             && !word.starts_with('-')
             && !Path::new(word).exists()
             && at > 0

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use super::identifiers::is_identifier;
+use super::identifiers::{is_identifier, is_resource_name};
 use super::recognize::{is_key_char, is_opaque, is_sensitive_name, settings};
 
 /// The places that look like a key, or like `password=VALUE` or `"password": "VALUE"`.
@@ -55,7 +55,9 @@ fn keys(text: &str, is_secret: &dyn Fn(&str) -> bool) -> Vec<Range<usize>> {
                 found.push(range);
             }
         }
-        if is_opaque(&text[rest.clone()]) {
+        let before = &text[..rest.start];
+        let tail = &text[rest.clone()];
+        if is_opaque(tail) && !(is_resource_name(tail) && is_identifier(before, tail, is_secret)) {
             found.push(rest);
         }
     }

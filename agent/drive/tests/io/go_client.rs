@@ -412,6 +412,21 @@ async fn body_of_another_length_than_declared_is_broken() {
 }
 
 #[tokio::test]
+async fn error_for_a_forbidden_header_lists_those_headers() {
+    let (_server, mut connection, mut peer) = connected().await;
+    let (response, ()) = join!(send(&mut connection), async {
+        let stream = peer.request().await;
+        peer.respond_with(stream, &[("upgrade", "h2,h2c")], b"{}")
+            .await;
+    });
+    assert_fails(
+        response,
+        Outcome::BrokenAnswer,
+        "the response is not valid HTTP/2 (PROTOCOL_ERROR); check it for a header that HTTP/2 forbids but Go tolerates: Upgrade",
+    );
+}
+
+#[tokio::test]
 async fn timeout_resets_the_stream_and_keeps_the_connection() {
     let (_server, mut connection, mut peer) = connected().await;
     let (response, stream) = join!(send(&mut connection), async {

@@ -367,3 +367,68 @@ fn random_keys_are_not_taken_for_names() {
     }
     assert_eq!(redact("correct-horse-battery-staple-again7"), "[redacted]");
 }
+
+#[test]
+fn names_of_pods_and_hosts_are_shown() {
+    for name in [
+        "portal-api-server-7d9f8b6c5d-x2k4p",
+        "auth-service-production-5b7f9c8d46-zq9wt",
+        "prometheus-kube-prometheus-stack-prometheus-0",
+        "nightly-database-backup-28934567-bx7kd",
+        "gke-production-default-pool-1a2b3c4d-x9z8",
+        "aks-generalpurpose-12345678-vmss000000",
+        "k3s-control-plane-production-fsn1",
+        "monitoring/portal-api-7d9f8b6c5d-x2k4p",
+        "monitoring/portal-api-server-7d9f8b6c5d-x2k4p",
+    ] {
+        let text = format!("pod {name} is not ready");
+        assert_eq!(redact(&text), text);
+        assert_eq!(redact_start(name, 120, &SecretSet::default()), name);
+    }
+    let command = "kubectl exec portal-api-server-6c8e7a5b4d-w3j5n -- ./tokens";
+    assert_eq!(agent_drive::secrets::mask_command(command), command);
+}
+
+#[test]
+fn keys_with_hyphens_are_not_taken_for_names() {
+    for key in [
+        "xoxb-1234567890-1234567890123-abcdefgh",
+        "acme-portal-production-0123456789abcdef",
+        "k7f2q-9xw4m-b3n8z-t6r1c-v5h0d-j2p9s",
+        "ACME-PORTAL-7D9F8-B6C5D-X2K4P-LICENCE",
+    ] {
+        assert_eq!(redact(key), "[redacted]");
+    }
+    let name = "our-gate-for-the-staging-portal-2027";
+    assert_eq!(redact(name), name);
+    assert_eq!(redact(&format!("key {name}")), "key [redacted]");
+    add(name);
+    assert_eq!(redact(name), "[redacted]");
+}
+
+#[test]
+fn dialect_registers_its_credentials_and_not_its_syntax() {
+    let file = r#"
+        labels = { customer = "sent-as-Key-1", zone = "ordinary-zone-1", db_password = "named-Key-2" }
+        query.all.access_token = "Bearer query-Key-3"
+        [add.all]
+        api_key = "{labels.customer}"
+        zone = "{labels.zone}"
+        auth = { pin = 90817263, proof = "literal-Key-4:{node_name}" }
+        [headers]
+        X-Api-Key = "header-Key-5"
+        X-Gate = "header-Key-6:{timestamp}"
+        Authorization = 'PBX-ED25519 token="lowercasekey", algorithm="ed25519-sha512", headers="date content-digest", sig="{signature}"'
+    "#;
+    agent_drive::secrets::add_dialect(&toml::from_str(file).unwrap());
+    let population = [("customer".to_owned(), "population-Key-7".to_owned())];
+    agent_drive::secrets::add_labels(&population.into());
+
+    let keys = "sent-as-Key-1 named-Key-2 query-Key-3 90817263 literal-Key-4 header-Key-5 header-Key-6 lowercasekey population-Key-7";
+    for key in keys.split(' ') {
+        assert_eq!(redact_known(key), "[redacted]");
+    }
+    let syntax =
+        "ordinary-zone-1 Bearer PBX-ED25519 ed25519-sha512 date content-digest signature node_name";
+    assert_eq!(redact_known(syntax), syntax);
+}

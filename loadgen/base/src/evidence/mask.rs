@@ -88,7 +88,7 @@ impl Mask {
     }
 
     /// A private value may be an ordinary word, so it hides only a name that equals it.
-    fn field_name(&self, name: &str) -> String {
+    pub(super) fn field_name(&self, name: &str) -> String {
         let is_word = name.len() <= TEXT_BYTES_MAX
             && name
                 .bytes()
@@ -102,7 +102,7 @@ impl Mask {
 }
 
 /// The length of the string or number at the start of valid JSON.
-fn literal_length(json: &str) -> usize {
+pub(super) fn literal_length(json: &str) -> usize {
     let mut is_escaped = false;
     let end = match json.strip_prefix('"') {
         Some(text) => text

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use agent_drive::secrets::{REDACTED, SecretSet, is_sensitive_name, redact, redact_start};
+use agent_drive::secrets::{
+    REDACTED, SecretSet, is_sensitive_name, redact, redact_known, redact_start,
+};
 use agent_drive::{RawResponse, Transport};
 use http::{HeaderMap, HeaderName};
 use protocol::dialect::{Dialect, Message};
@@ -15,6 +17,7 @@ use super::capture::{Capture, ID_HEADERS};
 use super::error_text;
 use super::mask::{Mask, TEXT_BYTES_MAX};
 use super::public_values::{Body, Values, normalize};
+use super::rejection::{RejectionMask, Role, is_rejection, literals};
 
 /// The headers whose values are shown, besides request IDs.
 const PUBLIC_HEADERS: &str = "accept accept-encoding age allow cache-control connection content-encoding content-length \
@@ -72,6 +75,11 @@ impl Redactor {
         };
         let private = sent.private.iter().chain(&received.private);
         known.extend(private.filter(|it| !is_public(it)).map(String::as_str));
+        let rejection = self.rejection_mask(capture);
+        let mut response_mask = Mask(known.clone());
+        if let Some(rejection) = &rejection {
+            response_mask.0.merge(rejection.quoted.0.clone());
+        }
         let mask = Mask(known);
         let (base, shared) = if capture.is_control {
             (CONTROL_URL.to_owned(), Default::default())
@@ -96,9 +104,9 @@ impl Redactor {
             self.header(name, text, capture, &mask)
         });
         let response_headers = |headers: &HeaderMap| {
-            let redacted = headers
-                .iter()
-                .map(|(name, value)| self.header(name, value.to_str().ok(), capture, &mask));
+            let redacted = headers.iter().map(|(name, value)| {
+                self.header(name, value.to_str().ok(), capture, &response_mask)
+            });
             redacted.collect::<Vec<_>>().into_iter()
         };
         RecordedExchange {
@@ -106,7 +114,7 @@ impl Redactor {
             duration_us: capture.duration,
             sender: sender.to_owned(),
             method: capture.method.to_string(),
-            url: base + &mask_url(&capture.path),
+            url: base + &redact_known(&mask_url(&capture.path)),
             request: RecordedMessage::new(
                 request_headers,
                 &mask.body(&capture.body, &sent, &self.checked),
@@ -119,13 +127,18 @@ impl Redactor {
                     headers,
                     body,
                 } = response;
-                let shown = match error_text(*status, body) {
+                let whole = rejection.and_then(|it| it.body(*status, body));
+                let shown = whole.unwrap_or_else(|| match error_text(*status, body) {
                     Some(text) if text.len() < body.trim_ascii().len() => {
-                        format!("{} (from a page of {} bytes)", mask.text(text), body.len())
+                        format!(
+                            "{} (from a page of {} bytes)",
+                            response_mask.text(text),
+                            body.len()
+                        )
                     }
-                    Some(text) => mask.text(text),
-                    None => mask.body(body, &received, &self.checked),
-                };
+                    Some(text) => response_mask.text(text),
+                    None => response_mask.body(body, &received, &self.checked),
+                });
                 RecordedMessage::new(response_headers(headers), &shown, body.len())
             }),
             error: capture.response.as_ref().err().map(|it| mask.text(it)),
@@ -135,6 +148,51 @@ impl Redactor {
             http_version: capture.is_http2.then_some(HttpVersion::Http2),
             compressed_bytes: capture.compressed_bytes.map(|it| it as u64),
         }
+    }
+
+    /// Hides everything that the request's own record hides, if the portal responded with a 4xx status.
+    pub(super) fn rejection_mask(&self, capture: &Capture) -> Option<RejectionMask> {
+        if capture.is_control || !is_rejection(capture.response.as_ref().ok()?.status) {
+            return None;
+        }
+        let mut mask = RejectionMask::new(SecretSet::default());
+        let sent = Values::of(
+            self.kinds(capture).0,
+            &self.dialect,
+            &self.checked,
+            &capture.body,
+        );
+        let is_public = |text: &str| sent.public.contains(text) || sent.identifiers.contains(text);
+
+        // Unlike `sent`, the body also has the fields that the dialect adds.
+        for literal in literals(str::from_utf8(&capture.body).unwrap_or_default()).0 {
+            if literal.role == Role::Name || is_public(&literal.text) {
+                continue;
+            }
+            if literal.role == Role::Secret || sent.private.contains(&literal.text) {
+                mask.hide_credential(&literal.text);
+            } else {
+                mask.hide(&literal.text);
+            }
+        }
+
+        let query = capture.path.split_once('?').map_or("", |(_, query)| query);
+        for (name, value) in query.split('&').filter_map(|it| it.split_once('=')) {
+            if is_sensitive_name(name) {
+                mask.hide_credential(value);
+            } else if !is_public(value) {
+                mask.hide(value);
+            }
+        }
+
+        let header = |name: &str| capture.headers.get(name)?.to_str().ok();
+        let signature = self.dialect.header_field(HeaderField::Signature, header);
+        for credential in signature.into_iter().chain(header("authorization")) {
+            mask.hide_credential(credential);
+        }
+        mask.identifiers = sent.identifiers;
+        mask.identifiers.extend(capture.request_id.clone());
+        Some(mask)
     }
 
     /// The kinds of the request's and the response's body.
@@ -300,6 +358,49 @@ mod tests {
             page.response.body,
             "[redacted] (10 bytes that are not JSON)"
         );
+    }
+
+    #[test]
+    fn only_a_rejection_is_shown_in_any_shape() {
+        let body = r#"{"tenant": ["This field is required."]}"#;
+        let shown = |status| {
+            record(
+                &Dialect::default(),
+                "/agent/v1/enroll",
+                "{}",
+                (status, body),
+            )
+            .response
+            .body
+        };
+        assert_eq!(shown(400), body);
+        for status in [200, 500] {
+            assert_eq!(shown(status), r#"{"tenant": ["[redacted]"]}"#);
+        }
+        let body = json!({"tenant": "required"});
+        let capture =
+            Capture::of_control_call(("PUT", "/x", &json!({})), AT, Micros(1), Ok((400, &body)));
+        let record = redactor(&Dialect::default()).record(&capture, "adapter");
+        assert_eq!(record.response.body, r#"{"tenant":"[redacted]"}"#);
+    }
+
+    #[test]
+    fn rejection_that_echoes_the_request_shows_only_its_public_values() {
+        let dialect = json!({"add": {"all": {"tenant": "hunter2-added"}}, "query": {"all": {"q": "hunter2-query"}}});
+        let dialect = serde_json::from_value(dialect).unwrap();
+        let path = "/agent/v1/enroll?q=hunter2-query";
+        let sent = r#"{"token":"hunter2-token","node_name":"n1","tenant":"hunter2-added"}"#;
+        let echo = json!({"raw": sent, "path": path, "values": ["hunter2-token", "hunter2", "hunter2-header", "n1"]});
+        for body in [
+            echo.to_string(),
+            json!({"detail": sent, "x": " ".repeat(2_000)}).to_string(),
+        ] {
+            let shown = record(&dialect, path, sent, (422, &body)).response.body;
+            assert!(shown.contains("n1"), "{shown}");
+            for rest in ["-token", "-added", "-query", "-header"] {
+                assert!(!shown.contains(rest), "{shown}");
+            }
+        }
     }
 
     #[test]

@@ -15,7 +15,7 @@ use record::agents::AgentName;
 use record::internal::{CheckCounts, GROUPS_PER_KIND, GROUPS_PER_TOPIC};
 use scenario::internal::CompiledChecks;
 
-use super::{Capture, Excess, LatencyLimit, Offences, Redactor, Source};
+use super::{Capture, Excess, LatencyLimit, Offences, Redactor, RejectionMask, Source};
 use crate::plan::population::AgentSpec;
 
 /// A routine sync is needed only until the content checks have seen it.
@@ -201,6 +201,33 @@ impl Store {
             self.notable.push(stored.compacted(), NOTABLE_BYTES_MAX);
         }
         self.source(self.notable.captures.iter().rfind(|it| is_latest(it))?)
+    }
+
+    /// If the agent's latest exchange has this 4xx status: the mask for its messages, and its redacted body if that is short.
+    pub(crate) fn latest_rejection(
+        &self,
+        agent: usize,
+        status: u16,
+    ) -> Option<(RejectionMask, Option<String>)> {
+        let number = *self.latest.get(agent)?;
+        let stored = self
+            .notable
+            .captures
+            .iter()
+            .rfind(|it| it.number == number)?;
+        let response = stored
+            .capture
+            .response
+            .as_ref()
+            .ok()
+            .filter(|it| it.status == status)?;
+        let mask = self
+            .recording
+            .as_ref()?
+            .redactor
+            .rejection_mask(&stored.capture)?;
+        let body = mask.summary(status, &response.body);
+        Some((mask, body))
     }
 
     /// The latest notable exchange in which the agent can have received sealed secrets.

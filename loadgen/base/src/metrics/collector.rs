@@ -364,6 +364,7 @@ impl MetricsCollector {
             site: None,
             site_is_unknown: false,
             site_status: SiteStatus::default(),
+            key_status: None,
             rejection_expected: false,
             converged: false,
             reports_failure: false,

@@ -74,10 +74,11 @@ pub fn run_info(
     started_at: Timestamp,
     ended_at: Timestamp,
 ) -> RunInfo {
+    let text = scenario.text_without_labels(agent_drive::secrets::is_secret_label);
     RunInfo {
         scenario: scenario.name.clone(),
-        scenario_toml: scenario.text.clone(),
-        scenario_sha256: Sha256Hex::of(scenario.text.as_bytes()),
+        scenario_sha256: Sha256Hex::of(text.as_bytes()),
+        scenario_toml: text,
         overrides: scenario.stored_overrides(),
         seed: scenario.seed,
         window,

@@ -13,8 +13,10 @@ use scenario::expect::Limit;
 use scenario::internal::{Expectation, Expected, Outcomes, Scenario, Skips};
 use serde::{Deserialize, Serialize};
 
-/// How far apart two responses without the site must be, so that a short glitch does not stop a run.
-const CONFIRMATION_TIME: Micros = Micros::from_seconds(5);
+use super::keys::KeyCounts;
+
+/// How long a site must be missing or a key rejected, so that a short glitch does not stop a run.
+pub(super) const CONFIRMATION_TIME: Micros = Micros::from_seconds(5);
 
 /// What the Manager's responses to one host show about its site.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -53,6 +55,7 @@ pub struct SiteCounts {
     missing: u64,
     confirmed_missing: u64,
     first_missing: Option<SiteId>,
+    pub keys: KeyCounts,
 }
 
 impl SiteCounts {
@@ -68,12 +71,14 @@ impl SiteCounts {
             missing: u64::from(is_missing),
             confirmed_missing: u64::from(status == SiteStatus::ConfirmedMissing),
             first_missing: is_missing.then_some(site),
+            keys: KeyCounts::default(),
         }
     }
 
     pub fn add(&mut self, other: &Self) {
         self.active += other.active;
         self.found += other.found;
+        self.keys.add(&other.keys);
         self.missing += other.missing;
         self.confirmed_missing += other.confirmed_missing;
         self.first_missing = self

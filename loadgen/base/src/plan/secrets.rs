@@ -1,6 +1,7 @@
 //! The secrets of a run.
 
 use fleet_sim::host::TOKEN_MARK;
+use protocol::dialect::Dialect;
 use scenario::internal::{Action, Scenario};
 
 /// The strings that the secret-leak invariant searches for: every secret that the scenario gives
@@ -35,5 +36,14 @@ pub fn canaries(scenario: &Scenario) -> Vec<String> {
 pub(crate) fn register(secrets: &[String]) {
     for secret in secrets {
         agent_drive::secrets::add(secret);
+    }
+}
+
+/// Has the credentials of a dialect and those in the populations' labels removed from all output.
+#[doc(hidden)]
+pub fn register_credentials(dialect: &Dialect, scenario: &Scenario) {
+    agent_drive::secrets::add_dialect(dialect);
+    for population in &scenario.populations {
+        agent_drive::secrets::add_labels(&population.labels);
     }
 }

@@ -8,6 +8,7 @@ use scenario::internal::Scenario;
 
 use super::options::{ExternalOptions, Options};
 use crate::plan::NotStarted;
+use crate::plan::secrets::register_credentials;
 
 /// The dialect of the embedded portal and its agents. It is the default if the run has an external target.
 ///
@@ -28,6 +29,7 @@ pub fn embedded_dialect(
 
 /// Checks that every population has the labels that the dialect uses, and needs no field that it omits.
 pub(super) fn check_dialect(dialect: &Dialect, scenario: &Scenario) -> Result<(), NotStarted> {
+    register_credentials(dialect, scenario);
     let mut errors = Vec::new();
     let populations = scenario.populations.iter();
     for population in populations.filter(|it| it.protocol == Protocol::Pbx) {
@@ -37,7 +39,7 @@ pub(super) fn check_dialect(dialect: &Dialect, scenario: &Scenario) -> Result<()
             Err(error @ LabelError::Missing(_)) => errors.push(format!(
                 "--dialect: population `{name}`: {error}, or in the population's `labels`"
             )),
-            Err(error @ LabelError::Invalid { .. }) => {
+            Err(error @ (LabelError::Invalid { .. } | LabelError::TooLong { .. })) => {
                 errors.push(format!("--dialect: population `{name}`: {error}"));
             }
         }

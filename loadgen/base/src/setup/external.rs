@@ -13,6 +13,7 @@ use agent_drive::client::{Client, ControlHeaders};
 use agent_drive::{BaseUrl, Exchange, Failure, SystemClock, TimeoutMode, Transport};
 use portal_core::control::TokenLine;
 use protocol::hash::Sha256Hex;
+use record::Outcome;
 use record::internal::HttpClient;
 use record::label::Label as _;
 use record::result::{IndexRange, Protocol};
@@ -405,6 +406,7 @@ async fn wait_until_reachable(transport: &Transport, within: Duration) -> Result
     let clock = SystemClock::start();
     let deadline = Monotonic::from_ms(u64::try_from(within.as_millis()).unwrap_or(u64::MAX));
     let mut last_error = String::new();
+    let mut unreadable = None;
     let attempts = async {
         loop {
             let request = Exchange {
@@ -418,7 +420,12 @@ async fn wait_until_reachable(transport: &Transport, within: Duration) -> Result
             last_error = "it did not respond".to_owned();
             match transport.connection().exchange(request, &mut ()).await {
                 Ok(_) => return,
-                Err(failure) => last_error = describe_failure(&failure),
+                Err(failure) => {
+                    last_error = describe_failure(&failure);
+                    if failure.outcome() == Outcome::BrokenAnswer {
+                        unreadable = Some(last_error.clone());
+                    }
+                }
             }
             clock
                 .sleep_until(clock.now().monotonic.plus_ms(RETRY_DELAY_MS))
@@ -431,14 +438,17 @@ async fn wait_until_reachable(transport: &Transport, within: Duration) -> Result
         () = clock.sleep_until(deadline) => false,
     };
     if reached {
-        Ok(())
-    } else {
-        Err(preflight_failed(format!(
-            "the portal at {} did not respond within {} s: {last_error}",
-            transport.base(),
-            within.as_secs()
-        )))
+        return Ok(());
     }
+    let (problem, error) = match unreadable {
+        Some(error) => ("sent no readable response", error),
+        None => ("did not respond", last_error),
+    };
+    Err(preflight_failed(format!(
+        "the portal at {} {problem} within {} s: {error}",
+        transport.base(),
+        within.as_secs()
+    )))
 }
 
 /// The tokens by population and index: one for each agent in `ranges` that has no stored identity.

@@ -127,6 +127,11 @@ impl ManagerAccess {
         }
     }
 
+    /// Whether the hosts send an API key.
+    pub fn has_key(&self) -> bool {
+        self.has_key
+    }
+
     /// The line that names the addresses before the run starts.
     pub fn announcement(&self) -> String {
         let first = loopback_address(0);

@@ -168,8 +168,15 @@ impl Advice {
     fn add_missing(&mut self, complaint: &Complaint, sent: &[String]) {
         let path = match complaint.naming {
             Naming::GoStruct => self.json_path_of_go_field(&complaint.path),
-            Naming::Path | Naming::Name => join(&complaint.path),
+            Naming::Path | Naming::Keys | Naming::Name => join(&complaint.path),
         };
+        // A validator reports a missing object, and not its fields. So keys that were not sent are the response's own.
+        if complaint.naming == Naming::Keys
+            && let Some((parent, _)) = path.rsplit_once('.')
+            && sent.iter().all(|it| normalize(it) != normalize(parent))
+        {
+            return;
+        }
         if sent.contains(&path) || self.missing.iter().any(|it| it.0 == path) {
             return;
         }
@@ -193,7 +200,7 @@ impl Advice {
     fn add_unknown(&mut self, complaint: &Complaint, sent: &[String]) {
         let path = join(&complaint.path);
         let is_named = |it: &&String| match complaint.naming {
-            Naming::Path => **it == path,
+            Naming::Path | Naming::Keys => **it == path,
             Naming::Name | Naming::GoStruct => last_name(it) == path,
         };
         let places: Vec<String> = sent.iter().filter(is_named).cloned().collect();
@@ -324,7 +331,7 @@ impl Advice {
                 continue;
             }
             match naming {
-                Naming::Path => {}
+                Naming::Path | Naming::Keys => {}
                 Naming::Name => lines.comment(format!(
                     "The response does not say where {wire} belongs; if it is nested, write its whole path."
                 )),

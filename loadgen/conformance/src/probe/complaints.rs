@@ -49,6 +49,8 @@ pub(super) enum Part {
 pub(super) enum Naming {
     /// By its path from the top of the body.
     Path,
+    /// By the keys around the message. Some of them may belong to the response's own structure, as zod's `properties` does.
+    Keys,
     /// By its own name, at any depth.
     Name,
     /// By the names of Go's struct fields, from which the JSON names can differ.
@@ -68,6 +70,7 @@ pub(super) struct Complaint {
 struct Location {
     part: Part,
     path: Vec<String>,
+    naming: Naming,
 }
 
 impl Location {
@@ -91,6 +94,7 @@ impl Location {
         Self {
             part: part.unwrap_or(Part::Body),
             path,
+            naming: Naming::Path,
         }
     }
 
@@ -181,7 +185,10 @@ impl Reader {
                 // Elsewhere, a key such as `hint` or `status` is not a field of the request.
                 let is_field =
                     !context.keys.is_empty() && (context.is_item || context.is_in_field_map);
-                let location = is_field.then(|| Location::parse(&context.keys.join(".")));
+                let location = is_field.then(|| Location {
+                    naming: Naming::Keys,
+                    ..Location::parse(&context.keys.join("."))
+                });
                 let is_own_text = context
                     .keys
                     .last()
@@ -251,18 +258,20 @@ impl Reader {
         let named = wording::named_fields(text);
         if let Some(location) = location.filter(|_| named.is_empty())
             && let Some(problem) = wording::problem_at_location(text)
+            && (location.naming != Naming::Keys
+                || !wording::is_about_other_field(text, &location.path))
         {
             self.add(Complaint {
                 problem,
                 part: location.part,
                 path: location.path.clone(),
-                naming: Naming::Path,
+                naming: location.naming,
             });
         }
         for mut complaint in named {
             if let Some(location) = location.filter(|_| complaint.naming != Naming::GoStruct) {
                 complaint.part = location.part;
-                complaint.naming = Naming::Path;
+                complaint.naming = location.naming;
                 complaint.path = if location.path.ends_with(&complaint.path) {
                     location.path.clone()
                 } else {

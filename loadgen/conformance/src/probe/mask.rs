@@ -5,9 +5,11 @@
 use std::collections::BTreeSet;
 
 use agent_drive::secrets::redact_known;
-use fleet_base::evidence::{self, Values};
+use fleet_base::evidence::{self, RejectionMask, Values};
 use protocol::text::escape_controls;
 use serde_json::Value;
+
+use crate::message::Request;
 
 const ITEMS_MAX: usize = 3;
 const TEXT_CHARS_MAX: usize = 500;
@@ -48,6 +50,16 @@ impl Mask {
     /// Redacts an error message that may quote a response.
     pub(super) fn message(&self, text: &str) -> String {
         format!("{:.TEXT_CHARS_MAX$}", self.hidden.text(text))
+    }
+
+    /// The whole body of a short 4xx response. The probe prints the rest of the request anyway, so only its token is private.
+    pub(super) fn rejection(&self, request: &Request, status: u16, body: &[u8]) -> Option<String> {
+        let mut mask = RejectionMask::new(self.secrets.0.clone());
+        let sent: Value = serde_json::from_str(&request.body).unwrap_or_default();
+        if let Some(token) = sent["token"].as_str() {
+            mask.hide_credential(token);
+        }
+        mask.body(status, body)
     }
 
     /// Renders a redacted response body on one line.

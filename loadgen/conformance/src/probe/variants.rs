@@ -152,6 +152,9 @@ pub(super) fn explain(endpoint: Endpoint, rejections: &[Rejection], has_advice: 
             "publish the release, or set paths.manifest in a --dialect file"
         }
         ((404 | 405, _), _) => "set base_path or [paths] in a --dialect file",
+        ((400 | 422, ""), _) | ((400 | 422, _), Endpoint::Enroll) => {
+            "the portal's reason is in its responses above"
+        }
         (_, Endpoint::Enroll) => {
             "compare the request with the portal's code, and set [fields.enroll_request] in a --dialect file"
         }

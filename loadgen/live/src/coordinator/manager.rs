@@ -1,4 +1,4 @@
-//! The parts of a run that are specific to an external Manager: source addresses and missing sites.
+//! The parts of a run that are specific to an external Manager: source addresses, missing sites and a rejected key.
 
 use fleet_base::metrics::sites::{SiteCounts, must_stop};
 use fleet_base::setup::host_addresses::ManagerAccess;
@@ -34,8 +34,8 @@ impl Coordinator {
         populations
     }
 
-    /// Stops the run if the Manager lacks sites that the run needs. A capacity search needs all of them.
-    pub(super) async fn stop_if_sites_are_missing(&mut self) {
+    /// Stops the run if the Manager rejects its key, or lacks sites that the run needs. A capacity search needs all of them.
+    pub(super) async fn stop_if_manager_is_unusable(&mut self) {
         let populations = self.count_sites().await;
         let total = SiteCounts::total(&populations);
         let should_stop = if self.is_searching {
@@ -50,6 +50,29 @@ impl Coordinator {
         {
             self.stop(reason);
         }
+        if self.stop_reason.is_none()
+            && let Some(reason) = self.rejected_key(&total)
+        {
+            self.stop(reason);
+        }
+    }
+
+    /// Names the key, if the Manager rejects it for every host and the scenario does not allow that.
+    fn rejected_key(&self, total: &SiteCounts) -> Option<String> {
+        const REMEDY: &str = "use an administrator's valid key";
+        let key = match &self.options.portal.as_ref()?.api_key {
+            Some(file) => format!("with the API key in {} (--api-key-file)", file.display()),
+            None if self.manager.as_ref()?.has_key() => "with the API key in --header".to_owned(),
+            None => "without an API key (--api-key-file)".to_owned(),
+        };
+        let populations = self.scenario.populations.iter();
+        let wrong_keys = populations.map(|it| it.wrong_keys.of(it.count)).sum();
+        let rejection = total
+            .keys
+            .describe_rejection(&key, self.scenario.agents(), wrong_keys)?;
+        let skips = self.scenario.skips(&self.unavailable);
+        (!self.is_searching && self.scenario.is_decided_by_rejected_keys(skips))
+            .then(|| format!("{rejection}; {REMEDY}"))
     }
 
     /// Adds notes on the ways in which the simulated hosts differed from real ones.

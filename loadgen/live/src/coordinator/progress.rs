@@ -114,7 +114,7 @@ impl Coordinator {
             self.abort_if_fleet_failed(second, should_evaluate).await;
         }
         if should_evaluate {
-            self.stop_if_sites_are_missing().await;
+            self.stop_if_manager_is_unusable().await;
         }
         let agents_shown = self.agent_rows(at).await;
         if self.lost_shards > 0 {
@@ -375,8 +375,8 @@ impl Coordinator {
                         &details.cohorts,
                     ))
                 });
-            if let Some(skip) = skips.expectation(expected, true) {
-                skip.apply(&mut evaluation);
+            if skips.expectation(expected, true).is_some() {
+                skips.mark_skipped(expected, &mut evaluation);
             }
             evaluation
         };

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use agent_drive::DialectHeaders;
 use fleet_base::metrics::collector::lock;
+use fleet_base::plan::secrets::register_credentials;
 use fleet_base::worker::Command;
 use protocol::dialect::Dialect;
 use protocol::verified::ReleaseKeys;
@@ -27,7 +28,7 @@ impl Command<Shard> for UseDialect {
 impl Shard {
     /// Applies a dialect to the agents and to their checks. The transport must be set first.
     pub(super) fn use_dialect(&mut self, dialect: &Dialect) {
-        agent_drive::secrets::add_dialect(dialect);
+        register_credentials(dialect, &self.scenario);
         self.start_recording(dialect);
         self.dialect = self.transport.base().locate(dialect);
         self.release_keys = Arc::new(ReleaseKeys::clone(&self.release_keys).with_dialect(dialect));

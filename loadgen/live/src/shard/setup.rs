@@ -41,7 +41,7 @@ pub enum SetupError {
     Name(String),
 }
 
-/// Serializes a scenario for a worker process, as its text (which contains no secrets) and its
+/// Serializes a scenario for a worker process, as its text (whose only secrets are labels) and its
 /// command-line overrides.
 pub(crate) mod as_text {
     use serde::de::Error as _;

@@ -38,10 +38,19 @@ pub(crate) enum ResponseError {
         "timed out: the server did not accept the request (HTTP/2 {cause}; attempts: {attempts})"
     )]
     NotAcceptedInTime { cause: Unprocessed, attempts: u8 },
-    #[error("the response is not valid HTTP/2 ({0:?})")]
+    #[error("the response is not valid HTTP/2 ({0:?}){hint}", hint = invalid_response_hint(*.0))]
     InvalidHttp2(h2::Reason),
     #[error("the response has `Content-Encoding: gzip`, but its body is not valid gzip: {0}")]
     InvalidGzip(io::Error),
+}
+
+/// h2 rejects a response with such a header, but does not report the header's name or that this was the reason.
+fn invalid_response_hint(reason: h2::Reason) -> &'static str {
+    if reason == h2::Reason::PROTOCOL_ERROR {
+        "; check it for a header that HTTP/2 forbids but Go tolerates: Upgrade, Connection, Keep-Alive, Proxy-Connection or Transfer-Encoding"
+    } else {
+        ""
+    }
 }
 
 impl ResponseError {

@@ -13,6 +13,7 @@ use record::worst::WorstAgents;
 use record::{Micros, Outcome};
 
 use super::updates::Updates;
+use crate::metrics::keys::KeyCounts;
 use crate::metrics::sites::SiteStatus;
 
 /// How faults in front of an external target affected a request.
@@ -113,6 +114,8 @@ pub(super) struct AgentState {
     pub(super) site_is_unknown: bool,
     /// What all its snapshots so far show about its site, leaving out any that a fault may have emptied.
     pub(super) site_status: SiteStatus,
+    /// What an external Manager's responses show about its API key.
+    pub(super) key_status: Option<Box<KeyCounts>>,
     /// Whether the scenario intends the agent to be rejected.
     pub(super) rejection_expected: bool,
     pub(super) converged: bool,

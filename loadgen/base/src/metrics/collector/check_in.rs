@@ -31,9 +31,26 @@ impl MetricsCollector {
     pub(crate) fn check_in_input(&mut self, index: usize, input: &Input<internal::checkin::Agent>) {
         if let Input::Reply(_, reply) = input {
             self.list_manager_error(index, reply);
+            if let Ok(reply) = reply {
+                self.record_key_status(index, reply);
+            }
             if let Ok(Reply::Snapshot { snapshot, .. }) = reply {
                 self.record_site_status(index, snapshot);
             }
+        }
+    }
+
+    fn record_key_status(&mut self, index: usize, reply: &Reply) {
+        let agent = &mut self.agents[index];
+        let status = match (agent.interference.origin, reply) {
+            (Origin::Fault, _) => return,
+            (Origin::Target, Reply::Refused(error)) => error.status,
+            // A fault alters only a success.
+            (Origin::Target | Origin::Altered, _) => 200,
+        };
+        if self.is_external {
+            let counts = agent.key_status.get_or_insert_default();
+            **counts = counts.after_response(status, agent.request_ended);
         }
     }
 
@@ -56,7 +73,9 @@ impl MetricsCollector {
         if agent.request_ended == Micros::ZERO {
             SiteCounts::default()
         } else {
-            SiteCounts::of_host(site, agent.site_status)
+            let mut counts = SiteCounts::of_host(site, agent.site_status);
+            counts.keys = agent.key_status.as_deref().copied().unwrap_or_default();
+            counts
         }
     }
 

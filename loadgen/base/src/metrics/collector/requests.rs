@@ -8,7 +8,7 @@ use protocol::pbx::call::Reply;
 use protocol::problem::ProblemCode;
 use record::internal::LoggedRequest;
 use record::offenders::ViolationRule;
-use record::responses::{ErrorKind, Occurrences, Violation};
+use record::responses::{EXAMPLE_CHARS_MAX, ErrorKind, Occurrences, Violation};
 use record::{Class, Label as _, Micros, Outcome, Recorder, Sample};
 
 use super::{Interference, MetricsCollector, Origin};
@@ -234,7 +234,14 @@ impl MetricsCollector {
         let code = code.map(|text| self.redact_start(index, text, CODE_BYTES_MAX));
         let agent = &self.agents[index];
         super::sent::record_failure(&mut self.sent, index, agent, status, code.as_deref());
-        let example = example.map(|text| self.redact_secrets(index, text));
+        let rejection = status
+            .filter(|_| self.is_external && !injected)
+            .and_then(|status| self.evidence.latest_rejection(index, status));
+        let example = match (example, rejection) {
+            (Some(text), Some((mask, _))) => Some(mask.message(text, MESSAGE_BYTES_MAX)),
+            (Some(text), None) => Some(self.redact_secrets(index, text)),
+            (None, rejection) => rejection.and_then(|(_, body)| body).map(shorten),
+        };
         self.remember_error(index, status, code.as_deref(), example.as_deref(), release);
         self.fleet.responses.error(
             ErrorKind {
@@ -263,6 +270,17 @@ impl MetricsCollector {
         own.extend(token);
         redact_start(text, bytes_max, &own)
     }
+}
+
+/// Marks the cut of a body that does not fit into an example.
+fn shorten(body: String) -> String {
+    if body.chars().count() <= EXAMPLE_CHARS_MAX {
+        return body;
+    }
+    body.chars()
+        .take(EXAMPLE_CHARS_MAX - 1)
+        .chain(['…'])
+        .collect()
 }
 
 /// Whether a request with this outcome has an error status, which the collector learns only after the request's end.

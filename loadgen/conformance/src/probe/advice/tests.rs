@@ -178,3 +178,29 @@ fn order_of_the_fields_in_a_variant_changes_no_other_setting() {
         );
     }
 }
+
+#[test]
+fn keys_that_may_belong_to_the_response_give_no_advice() {
+    let missing = json!(["Invalid input: expected string, received undefined"]);
+    let advised = |response: Value| lines(Endpoint::Sync, "", REPORT, &response.to_string());
+    for response in [
+        // zod's `treeifyError`.
+        json!({"errors": [], "properties": {"tenant": {"errors": missing}}}),
+        json!({"errors": [], "properties": {"k3s": {"errors": [], "properties": {"tenant": {"errors": missing}}}}}),
+        json!({"data": {"tenant": missing}}),
+        json!({"problems": ["tenant is required"]}),
+    ] {
+        assert_eq!(advised(response), "");
+    }
+    for (response, line) in [
+        (json!({"tenant": ["tenant is required"]}), "\ntenant = "),
+        (json!({"k3s": {"tenant": missing}}), "\n\"k3s.tenant\" = "),
+        (
+            json!({"addons": [{"tenant": missing}]}),
+            "\n\"addons[].tenant\" = ",
+        ),
+    ] {
+        let text = advised(response);
+        assert!(text.contains(line), "{text}");
+    }
+}

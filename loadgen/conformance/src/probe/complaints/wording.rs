@@ -1,5 +1,7 @@
 //! Reads the sentences with which validation libraries report a missing or an unknown field.
 
+use fleet_base::evidence::normalize;
+
 use super::Problem::{Missing, Unknown};
 use super::{Complaint, Location, Naming, Part, Problem, is_name, is_one_of, part_named};
 
@@ -65,6 +67,19 @@ pub(super) fn problem_at_location(text: &str) -> Option<Problem> {
     let text = text.to_lowercase();
     let phrase = AT_LOCATION.iter().find(|(phrase, _)| text.contains(phrase));
     phrase.map(|(_, problem)| *problem)
+}
+
+/// Whether a message such as "tenant is required" has a subject other than the field at `path`, as in a list called `problems`.
+pub(super) fn is_about_other_field(text: &str, path: &[String]) -> bool {
+    match tokens(text)[..] {
+        [Token::Word(subject), verb, _] if verb.is("is") => {
+            !is_one_of("field value this it", subject)
+                && path
+                    .last()
+                    .is_none_or(|name| !normalize(subject).ends_with(&normalize(name)))
+        }
+        _ => false,
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
