@@ -16,7 +16,7 @@ use record::verdict::{Decision, Exit, Findings, Verdict, decide};
 
 use crate::expect::Evidence;
 use crate::expect::each_agent::Stage;
-use crate::expect::expectation::{Expectation, Expected};
+use crate::expect::expectation::Expectation;
 use crate::expect::missing_data::EarlyEnd;
 use crate::failed_checks::Outcomes;
 use crate::invariants::PortalKind;
@@ -98,12 +98,10 @@ impl Scenario {
                     return evaluation;
                 }
                 let evidence = self.evidence_for(index, &evidence, &details.cohorts);
-                let mut evaluation = match expectation.expected {
-                    Expected::Enrolled { .. } if has_rejected_key => {
-                        expectation.evaluate(&evidence)
-                    }
-                    _ => evaluate(expectation, &evidence),
-                };
+                let mut evaluation = has_rejected_key
+                    .then(|| self.failure_without_hosts(expectation, &evidence))
+                    .flatten()
+                    .unwrap_or_else(|| evaluate(expectation, &evidence));
                 if !is_cut_short {
                     coarse_peaks.extend(expectation.decide_sparse_peak(&evidence, &mut evaluation));
                 }

@@ -11,7 +11,7 @@ use record::{Decision, Evaluation, Exit, Outcome, RunResult, Verdict};
 
 use crate::Share;
 use crate::expect::expectation::{Expectation, Expected};
-use crate::expect::{Limit, Time};
+use crate::expect::{Evidence, Limit, Time};
 use crate::scenario::validated::Scenario;
 use crate::skip::selection::Skips;
 
@@ -26,11 +26,40 @@ enum Forecast {
 impl Scenario {
     /// Whether a run whose Manager rejects every host cannot pass, and gets the same exit code if it stops now.
     #[doc(hidden)]
-    pub fn is_decided_by_rejected_keys(&self, skips: Skips<'_, '_>) -> bool {
+    pub fn is_decided_by_rejected_keys(
+        &self,
+        skips: Skips<'_, '_>,
+        evidence: &Evidence<'_>,
+        details: &Details,
+    ) -> bool {
+        let has_failed = self.expect.iter().enumerate().any(|(index, expectation)| {
+            let evidence = self.evidence_for(index, evidence, &details.cohorts);
+            skips.expectation(expectation, true).is_none()
+                && self.failure_without_hosts(expectation, &evidence).is_some()
+        });
         let forecasts = self.forecasts(skips);
         let has_no_data = forecasts.iter().all(|it| *it == Forecast::NoData);
-        forecasts.contains(&Forecast::Fails)
-            || (has_no_data && !forecasts.is_empty() && self.checks.is_empty())
+        has_failed || (has_no_data && !forecasts.is_empty() && self.checks.is_empty())
+    }
+
+    /// The failure that an unfinished run already shows, and that stays if the Manager goes on rejecting every host.
+    pub(crate) fn failure_without_hosts(
+        &self,
+        expectation: &Expectation,
+        evidence: &Evidence<'_>,
+    ) -> Option<Evaluation> {
+        if self.forecast(expectation) != Forecast::Fails {
+            return None;
+        }
+        let range = expectation.expected.window(evidence.window);
+        let has_begun = range.from < evidence.window.until;
+        let evaluation = match expectation.expected {
+            Expected::Enrolled { .. } => expectation.evaluate(evidence),
+            Expected::Recovery { .. } => expectation.evaluate_cut_short(evidence),
+            _ if has_begun => expectation.evaluate(evidence),
+            _ => return None,
+        };
+        (evaluation.verdict == Verdict::Fail).then_some(evaluation)
     }
 
     fn forecasts(&self, skips: Skips<'_, '_>) -> Vec<Forecast> {
@@ -69,6 +98,7 @@ impl Scenario {
                 outcomes, limit, ..
             } => outcomes.is_success() && minimum(limit).is_some_and(|it| it > 0.0),
             Expected::Recovery { share, .. } => is_some(share),
+            Expected::Staleness { at_most, .. } => at_most < self.duration / 2,
             Expected::SyncDeficit { at_most, .. } => at_most.get() < 1.0,
             _ => false,
         };
@@ -157,12 +187,6 @@ impl Scenario {
         );
         remarks.push(next);
 
-        if decision.exit == Exit::NothingToJudge
-            && rejection.has_stopped_run()
-            && forecasts.contains(&Forecast::Fails)
-        {
-            decision.exit = Exit::NotHeld;
-        }
         decision.reason = format!("{reason}; {}", remarks.join("; "));
         details.conclusion = Some(conclusion(decision.exit, &reason, rejection, remarks));
     }

@@ -360,7 +360,7 @@ fn run_continues_unless_a_needed_site_is_missing() {
 
 #[test]
 fn run_stops_when_every_key_is_rejected_and_keeps_its_exit_code() {
-    let share = "warm_up = '1m'\nexpect = [{ share = { endpoint = 'check-in', outcome = 'not_modified', at_least = 0.9 } }]";
+    let share = "warm_up = '12s'\nexpect = [{ share = { endpoint = 'check-in', outcome = 'not_modified', at_least = 0.9 } }]";
     let latency =
         "expect = [{ latency = { endpoint = 'check-in', outcome = 'not_modified', p99 = '1s' } }]";
     std::thread::scope(|scope| {

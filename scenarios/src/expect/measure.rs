@@ -620,7 +620,7 @@ impl Expected {
     }
 
     /// The period that the measured value covers, given the measurement `window`.
-    pub(super) fn window(&self, window: Window) -> Window {
+    pub(crate) fn window(&self, window: Window) -> Window {
         self.during().resolve(match self {
             Expected::Count { .. }
             | Expected::CountPerAgent { .. }

@@ -386,7 +386,7 @@ fn names_of_pods_and_hosts_are_shown() {
         assert_eq!(redact_start(name, 120, &SecretSet::default()), name);
     }
     let command = "kubectl exec portal-api-server-6c8e7a5b4d-w3j5n -- ./tokens";
-    assert_eq!(agent_drive::secrets::mask_command(command), command);
+    assert_eq!(mask_command(command), command);
 }
 
 #[test]

@@ -50,14 +50,30 @@ impl Coordinator {
         {
             self.stop(reason);
         }
-        if self.stop_reason.is_none()
+        if !self.is_searching
             && let Some(reason) = self.rejected_key(&total)
+        {
+            self.stop_if_decided(reason).await;
+        }
+    }
+
+    /// Stops the run, unless its scenario allows a rejected key, or its exit code still depends on the rest.
+    async fn stop_if_decided(&mut self, reason: String) {
+        let at = self.now();
+        let totals = self.totals(at).await;
+        let details = self.details(false).await;
+        let evidence = self.evidence(&totals, at, self.scenario.agents());
+        let skips = self.scenario.skips(&self.unavailable);
+        if self.stop_reason.is_none()
+            && self
+                .scenario
+                .is_decided_by_rejected_keys(skips, &evidence, &details)
         {
             self.stop(reason);
         }
     }
 
-    /// Names the key, if the Manager rejects it for every host and the scenario does not allow that.
+    /// Names the key, if the Manager rejects it for every host.
     fn rejected_key(&self, total: &SiteCounts) -> Option<String> {
         const REMEDY: &str = "use an administrator's valid key";
         let key = match &self.options.portal.as_ref()?.api_key {
@@ -70,9 +86,7 @@ impl Coordinator {
         let rejection = total
             .keys
             .describe_rejection(&key, self.scenario.agents(), wrong_keys)?;
-        let skips = self.scenario.skips(&self.unavailable);
-        (!self.is_searching && self.scenario.is_decided_by_rejected_keys(skips))
-            .then(|| format!("{rejection}; {REMEDY}"))
+        Some(format!("{rejection}; {REMEDY}"))
     }
 
     /// Adds notes on the ways in which the simulated hosts differed from real ones.
