@@ -7,7 +7,9 @@ use clap::{Args, Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
 use command_line::LogFormat;
 use console::options::{EXIT_CODES, LOG, PaceOptions, ScenarioOptions, WorkerOptions, yes_or_no};
+use console::read::LoadError;
 use fleet::virtual_time::DIFFERENCES_FROM_LIVE;
+use scenario::internal::Scenario;
 
 use crate::help::ArrangeHelp as _;
 use crate::observe::{ObserveArgs, ObserveCommand as _};
@@ -94,6 +96,7 @@ Examples:
 const RUN_EXAMPLES: &str = "\
 Examples:
   loadgen run steady --agents 100 --out out
+  loadgen run steady --fault 503,at=40s,lasts=10s
   loadgen run my.toml --duration 10m --screen off
   loadgen run my.toml --json | jq -r .result
   loadgen run my.toml --portal http://127.0.0.1:8080 --tokens tokens.jsonl \\
@@ -219,7 +222,7 @@ pub(crate) enum Command {
     Check(CheckOptions),
     /// Show a scenario's load and resource needs without running it.
     #[command(after_help = EXPLAIN_EXAMPLES)]
-    Explain(CheckOptions),
+    Explain(ExplainOptions),
     /// List the shipped scenarios.
     #[command(after_help = LIST_EXAMPLES)]
     List(ListOptions),
@@ -291,6 +294,8 @@ pub(crate) struct LiveRunOptions {
     pub run: console::options::RunOptions,
     #[command(flatten)]
     pub pace: PaceOptions,
+    #[command(flatten)]
+    pub faults: FaultOptions,
     /// Stop as soon as the run can no longer pass.
     #[arg(long, env = "LOADGEN_ABORT_ON_FAILURE", value_parser = yes_or_no())]
     pub abort_on_failure: bool,
@@ -340,6 +345,8 @@ pub(crate) struct SimOptions {
     pub scenario: ScenarioOptions,
     #[command(flatten)]
     pub pace: PaceOptions,
+    #[command(flatten)]
+    pub faults: FaultOptions,
     /// Run once for each seed in this inclusive range, and print a command that repeats each failure.
     #[arg(long, value_name = "A..B", conflicts_with = "trace")]
     pub seeds: Option<Seeds>,
@@ -446,6 +453,33 @@ pub(crate) struct CheckOptions {
     /// Print JSON, including errors.
     #[arg(long, env = "LOADGEN_JSON", value_parser = yes_or_no())]
     pub json: bool,
+}
+
+/// Options of `loadgen explain`.
+#[derive(Debug, Args)]
+pub(crate) struct ExplainOptions {
+    #[command(flatten)]
+    pub check: CheckOptions,
+    #[command(flatten)]
+    pub faults: FaultOptions,
+}
+
+/// The faults to add to a scenario.
+#[derive(Debug, Args)]
+pub(crate) struct FaultOptions {
+    /// Add a fault, such as 503,at=40s,lasts=10s. Repeatable. Takes the faults and selectors of `mock-portal fault add`, as in
+    /// delay=2s,endpoint=sync,share=30%, and `at`, `lasts`, `times` and `name`. By default, it starts 10 s after the warm-up and lasts
+    /// 30 s; both are less in a short run.
+    #[arg(long, value_name = "FAULT")]
+    pub fault: Vec<String>,
+}
+
+impl FaultOptions {
+    pub(crate) fn add_to(&self, scenario: Scenario) -> Result<Scenario, LoadError> {
+        scenario
+            .with_faults(&self.fault)
+            .map_err(LoadError::Mistakes)
+    }
 }
 
 /// Options of `loadgen list`.

@@ -18,11 +18,16 @@ use scenario::internal::Scenario;
 use scenario::{InvariantSet, PortalKind};
 use serde_json::{Value, json};
 
-use crate::cli::CheckOptions;
+use crate::cli::ExplainOptions;
 use crate::text::pluralize;
 
-pub(crate) fn explain(options: &CheckOptions) -> Result<Exit, Usage> {
-    let scenario = match load_paced_scenario(&options.scenario, options.pace) {
+pub(crate) fn explain(options: &ExplainOptions) -> Result<Exit, Usage> {
+    let ExplainOptions {
+        check: options,
+        faults,
+    } = options;
+    let loaded = load_paced_scenario(&options.scenario, options.pace);
+    let scenario = match loaded.and_then(|it| faults.add_to(it)) {
         Ok(scenario) => scenario,
         Err(error) if options.json => {
             print_line(&error.to_json(&options.scenario.scenario).to_string());

@@ -47,7 +47,7 @@ struct OptionGroup {
 const OPTION_GROUPS: [OptionGroup; 6] = [
     OptionGroup {
         heading: "Scenario",
-        ids: "agents duration seed tempo real_pace ramp abort_on_failure declarations",
+        ids: "agents duration seed fault tempo real_pace ramp abort_on_failure declarations",
     },
     OptionGroup {
         heading: "Your portal or Manager",
@@ -75,7 +75,7 @@ const GLOBAL: &str = "Log and terminal";
 
 /// A command with more options than this has groups, and its `-h` shows only those in [`COMMON_OPTIONS`].
 const UNGROUPED_MAX: usize = 8;
-const COMMON_OPTIONS: &str = "agents duration seed seeds portal tokens control release_key i_own_this_target out command case list \
+const COMMON_OPTIONS: &str = "agents duration seed seeds fault portal tokens control release_key i_own_this_target out command case list \
                               start image history";
 
 /// `{before-help}` is the list of commands, because clap cannot group them.

@@ -4,12 +4,14 @@ use std::time::Duration;
 
 use command_line::LogFormat;
 use console::Usage;
-use console::mode::Mode;
-use console::run::Frontend;
+use console::mode::{Mode, Preparer};
+use console::read::load_live_scenario;
+use console::run::{Frontend, run_scenario};
 use fleet::internal::prepare_processes;
 use fleet::worker::Program;
 use record::Exit;
 
+use crate::agent_build::BuildArgs;
 use crate::cli::{LiveRunOptions, TerminalOptions};
 use crate::screen::{self, ScreenConfig};
 use crate::version::{COMMIT, NAME, VERSION};
@@ -65,20 +67,28 @@ pub(crate) fn run(
             abort_on_failure: options.abort_on_failure,
         },
     };
-    if !options.build.has_command() {
-        return console::run::run_at_tempo(mode, options.run, options.pace, frontend);
+    let (scenario, _) = load_live_scenario(&options.run, options.pace)?;
+    let scenario = options.faults.add_to(scenario)?;
+    let preparer = preparer(*options.build, options.population);
+    run_scenario(scenario, preparer, mode, options.run, frontend)
+}
+
+/// Prepares simulated agents, or with `--command` the user's own.
+fn preparer(build: BuildArgs, populations: Vec<String>) -> Preparer {
+    if !build.has_command() {
+        return Box::new(fleet::run::prepare_run);
     }
-    let build = (*options.build).into();
-    let populations = options.population;
-    let prepare = move |scenario, options, external: &fleet::run::ExternalOptions| {
-        if external.client.dialect.is_some() {
-            return Err(fleet::run::NotStarted::Usage(vec![
-                "--dialect: a run with --command uses the default dialect; \
+    let build = build.into();
+    Box::new(
+        move |scenario, options, external: &fleet::run::ExternalOptions| {
+            if external.client.dialect.is_some() {
+                return Err(fleet::run::NotStarted::Usage(vec![
+                    "--dialect: a run with --command uses the default dialect; \
                  check such an agent with `loadgen conformance agent --dialect`"
-                    .to_owned(),
-            ]));
-        }
-        prepare_processes(scenario, options, build, &populations)
-    };
-    console::run::run_prepared_by(Box::new(prepare), mode, options.run, options.pace, frontend)
+                        .to_owned(),
+                ]));
+            }
+            prepare_processes(scenario, options, build, &populations)
+        },
+    )
 }

@@ -45,6 +45,7 @@ pub(crate) fn sim(options: SimOptions) -> Result<Exit, Usage> {
         protocol::mutant::choose(mutant);
     }
     let scenario = load_paced_scenario(&options.scenario, options.pace)?;
+    let scenario = options.faults.add_to(scenario)?;
     if let Some(trace) = &options.trace
         && is_same_file(trace, Path::new(&options.scenario.scenario))
     {
@@ -246,6 +247,9 @@ fn repeat_command(options: &SimOptions, seed: u64) -> String {
     }
     if let Some(tempo) = options.pace.get() {
         command.push_str(&format!(" --tempo {tempo}"));
+    }
+    for fault in &options.faults.fault {
+        command.push_str(&format!(" --fault {}", quoted(fault)));
     }
     #[cfg(any(debug_assertions, mutants))]
     if let Some(mutant) = &options.mutant {

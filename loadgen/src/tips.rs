@@ -45,7 +45,7 @@ pub(crate) const TIPS: &[Tip] = &[
     },
     Tip {
         guesses: &["--fault", "--toxic", "--inject"],
-        text: "a run's faults are in its scenario: timeline = [{ at = \"30s\", do.inject = { name = \"errors\", fault = 503 } }]",
+        text: "`run`, `sim` and `explain` can add a fault: loadgen run steady --fault 503,at=40s,lasts=10s",
     },
     Tip {
         guesses: &["-o", "--output", "--summary-export"],

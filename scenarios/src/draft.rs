@@ -29,16 +29,20 @@ impl Draft {
     /// If `source` is not TOML.
     #[doc(hidden)]
     pub fn from_source(scenario: &Scenario, source: &str) -> Result<Self, toml::de::Error> {
-        let long = LongForm::of_scenario(source, BYTES_MAX);
-        let source = long.text().trim_start_matches('\u{feff}');
-        let tree: Map<String, Value> = toml::from_str(source)?;
-        let mut draft = Self(Value::Object(tree));
+        let mut draft = Self::of_text(source)?;
         draft.set("seed", scenario.seed.into());
         draft.set("duration", duration_value(scenario.duration));
         for (index, population) in scenario.populations.iter().enumerate() {
             draft.set_count(index, population.count);
         }
         Ok(draft)
+    }
+
+    /// The draft of a file as it is written, apart from its short forms.
+    pub(crate) fn of_text(text: &str) -> Result<Self, toml::de::Error> {
+        let long = LongForm::of_scenario(text, BYTES_MAX);
+        let tree: Map<String, Value> = toml::from_str(long.text().trim_start_matches('\u{feff}'))?;
+        Ok(Self(Value::Object(tree)))
     }
 
     /// Validates the draft.
@@ -90,6 +94,13 @@ impl Draft {
     /// The entries of a top-level array.
     pub(crate) fn list(&self, key: &str) -> &[Value] {
         self.0[key].as_array().map_or(&[], Vec::as_slice)
+    }
+
+    /// Appends an entry to a top-level array, which need not exist.
+    pub(crate) fn push(&mut self, key: &str, entry: Value) {
+        let mut entries = self.list(key).to_vec();
+        entries.push(entry);
+        self.set(key, Value::Array(entries));
     }
 
     /// Keeps the entries of a top-level array for whose index and value `keep` is true.

@@ -282,6 +282,7 @@ impl Scenario {
         decision
             .reason
             .extend(clauses.iter().flat_map(|it| ["; ", it]));
+        self.mention_added_faults(&mut decision, details.conclusion.as_mut());
         if decision.exit == Exit::Overloaded {
             evaluations.iter_mut().for_each(Evaluation::withdraw_blame);
         }

@@ -11,6 +11,7 @@
 //! This module only describes faults. The portal, the transport and the nodes inject them.
 
 pub(crate) mod active;
+pub(crate) mod arguments;
 mod audit;
 pub(crate) mod catalog;
 mod describe;

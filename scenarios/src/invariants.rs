@@ -227,9 +227,10 @@ impl Scenario {
     /// Whether the list came with the timeline from a shipped scenario. The list alone does not show that, because a user may choose
     /// the same invariants.
     fn has_shipped_invariants(&self) -> bool {
-        let Some(written) = self.reparsed(Overrides::default()) else {
+        let Some(mut written) = self.reparsed(Overrides::default()) else {
             return false;
         };
+        written.timeline.retain(|it| !self.is_added(&it.action));
         // The released API offers earlier versions of some scenarios.
         let earlier = crate::shipped::SHIPPED
             .iter()

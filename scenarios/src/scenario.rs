@@ -1,6 +1,7 @@
 //! The validated scenario.
 
 mod adaptation;
+pub(crate) mod added_faults;
 pub(crate) mod client;
 pub(crate) mod load;
 pub(crate) mod ramp;
@@ -8,6 +9,7 @@ mod real_pace;
 pub(crate) mod short_duration;
 pub(crate) mod tempo;
 pub(crate) mod validated;
+pub(crate) mod written_times;
 
 pub use self::validated::{GeneratorLimits, Overrides, schema};
 #[expect(clippy::disallowed_types, reason = "released path")]

@@ -83,6 +83,17 @@ impl ValidationErrors {
         Self::new(file, "", vec![error])
     }
 
+    /// One error about a command-line option.
+    pub(crate) fn of_option(file: &str, option: &'static str, message: String) -> Self {
+        let error = PendingError {
+            origin: Origin::Option(option),
+            key: String::new(),
+            message,
+            suggestion: None,
+        };
+        Self::new(file, "", vec![error])
+    }
+
     pub(crate) fn new(file: &str, text: &str, mut pending: Vec<PendingError>) -> Self {
         pending.sort_by_key(|error| match &error.origin {
             Origin::File(span) | Origin::Syntax(span) => span.start,

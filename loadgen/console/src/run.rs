@@ -116,7 +116,7 @@ where
 pub fn run_prepared_by<S>(
     preparer: Preparer,
     mode: Mode,
-    mut options: RunOptions,
+    options: RunOptions,
     pace: PaceOptions,
     frontend: Frontend<S>,
 ) -> Result<Exit, Usage>
@@ -124,6 +124,21 @@ where
     S: FnOnce(&Run, &Path) -> Option<JoinHandle<()>>,
 {
     let (scenario, _) = load_live_scenario(&options, pace)?;
+    run_scenario(scenario, preparer, mode, options, frontend)
+}
+
+/// Like [`run_prepared_by`], for a scenario that the caller has loaded.
+#[doc(hidden)]
+pub fn run_scenario<S>(
+    scenario: Scenario,
+    preparer: Preparer,
+    mode: Mode,
+    mut options: RunOptions,
+    frontend: Frontend<S>,
+) -> Result<Exit, Usage>
+where
+    S: FnOnce(&Run, &Path) -> Option<JoinHandle<()>>,
+{
     let token_command = TokenCommand::default();
     let json = options.json;
     let out = options.out.take();

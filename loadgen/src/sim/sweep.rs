@@ -255,6 +255,9 @@ impl Sweep<'_> {
         let mut decision = record::verdict::decide_runs(&self.findings);
         if decision.exit == Exit::Held {
             decision.reason = format!("{} passed", pluralize(self.findings.held, "seed"));
+            if !self.options.faults.fault.is_empty() {
+                decision.reason += " (changed by hand, with --fault)";
+            }
             if let Some(first) = &self.first_qualified {
                 decision.reason += &format!(
                     ", {} with caveats, such as {first}",

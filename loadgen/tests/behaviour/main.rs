@@ -11,6 +11,7 @@
 //! | [`bad_input`] | errors for invalid input, which must create no files |
 //! | [`external`] | external portals: tokens, keys and preflight errors |
 //! | [`external_manager`] | an external Manager: source addresses, its rate limiter and missing sites |
+//! | [`fault_option`] | `--fault` |
 //! | [`faulty_portals`] | portals that corrupt or drop responses, lose data or hang |
 //! | [`go_client`] | `--client go`, and where it has no effect |
 //! | [`load`] | large fleets, request rates and lateness |
@@ -66,6 +67,7 @@ mod exit_codes;
 mod explore;
 mod external;
 mod external_manager;
+mod fault_option;
 mod faulty_portals;
 mod go_client;
 mod guesses;

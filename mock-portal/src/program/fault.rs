@@ -2,8 +2,8 @@
 
 use std::fmt::Write as _;
 
-use anyhow::{anyhow, bail};
-use scenario::internal::Injection;
+use anyhow::bail;
+use scenario::internal::RuleArguments;
 use scenario::reference;
 use serde_json::{Value, json};
 
@@ -40,103 +40,22 @@ pub(super) fn run(command: FaultCommand) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Follows an error that has no suggestion of its own.
-const FORMS: &str = "examples: 503, refuse, delay=2s, problem.code=429,problem.retry_after=30s, --when endpoint=sync,share=30%; see `mock-portal fault kinds`";
-
 /// Assembles the options into a rule in the control API's JSON form.
 fn rule_json(options: &AddFault) -> anyhow::Result<Value> {
     if !options.surplus.is_empty() {
         bail!(
-            "the fault is one argument after the rule's name, with `=` before its value; {FORMS}"
+            "the fault is one argument after the rule's name, with `=` before its value; {}",
+            RuleArguments::EXAMPLES
         );
     }
-    let when = options.when.join(",");
-    let parse = |fault: &str, when: &str| {
-        let fault = if fault.contains('=') {
-            inline_table(fault)
-        } else {
-            json!(fault.trim().trim_matches('"')).to_string()
-        };
-        let times = options.times.map(|times| format!("times = {times}\n"));
-        let text = format!(
-            "name = {}\nfault = {fault}\nwhen = {}\nlasts = {}\n{}",
-            json!(options.name),
-            inline_table(when),
-            json!(options.lasts),
-            times.unwrap_or_default(),
-        );
-        Injection::from_arguments(&text)
+    let arguments = RuleArguments {
+        name: &options.name,
+        fault: &options.fault,
+        when: &options.when.join(","),
+        times: options.times.map(Value::from),
+        lasts: &options.lasts,
     };
-    parse(&options.fault, &when)
-        .or_else(|_| parse(&quote_values(&options.fault), &quote_values(&when)))
-        .map(|injection| injection.written)
-        .map_err(|errors| {
-            // A syntax error describes the assembled text. The released error type marks it only by its message.
-            if errors
-                .iter()
-                .any(|error| error.what.starts_with("not TOML"))
-            {
-                return anyhow!(
-                    "expected KEY=VALUE in the fault and in --when, \
-                     with commas between several; {FORMS}"
-                );
-            }
-            let messages: Vec<String> = errors.iter().map(ToString::to_string).collect();
-            if errors.iter().all(|error| error.suggestion.is_some()) {
-                return anyhow!("{}", messages.join("; "));
-            }
-            anyhow!("{}; {FORMS}", messages.join("; "))
-        })
-}
-
-/// Adds the braces, unless they were copied from a scenario file.
-fn inline_table(keys: &str) -> String {
-    if keys.trim_start().starts_with('{') {
-        keys.to_owned()
-    } else {
-        format!("{{ {keys} }}")
-    }
-}
-
-/// Quotes each bare value in TOML that is neither a number nor a boolean. A shell removes the quotes of `delay="2s"`.
-fn quote_values(mut text: &str) -> String {
-    let is_separator = |c: char| c.is_whitespace() || "=,{}[]\"'".contains(c);
-    let mut quoted = String::new();
-    let mut follows_key = false;
-    while let Some(first) = text.chars().next() {
-        let length = match first {
-            '"' | '\'' => string_length(text, first),
-            _ if is_separator(first) => Some(first.len_utf8()),
-            _ => text.find(is_separator),
-        };
-        let (token, rest) = text.split_at(length.unwrap_or(text.len()));
-        follows_key |= first == '=';
-        let ends_value = matches!(
-            rest.trim_start().chars().next(),
-            None | Some(',' | '}' | ']')
-        );
-        let is_literal = token.parse::<bool>().is_ok()
-            || token.replace('_', "").parse().is_ok_and(f64::is_finite);
-        if follows_key && ends_value && !is_separator(first) && !is_literal {
-            quoted += &json!(token).to_string();
-        } else {
-            quoted += token;
-        }
-        text = rest;
-    }
-    quoted
-}
-
-/// The length of the string at the start of `text`, with both quotes.
-fn string_length(text: &str, quote: char) -> Option<usize> {
-    let mut characters = text.char_indices().skip(1);
-    loop {
-        match characters.next()? {
-            (_, '\\') if quote == '"' => characters.next()?,
-            (end, character) if character == quote => return Some(end + 1),
-            _ => continue,
-        };
-    }
+    Ok(arguments.parse()?.written)
 }
 
 /// Formats one line per rule. `cleared` marks the rules as removed.
@@ -175,7 +94,7 @@ mod tests {
     use clap::Parser as _;
 
     use super::super::cli::{Cli, Command};
-    use super::{FaultCommand, quote_values, reference, rule_json};
+    use super::{FaultCommand, reference, rule_json};
 
     #[test]
     fn commands_in_the_fault_reference_are_valid() {
@@ -191,36 +110,6 @@ mod tests {
                 unreachable!("{command} adds a fault");
             };
             rule_json(&options).expect(command);
-        }
-    }
-
-    #[test]
-    fn quotes_only_bare_text_values() {
-        for (text, expected) in [
-            ("delay=2s", r#"delay="2s""#),
-            (
-                "delay.uniform = [1s, 1.5s]",
-                r#"delay.uniform = ["1s", "1.5s"]"#,
-            ),
-            (
-                "problem={code=internal,empty=true}",
-                r#"problem={code="internal",empty=true}"#,
-            ),
-            (
-                "node=é-*,share=0.3,agent_version=1.4.0",
-                r#"node="é-*",share=0.3,agent_version="1.4.0""#,
-            ),
-        ] {
-            assert_eq!(quote_values(text), expected);
-        }
-        for unchanged in [
-            "refuse",
-            "clock.offset_ms=-90_000",
-            r#"a="b\"=c,d", e='f=g,\'"#,
-            "a=\"open",
-            "",
-        ] {
-            assert_eq!(quote_values(unchanged), unchanged);
         }
     }
 }

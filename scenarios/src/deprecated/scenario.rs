@@ -139,6 +139,8 @@ impl Scenario {
             ramp: None,
             overruns: Vec::new(),
             clients: Default::default(),
+            written_times: Default::default(),
+            added_faults: Vec::new(),
             optional: released.optional,
             generator: released.generator,
             text: released.text,

@@ -307,12 +307,11 @@ impl Injection {
         Self::parse_in(Notation::Toml, file, text)
     }
 
-    /// Like [`Self::parse`], for a rule that was assembled from arguments. Its errors show their examples as arguments.
-    pub fn from_arguments(text: &str) -> Result<Self, ValidationErrors> {
-        Self::parse_in(Notation::CommandLine, "rule", text)
-    }
-
-    fn parse_in(notation: Notation, file: &str, text: &str) -> Result<Self, ValidationErrors> {
+    pub(super) fn parse_in(
+        notation: Notation,
+        file: &str,
+        text: &str,
+    ) -> Result<Self, ValidationErrors> {
         let long = LongForm::of_rule(text, notation);
         let mut reader = Reader {
             notation,

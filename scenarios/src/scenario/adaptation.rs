@@ -27,6 +27,7 @@ const TEMPO: &str = "--tempo";
 const REAL_TIME: &str = "real-time";
 const AGENT_VERSION: &str = "agent-version";
 const CUT_OFF: &str = "dropped-versions";
+const ADDED_FAULTS: &str = "added-faults";
 
 /// A selector matches only one of the agent's version and the version that the scenario was written for.
 #[derive(Debug, thiserror::Error)]
@@ -255,6 +256,9 @@ impl Scenario {
         if self.real_pace {
             map.insert(REAL_PACE.to_owned(), true.to_string());
         }
+        if !self.added_faults.is_empty() {
+            map.insert(ADDED_FAULTS.to_owned(), self.added_faults.join(" "));
+        }
         let processes = &self.processes;
         if let Some(tempo) = processes.written_tempo {
             map.insert(REAL_TIME.to_owned(), format!("instead of tempo {tempo}"));
@@ -276,6 +280,9 @@ impl Scenario {
     ) -> Result<(), String> {
         if let Some(tempo) = overrides.get(TEMPO) {
             self.set_tempo(tempo.parse().map_err(|error| format!("{TEMPO}: {error}"))?);
+        }
+        if let Some(names) = overrides.get(ADDED_FAULTS) {
+            self.added_faults = names.split(' ').map(str::to_owned).collect();
         }
         if let Some(version) = overrides.get(AGENT_VERSION) {
             self.use_agent_version(&AgentVersion::new(version).map_err(|it| it.to_string())?)?;

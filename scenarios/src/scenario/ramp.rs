@@ -61,7 +61,7 @@ impl fmt::Display for Ramp {
 }
 
 /// Converts the times of a file to those of a run with another ramp.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) struct RampChange {
     written: Duration,
     wanted: Duration,
@@ -109,6 +109,19 @@ impl RampChange {
         } else {
             moved.min(DURATION_MAX)
         }
+    }
+
+    /// The inverse of [`Self::time`]. A file without a ramp has no time within the ramp that the option adds.
+    pub(super) fn as_written(self, time: Duration) -> Option<Duration> {
+        let inverse = Self {
+            written: self.wanted,
+            wanted: self.written,
+        };
+        let written = match time.checked_sub(self.wanted) {
+            Some(after_ramp) => self.written + after_ramp,
+            None => inverse.scale(time),
+        };
+        (time.is_zero() || !written.is_zero()).then_some(written)
     }
 
     /// Rounds down to microseconds, so that the stages together never exceed the ramp.

@@ -15,7 +15,7 @@ use crate::validation::{Origin, PendingError};
 pub(super) const REAL_PACE: &str = "--real-pace";
 
 /// Converts between the times of a file and those of a run at the real pace.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) struct RealPace {
     /// The smallest tempo in the file. Its population slows down most, and so decides how long the run must be.
     tempo: f64,

@@ -19,6 +19,7 @@ pub(super) use self::overrides::{DURATION, report_option};
 use super::client::ClientSettings;
 use super::ramp::Ramp;
 use super::tempo::Tempo;
+use super::written_times::WrittenTimes;
 use crate::expect::expectation::{Expectation, Expected};
 use crate::fault::rule::Injection;
 use crate::form::FromToml as _;
@@ -86,6 +87,9 @@ pub struct Scenario {
     pub(crate) overruns: Vec<Overrun>,
     /// See [`Self::client_of`].
     pub(crate) clients: ClientSettings,
+    pub(crate) written_times: WrittenTimes,
+    /// The names of the faults that were added by hand, in that order. Their steps are part of `text`.
+    pub(crate) added_faults: Vec<String>,
 }
 
 /// Limits on the generator's own performance. Exceeding one makes the verdict OVERLOADED.

@@ -12,6 +12,8 @@ pub(crate) enum Notation {
     Json,
     /// The arguments of `mock-portal fault add`.
     CommandLine,
+    /// The value of `loadgen --fault`.
+    FaultOption,
 }
 
 impl Notation {
@@ -28,6 +30,13 @@ impl Notation {
             Self::CommandLine => parse(keys).map(|rule| {
                 let arguments = rule.iter().map(|(key, value)| argument(key, value));
                 arguments.collect::<Vec<_>>().join(" ")
+            }),
+            Self::FaultOption => parse(keys).map(|rule| {
+                let items = rule.iter().flat_map(|(key, value)| match key.as_str() {
+                    "fault" | "when" => assignments("", value),
+                    _ => assignments(key, value),
+                });
+                items.collect::<Vec<_>>().join(",")
             }),
         };
         converted.unwrap_or_else(|| keys.to_owned())

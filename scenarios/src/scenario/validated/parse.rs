@@ -25,6 +25,7 @@ use crate::response_checks::parse_checks;
 use crate::scenario::client::{CLIENT, ClientSettings};
 use crate::scenario::ramp::{InvalidRamp, RAMP, RampChange};
 use crate::scenario::real_pace::{REAL_PACE, RealPace};
+use crate::scenario::written_times::WrittenTimes;
 use crate::short_forms::LongForm;
 use crate::skip::overruns::{Overrun, Part};
 use crate::timeline::entry::TimelineEntry;
@@ -162,7 +163,11 @@ impl Scenario {
                 pace.explain_times(&mut reader.errors[earlier_errors..]);
                 pace.apply(scenario.as_mut()?, reader);
             }
-            let scenario = scenario?;
+            let mut scenario = scenario?;
+            scenario.written_times = WrittenTimes {
+                pace,
+                ramp: reader.ramp_change,
+            };
             for (expectation, location) in scenario.expect.iter().zip(&locations) {
                 if let Some(error) = scenario.reaction_error(expectation) {
                     reader.report_at(location, error, None);
@@ -303,6 +308,8 @@ impl Scenario {
             ramp: None,
             overruns: std::mem::take(&mut reader.overruns),
             clients,
+            written_times: WrittenTimes::default(),
+            added_faults: Vec::new(),
         })
     }
 }
