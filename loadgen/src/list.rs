@@ -28,6 +28,7 @@ const GROUPS: &[Group] = &[
         scenarios: &[
             "smoke",
             "steady",
+            "playground",
             "portal-outage",
             "clock-skew",
             "storm-426",

@@ -19,6 +19,7 @@ mod merge;
 mod metrics;
 mod observe;
 mod probe;
+mod repetition;
 mod result_file;
 mod run;
 mod screen;

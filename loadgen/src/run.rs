@@ -1,5 +1,6 @@
 //! `loadgen run`: runs a scenario live, with a dashboard if a terminal is available.
 
+use std::path::Path;
 use std::time::Duration;
 
 use command_line::LogFormat;
@@ -10,9 +11,11 @@ use console::run::{Frontend, run_scenario};
 use fleet::internal::prepare_processes;
 use fleet::worker::Program;
 use record::Exit;
+use record::result::RunInfo;
 
 use crate::agent_build::BuildArgs;
 use crate::cli::{LiveRunOptions, TerminalOptions};
+use crate::repetition;
 use crate::screen::{self, ScreenConfig};
 use crate::version::{COMMIT, NAME, VERSION};
 
@@ -70,7 +73,22 @@ pub(crate) fn run(
     let (scenario, _) = load_live_scenario(&options.run, options.pace)?;
     let scenario = options.faults.add_to(scenario)?;
     let preparer = preparer(*options.build, options.population);
-    run_scenario(scenario, preparer, mode, options.run, frontend)
+    let text_at_start = scenario.text.clone();
+    let save_changes = |run: &RunInfo, out: &Path| {
+        if run.scenario_toml == text_at_start {
+            Vec::new()
+        } else {
+            repetition::save(run, out)
+        }
+    };
+    run_scenario(
+        scenario,
+        preparer,
+        mode,
+        options.run,
+        frontend,
+        save_changes,
+    )
 }
 
 /// Prepares simulated agents, or with `--command` the user's own.

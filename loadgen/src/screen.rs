@@ -4,6 +4,7 @@
 //! The live dashboard has its own thread, so that a slow terminal delays neither agents nor
 //! interrupts. If the terminal disappears or the dashboard panics, the run continues without it.
 
+mod injection;
 #[cfg(test)]
 mod pictures;
 
@@ -17,13 +18,14 @@ use std::time::Duration;
 use agent_drive::files::{Durability, replace};
 use console::output::{self, print_diagnostic};
 use console::run::raise_interrupt;
+use fleet::internal::FaultControl;
 use fleet::run::{DashboardRequest, Interrupt, Run};
 use record::internal::{Dashboard, RunResult};
 use record::{Snapshot, replay};
 use scenario::internal::Scenario;
 use tokio::sync::watch;
 use tokio::time::Instant;
-use top::{Replay, Screen, Terminal, Theme, UserCommand};
+use top::{FaultRequest, Replay, Screen, Terminal, Theme, UserCommand};
 
 use crate::cli::{ScreenChoice, ScreenOptions, TerminalOptions};
 use crate::faults::{self, FaultTracker};
@@ -92,11 +94,19 @@ pub(crate) fn spawn_live(
 ) -> Option<JoinHandle<()>> {
     let terminal = config.terminal()?;
     let mut screen = Screen::new(config.style);
-    screen.set_outline(faults::outline(&run.running_scenario()));
+    let scenario = run.running_scenario();
+    screen.set_outline(faults::outline(&scenario));
+    let fault_control = run.fault_control();
+    screen.offer_faults(match &fault_control {
+        Ok(_) => Ok(injection::choices(&scenario)),
+        Err(reason) => Err(reason.to_string()),
+    });
     let live = LiveSource {
         snapshots: run.snapshots(),
         details: run.dashboard(),
-        faults: FaultTracker::new(run.running_scenario()),
+        faults: FaultTracker::new(Arc::clone(&scenario)),
+        scenario,
+        fault_control: fault_control.ok(),
         controls: run.dashboard_requests(),
         interrupt: run.interrupt(),
         out: out.to_owned(),
@@ -177,6 +187,9 @@ trait Source {
     /// `screen`.
     fn handle_command(&mut self, command: UserCommand, screen: &mut Screen);
 
+    /// Responds to the fault dialog. Only a live run offers it.
+    fn handle_fault_request(&mut self, _: FaultRequest, _: &mut Screen) {}
+
     /// Passes any new data to `screen`.
     fn poll(&mut self, screen: &mut Screen) -> SourceStatus;
 }
@@ -216,6 +229,9 @@ fn event_loop(
             if let Some(command) = screen.press(key) {
                 source.handle_command(command, &mut screen);
             }
+            if let Some(request) = screen.take_fault_request() {
+                source.handle_fault_request(request, &mut screen);
+            }
         }
         match source.poll(&mut screen) {
             SourceStatus::Unchanged => {}
@@ -231,7 +247,9 @@ fn event_loop(
 struct LiveSource {
     snapshots: watch::Receiver<Snapshot>,
     details: watch::Receiver<Dashboard>,
+    scenario: Arc<Scenario>,
     faults: FaultTracker,
+    fault_control: Option<FaultControl>,
     controls: watch::Sender<DashboardRequest>,
     interrupt: watch::Sender<Interrupt>,
     out: PathBuf,
@@ -250,6 +268,17 @@ impl Source for LiveSource {
             }
             // Replay commands do not apply to a live run.
             UserCommand::Replay(_) => {}
+        }
+    }
+
+    fn handle_fault_request(&mut self, request: FaultRequest, screen: &mut Screen) {
+        let now = self.snapshots.borrow().at;
+        if let Some(control) = &self.fault_control
+            && let Some(changed) = injection::respond(request, control, &self.scenario, now, screen)
+        {
+            screen.set_outline(faults::outline(&changed));
+            self.faults = FaultTracker::new(Arc::clone(&changed));
+            self.scenario = changed;
         }
     }
 

@@ -32,7 +32,7 @@ use tokio::time::{Instant, Interval, interval_at};
 
 use self::sweep::run_sweep;
 use crate::cli::{SimOptions, WireChoice};
-use crate::text::quoted;
+use crate::text::{quoted, quoted_file};
 use crate::version::{COMMIT, NAME, VERSION_WITH_BUILD};
 
 /// The delay before the first progress line, and the interval between later ones.
@@ -261,13 +261,4 @@ fn repeat_command(options: &SimOptions, seed: u64) -> String {
         WireChoice::Signed => " --wire signed",
     });
     command
-}
-
-/// Quotes a path for the shell, so that `loadgen` does not take it for an option either.
-fn quoted_file(file: &str) -> String {
-    if file.starts_with('-') {
-        quoted(&format!("./{file}"))
-    } else {
-        quoted(file)
-    }
 }

@@ -13,6 +13,7 @@ pub use crate::fault::rule::{FaultRule, Injection, When};
 pub use crate::obstacles::Obstacles;
 pub use crate::response_checks::{CheckedResponse, CompiledChecks, ResponseCheck};
 pub use crate::scenario::added_faults::InvalidChange;
+pub use crate::scenario::changes::{FaultChange, Repetition};
 pub use crate::scenario::load::{UnreadableScenario, load_differences};
 pub use crate::scenario::ramp::{InvalidRamp, Ramp};
 pub use crate::scenario::short_duration::DurationAdvice;

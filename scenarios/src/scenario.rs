@@ -2,6 +2,7 @@
 
 mod adaptation;
 pub(crate) mod added_faults;
+pub(crate) mod changes;
 pub(crate) mod client;
 pub(crate) mod load;
 pub(crate) mod ramp;

@@ -4,6 +4,7 @@
 
 mod deprecated;
 mod fault;
+mod fault_dialog;
 pub mod history;
 pub mod key;
 mod labels;
@@ -18,6 +19,8 @@ mod trend;
 mod views;
 
 pub use fault::Fault;
+#[doc(hidden)]
+pub use fault_dialog::{FaultChoice, FaultPreview, FaultRequest};
 pub use key::Key;
 #[doc(hidden)]
 pub use outline::Outline;

@@ -11,6 +11,7 @@ use record::snapshot::Arrivals;
 use record::summary::finding_title;
 
 use crate::fault::Fault;
+use crate::fault_dialog::{FaultChoice, FaultDialog, FaultPreview, FaultRequest};
 use crate::history::History;
 use crate::key::Key;
 use crate::outline::Outline;
@@ -51,6 +52,11 @@ pub struct Screen {
     view: View,
     /// The scroll position of the help, if it is open.
     help: Option<Scroll>,
+    /// The list of the fault dialog, or the reason why this run takes no faults.
+    fault_choices: Result<Vec<FaultChoice>, String>,
+    fault_dialog: Option<FaultDialog>,
+    /// The request of the latest key. The released [`UserCommand`] has no variant for it.
+    fault_request: Option<FaultRequest>,
     /// The label before the time in the title bar, such as `ENDING` or `PAUSED`.
     status: String,
     /// A message that replaces the key hints, with its remaining seconds.
@@ -90,6 +96,9 @@ impl Screen {
     pub fn for_replay(theme: Theme) -> Self {
         Screen {
             hide_log_until_end: true,
+            fault_choices: Err(
+                "a replay cannot be changed; inject faults in `loadgen run`".to_owned()
+            ),
             ..Screen::with_keys(theme, &views::REPLAY_KEYS)
         }
     }
@@ -100,6 +109,9 @@ impl Screen {
             key_hints,
             view: View::Overview,
             help: None,
+            fault_choices: Err("this program cannot inject faults".to_owned()),
+            fault_dialog: None,
+            fault_request: None,
             status: String::new(),
             message: None,
             browser: AgentBrowser::default(),
@@ -200,6 +212,31 @@ impl Screen {
         (self.view == View::Agents).then(|| self.browser.query())
     }
 
+    /// Sets the list of the fault dialog, or the reason why this run takes no faults.
+    #[doc(hidden)]
+    pub fn offer_faults(&mut self, choices: Result<Vec<FaultChoice>, String>) {
+        self.fault_choices = choices;
+    }
+
+    /// Call it after each key.
+    #[doc(hidden)]
+    pub fn take_fault_request(&mut self) -> Option<FaultRequest> {
+        self.fault_request.take()
+    }
+
+    /// Shows what the dialog's text would do, or why it was rejected.
+    #[doc(hidden)]
+    pub fn describe_fault(&mut self, response: Result<FaultPreview, String>) {
+        if let Some(dialog) = &mut self.fault_dialog {
+            dialog.response = Some(response.map_err(|error| strip_controls(&error)));
+        }
+    }
+
+    #[doc(hidden)]
+    pub fn close_fault_dialog(&mut self) {
+        self.fault_dialog = None;
+    }
+
     /// Handles a key, and returns a command if the caller must act.
     pub fn press(&mut self, key: Key) -> Option<UserCommand> {
         self.message = None;
@@ -207,6 +244,13 @@ impl Screen {
             // The help consumes all keys while it is open.
             if apply_scroll_key(&help, key) {
                 self.help = Some(help);
+            }
+            return None;
+        }
+        if let Some(dialog) = &mut self.fault_dialog {
+            match key {
+                Key::Escape => self.close_fault_dialog(),
+                key => self.fault_request = dialog.press(key),
             }
             return None;
         }
@@ -220,6 +264,7 @@ impl Screen {
             Key::Char('Q') => return Some(UserCommand::QuitAtOnce),
             Key::Char('s') if !is_replay => return Some(UserCommand::SnapshotNow),
             Key::Char('p') if !is_replay => return self.toggle_arrivals(),
+            Key::Char('i' | 'e') => self.press_fault_key(key),
             Key::Char('?') => self.help = Some(Scroll::default()),
             Key::Char('f') => {
                 self.frozen = match self.frozen {
@@ -245,6 +290,17 @@ impl Screen {
             }
         }
         None
+    }
+
+    fn press_fault_key(&mut self, key: Key) {
+        match self.fault_choices.clone() {
+            Err(reason) => self.show_message(&reason),
+            Ok(_) if key == Key::Char('e') => self.fault_request = Some(FaultRequest::EndAll),
+            Ok(choices) => {
+                self.fault_dialog = FaultDialog::new(&choices);
+                self.fault_request = self.fault_dialog.as_ref().map(FaultDialog::preview_request);
+            }
+        }
     }
 
     /// Pauses or resumes arrivals, unless all agents have started.
@@ -289,6 +345,7 @@ impl Screen {
             key_hints: self.key_hints,
             view: self.view,
             help: self.help.as_ref(),
+            fault_dialog: self.fault_dialog.as_ref(),
             frozen: self.frozen.is_some(),
             status: &self.status,
             message: self.message.as_ref().map(|(message, _)| message.as_str()),

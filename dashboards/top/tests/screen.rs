@@ -20,7 +20,7 @@ use record::series::Gauge;
 use record::snapshot::{Arrivals, GeneratorUsage, LastSync, Percentiles, Rate, RunEnd};
 use record::timeline::{Step, StepOutcome, StepStatus};
 use record::{Endpoint, Evaluation, Micros, Outcome, Quantity, Snapshot, Verdict};
-use top::{Fault, Key, Screen, Theme, UserCommand};
+use top::{Fault, FaultChoice, FaultRequest, Key, Screen, Theme, UserCommand};
 
 const COLORS: Theme = Theme {
     color: true,
@@ -1248,6 +1248,45 @@ fn huge() -> Snapshot {
             .push(evaluation(&text, Verdict::NoData, None));
     }
     huge
+}
+
+fn with_fault_dialog() -> Screen {
+    let mut screen = after_one_minute(COLORS);
+    let choices = [("outage", "refuse"), ("delay", "delay=2s")].map(|(label, text)| FaultChoice {
+        label,
+        text: text.to_owned(),
+    });
+    screen.offer_faults(Ok(choices.into()));
+    press_keys(screen, "i")
+}
+
+#[test]
+fn typing_extends_or_replaces_the_chosen_fault() {
+    for (keys, expected) in [
+        ("\r", "refuse"),
+        ("\x1b[A,share=5%\r", "delay=2s,share=5%"),
+        ("\t\x7f\x7f9s\r", "delay=9s"),
+        ("Qqe\r", "Qqe"),
+        ("503\t\t\r", "refuse"),
+    ] {
+        let mut screen = with_fault_dialog();
+        for key in top::key::KeyDecoder::default().read(keys.as_bytes()) {
+            assert_eq!(screen.press(key), None);
+        }
+        let request = FaultRequest::Inject(expected.to_owned());
+        assert_eq!(screen.take_fault_request(), Some(request));
+    }
+}
+
+#[test]
+fn fault_dialog_shows_its_text_at_every_size_and_a_long_error_at_80x24() {
+    let mut screen = press_keys(with_fault_dialog(), "503");
+    screen.describe_fault(Err("a long error ".repeat(50) + "remedy"));
+    let output = render(&screen, 80, 24);
+    assert!(output.contains("outage") && output.contains("remedy"));
+    for (width, height) in [(22, 5), (40, 12), (60, 20), (200, 60)] {
+        assert!(render(&screen, width, height).contains("503_"));
+    }
 }
 
 proptest! {

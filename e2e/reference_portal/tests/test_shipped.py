@@ -3,9 +3,11 @@
 import json
 from concurrent.futures import ThreadPoolExecutor
 
+TOO_LONG = {"soak", "playground"}
+
 
 def portal_scenarios(lab):
-    names = [it["name"] for it in json.loads(lab.call("loadgen", "list", "--json").stdout) if it["name"] != "soak"]
+    names = [it["name"] for it in json.loads(lab.call("loadgen", "list", "--json").stdout) if it["name"] not in TOO_LONG]
     return [name for name in names if 'protocol = "check-in"' not in lab.call("loadgen", "show", name).stdout]
 
 

@@ -48,7 +48,7 @@ pub use self::trace::Trace;
 use crate::metrics::report::{PartReport, ResultMerger, run_info};
 use crate::plan::NotStarted;
 use crate::targets::embedded::ControlError;
-use crate::timeline::agenda::{Agenda, DueStep};
+use crate::timeline::agenda::Agenda;
 use crate::usage;
 
 pub use crate::deprecated::in_virtual_time::*;
@@ -343,10 +343,10 @@ fn run_timeline(
 }
 
 /// Performs each due step in every partition, in order.
-fn perform_steps(partitions: &mut [Partition<'_>], due: Vec<DueStep<'_>>) {
-    for (number, action) in due {
+fn perform_steps(partitions: &mut [Partition<'_>], due: Vec<usize>) {
+    for number in due {
         for partition in partitions.iter_mut() {
-            partition.step(number, action);
+            partition.step(number);
         }
     }
 }

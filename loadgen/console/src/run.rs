@@ -17,6 +17,7 @@ use fleet::run::{ExternalOptions, NotStarted, Options, Run};
 use fleet::usage::check_thread_capacity;
 use fleet::worker::Program;
 use record::capacity::Capacity;
+use record::result::RunInfo;
 use record::timeline::{Step, StepStatus};
 use record::{Decision, Exit, Findings, Micros, RunResult, decide, summary};
 use scenario::internal::Scenario;
@@ -124,10 +125,12 @@ where
     S: FnOnce(&Run, &Path) -> Option<JoinHandle<()>>,
 {
     let (scenario, _) = load_live_scenario(&options, pace)?;
-    run_scenario(scenario, preparer, mode, options, frontend)
+    let save_more = |_: &_, _: &_| Vec::new();
+    run_scenario(scenario, preparer, mode, options, frontend, save_more)
 }
 
-/// Like [`run_prepared_by`], for a scenario that the caller has loaded.
+/// Like [`run_prepared_by`], for a scenario that the caller has loaded. `save_more` can write further files into the result
+/// directory, and returns the lines that describe them.
 #[doc(hidden)]
 pub fn run_scenario<S>(
     scenario: Scenario,
@@ -135,6 +138,7 @@ pub fn run_scenario<S>(
     mode: Mode,
     mut options: RunOptions,
     frontend: Frontend<S>,
+    save_more: impl FnOnce(&RunInfo, &Path) -> Vec<String>,
 ) -> Result<Exit, Usage>
 where
     S: FnOnce(&Run, &Path) -> Option<JoinHandle<()>>,
@@ -176,7 +180,11 @@ where
     runtime.block_on(observe(mode, &run, &mut interrupts));
     let (result, decision) = run.wait_for_result();
     // Save before joining the dashboard thread, which a stalled terminal may block forever.
-    let saved = out.as_deref().map(|out| SavedResult::save(&result, out));
+    let saved = out.as_deref().map(|out| {
+        let mut saved = SavedResult::save(&result, out);
+        saved.further_lines = save_more(&result.run, out);
+        saved
+    });
     if let Some(screen) = screen {
         // A panic in the dashboard has already been printed.
         let _ = screen.join();
@@ -447,6 +455,7 @@ pub struct SavedResult {
     written: io::Result<()>,
     has_reports: bool,
     har_files: Vec<PathBuf>,
+    further_lines: Vec<String>,
 }
 
 impl SavedResult {
@@ -478,6 +487,7 @@ impl SavedResult {
             written,
             has_reports,
             har_files,
+            further_lines: Vec::new(),
         }
     }
 
@@ -489,6 +499,9 @@ impl SavedResult {
 
     /// Returns the decision, which changes if the result was not written.
     pub(crate) fn print_paths(&self, decision: Decision) -> Decision {
+        for line in &self.further_lines {
+            print_diagnostic(line);
+        }
         if let Err(error) = &self.written {
             return report_write_failure("result", &self.file, error, decision);
         }

@@ -12,7 +12,7 @@ pub use fleet_base::virtual_time::outcome::SimulationOutcome;
 pub use fleet_base::virtual_time::trace::UnknownAgent;
 pub use fleet_conformance::internal::*;
 pub use fleet_live::internal::{
-    MergeError, ObserveOptions, Observer, PlanError, measure_resources,
+    FaultControl, FixedFaults, MergeError, ObserveOptions, Observer, PlanError, measure_resources,
 };
 
 #[cfg(feature = "portal")]

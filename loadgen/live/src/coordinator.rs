@@ -38,6 +38,7 @@ use record::internal::{Dashboard, GeneratorStatus, ProgressPeriod, RunResult, St
 use record::timeline::{Step, StepOutcome, Unavailable};
 use record::{Decision, Micros, Snapshot};
 use scenario::internal::{Action, Scenario};
+use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::sync::watch;
 
 use self::abort::Interim;
@@ -46,7 +47,7 @@ use self::steps::StepQueue;
 use super::distributed::{Membership, ReportSum, unevaluated};
 use super::shard::{Begin, SharedInstant};
 use super::shard_handle::ShardHandle;
-use super::user_requests::{DashboardRequest, Interrupt};
+use super::user_requests::{DashboardRequest, FaultRequest, Interrupt};
 
 /// How long a shard may take to respond after an immediate interrupt.
 const INTERRUPT_TIMEOUT_MS: u64 = 5_000;
@@ -165,13 +166,14 @@ impl Coordinator {
         mut self,
         snapshot: &watch::Sender<Snapshot>,
         dashboard_requests: watch::Receiver<DashboardRequest>,
+        fault_requests: UnboundedReceiver<FaultRequest>,
     ) -> (RunResult, Decision) {
         let started_at = self.begin().await;
         snapshot.send_modify(|snapshot| snapshot.timeline = Arc::clone(&self.timeline));
 
-        let scenario = Arc::clone(&self.scenario);
-        let steps = self.follow_timeline(&scenario, snapshot, dashboard_requests);
+        let steps = self.follow_timeline(snapshot, dashboard_requests, fault_requests);
         let mut steps = steps.await;
+        let scenario = Arc::clone(&self.scenario);
 
         steps.cancel();
         let ended_at = self.now();
@@ -188,15 +190,15 @@ impl Coordinator {
     }
 
     /// Samples the fleet and performs the steps until the run must end. Returns the steps that are due and unfinished.
-    async fn follow_timeline<'a>(
+    async fn follow_timeline(
         &mut self,
-        scenario: &'a Scenario,
         snapshot: &watch::Sender<Snapshot>,
         mut dashboard_requests: watch::Receiver<DashboardRequest>,
-    ) -> StepQueue<'a> {
-        let duration = scenario.duration;
+        mut fault_requests: UnboundedReceiver<FaultRequest>,
+    ) -> StepQueue {
+        let duration = self.scenario.duration;
         let mut interrupted = self.interrupted.clone();
-        let mut agenda = Agenda::new(scenario);
+        let mut agenda = Agenda::new(&self.scenario);
         let mut steps = StepQueue::default();
         let mut second = 1;
         while self.lost_shards == 0 && self.stop_reason.is_none() && !self.is_interrupted() {
@@ -215,6 +217,12 @@ impl Coordinator {
                 Ok(()) = dashboard_requests.changed() => {
                     let request = dashboard_requests.borrow_and_update().clone();
                     steps.beside(self.apply_dashboard_request(request, snapshot)).await;
+                    continue;
+                }
+                Some(FaultRequest { change, response }) = fault_requests.recv() => {
+                    let changed = steps.beside(self.change_faults(&change, &mut agenda, snapshot));
+                    // The change stays if the dashboard has gone.
+                    let _ = response.send(changed.await);
                     continue;
                 }
             }

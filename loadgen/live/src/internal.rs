@@ -8,3 +8,4 @@ pub use crate::distributed::merge::MergeError;
 pub use crate::observer::{ObserveError, ObserveOptions, Observer, UrlProblem};
 #[cfg(feature = "portal")]
 pub use crate::processes::prepare as prepare_with_build;
+pub use crate::user_requests::{FaultControl, FixedFaults};

@@ -28,7 +28,7 @@ use record::{Decision, Snapshot};
 use scenario::PortalKind;
 use scenario::internal::{Obstacles, Scenario};
 use tokio::runtime::Runtime;
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 
 use super::assembly::{Assembly, ProcessSetup};
 use super::calibration::forecast_cpu;
@@ -37,6 +37,7 @@ use super::coordinator::Coordinator;
 use super::distributed::Membership;
 use super::observer::ObserverLink;
 pub use super::user_requests::{DashboardRequest, Interrupt};
+use super::user_requests::{FaultControl, FixedFaults};
 pub use fleet_base::plan::NotStarted;
 pub use fleet_base::setup::options::{ExternalOptions, ExternalPortal, Options, Sharding};
 pub use fleet_base::targets::external::adapter::ControlSource;
@@ -212,13 +213,14 @@ pub struct Run {
     progress_period: watch::Sender<ProgressPeriod>,
     panics: PanicLog,
     dashboard_requests: watch::Sender<DashboardRequest>,
+    fault_control: Result<FaultControl, FixedFaults>,
     interrupt: watch::Sender<Interrupt>,
     observer_link: ObserverLink,
     thread: JoinHandle<(RunResult, Decision)>,
 }
 
 impl Run {
-    /// The scenario that is running.
+    /// The scenario with which the run started.
     #[doc(hidden)]
     pub fn running_scenario(&self) -> Arc<Scenario> {
         Arc::clone(&self.scenario)
@@ -261,6 +263,15 @@ impl Run {
     /// The channel for requests from the dashboard or console.
     pub fn dashboard_requests(&self) -> watch::Sender<DashboardRequest> {
         self.dashboard_requests.clone()
+    }
+
+    /// The handle for adding and ending faults.
+    ///
+    /// # Errors
+    /// If this kind of run cannot take further faults.
+    #[doc(hidden)]
+    pub fn fault_control(&self) -> Result<FaultControl, FixedFaults> {
+        self.fault_control.clone()
     }
 
     /// The channel for ending the run early.
@@ -346,6 +357,14 @@ impl PreparedRun {
             client,
             ..
         } = self;
+        let (fault_sender, fault_requests) = mpsc::unbounded_channel();
+        let fault_control = if coordinator.membership.is_some() {
+            Err(FixedFaults::Shard)
+        } else if scenario.processes.populations.is_empty() {
+            Ok(FaultControl(fault_sender))
+        } else {
+            Err(FixedFaults::Processes)
+        };
         let metrics = coordinator.metrics.clone();
         let dashboard = coordinator.dashboard.clone();
         let progress_period = coordinator.progress_period.clone();
@@ -357,7 +376,11 @@ impl PreparedRun {
                 coordinator.panics.attach();
                 let _directory_lock = directory_lock;
                 match search {
-                    None => runtime.block_on(coordinator.run(&snapshot, request_receiver)),
+                    None => runtime.block_on(coordinator.run(
+                        &snapshot,
+                        request_receiver,
+                        fault_requests,
+                    )),
                     Some((plan, notify)) => {
                         runtime.block_on(coordinator.search(&snapshot, &plan, notify))
                     }
@@ -372,6 +395,7 @@ impl PreparedRun {
             panics,
             snapshots,
             dashboard_requests,
+            fault_control,
             interrupt,
             observer_link,
             thread,

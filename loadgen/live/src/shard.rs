@@ -57,7 +57,7 @@ pub(super) use self::results::{
     AttachHistories, CollectDetails, CollectReactions, CollectSent, CountInjections,
 };
 use self::setup::{Setup, SetupError};
-pub(super) use self::steps::{AnnounceStep, SkipDocument};
+pub(super) use self::steps::{AnnounceStep, ExpectFaults, SkipDocument};
 pub use self::steps::{
     ClearAtNodes, CutPower, DocumentsSet, ExpectRevocation, Identify, InjectAtNodes, SitesDescribed,
 };
@@ -394,5 +394,6 @@ worker_commands! {
         CollectReactions,
         UseHostAddresses,
         CountSites,
+        ExpectFaults,
     }
 }

@@ -16,8 +16,10 @@ use std::sync::Arc;
 use record::internal::{Dashboard, RunResult};
 use record::{Snapshot, replay};
 use scenario::internal::{Scenario, shipped};
-use top::{Key, Screen, Theme, screenshot};
+use top::key::KeyDecoder;
+use top::{FaultRequest, Screen, Theme, screenshot};
 
+use super::injection;
 use crate::faults::{self, FaultTracker};
 
 /// If this environment variable is set, the test overwrites the pictures.
@@ -27,24 +29,31 @@ struct Picture {
     name: &'static str,
     /// The file with the snapshot.
     snapshot: &'static str,
-    /// The key that opens the view.
-    view: char,
+    /// The keys that open the view.
+    keys: &'static str,
     columns: u16,
     rows: u16,
 }
 
-const PICTURES: [Picture; 3] = [
+const PICTURES: [Picture; 4] = [
+    Picture {
+        name: "inject.svg",
+        snapshot: "during-storm.json",
+        keys: "i\t,share=30%",
+        columns: 80,
+        rows: 24,
+    },
     Picture {
         name: "overview.svg",
         snapshot: "during-storm.json",
-        view: '1',
+        keys: "1",
         columns: 136,
         rows: 38,
     },
     Picture {
         name: "overview-80x24.svg",
         snapshot: "during-storm.json",
-        view: '1',
+        keys: "1",
         columns: 80,
         rows: 24,
     },
@@ -52,7 +61,7 @@ const PICTURES: [Picture; 3] = [
     Picture {
         name: "endpoints.svg",
         snapshot: "near-end.json",
-        view: '2',
+        keys: "2",
         columns: 80,
         rows: 36,
     },
@@ -124,10 +133,19 @@ fn recorded_run_is_of_the_shipped_scenario() {
 #[test]
 fn screenshots_are_up_to_date() {
     let result = recorded_run();
+    let scenario = Scenario::of_run(&result.run).unwrap();
     for picture in PICTURES {
         let snapshot = fs::read(path_of(picture.snapshot)).unwrap();
-        let mut screen = live_screen(&result, serde_json::from_slice(&snapshot).unwrap());
-        screen.press(Key::Char(picture.view));
+        let now: Snapshot = serde_json::from_slice(&snapshot).unwrap();
+        let at = now.at;
+        let mut screen = live_screen(&result, now);
+        screen.offer_faults(Ok(injection::choices(&scenario)));
+        for key in KeyDecoder::default().read(picture.keys.as_bytes()) {
+            screen.press(key);
+        }
+        if let Some(FaultRequest::Preview(text)) = screen.take_fault_request() {
+            screen.describe_fault(Ok(injection::preview(&scenario, text, at).unwrap()));
+        }
         let svg = screenshot::svg(&screen, picture.columns, picture.rows);
         let file = path_of(picture.name);
         if std::env::var_os(REGENERATE_VARIABLE).is_some() {

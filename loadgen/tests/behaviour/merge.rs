@@ -16,7 +16,7 @@ use super::program::{
 };
 
 /// A start time that leaves a busy machine time to prepare.
-fn start_time() -> String {
+pub(crate) fn start_time() -> String {
     Timestamp::from_unix_ms(SystemClock::start().now().wall.unix_ms() + 6_000).to_string()
 }
 

@@ -1,6 +1,8 @@
 //! Tests of the live screen on a pseudoterminal: when it is shown, terminal restoration and the
 //! final report.
 
+mod injection;
+
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{Read as _, Write as _};
@@ -595,9 +597,9 @@ fn redraws_after_resize() {
     let (_dir, mut pty, running) = start_long_run();
     pty.wait_for_screen("[1 Overview]");
     pty.resize(40, 12);
-    pty.wait_for_screen(" 1-6 Tab p f s q Q  ? help");
+    pty.wait_for_screen(" 1-6 Tab i e p f s q Q  ? help");
     pty.resize(200, 60);
-    pty.wait_for_screen("q stop  Q stop now  ? help");
+    pty.wait_for_screen("i inject fault  e end faults");
     pty.press("Q");
     running.wait();
     pty.finish();

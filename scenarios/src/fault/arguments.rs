@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::rule::Injection;
 use crate::short_forms::notation::Notation;
-use crate::validation::{ValidationErrors, sanitize};
+use crate::validation::{Suggestion, ValidationError, ValidationErrors, sanitize};
 
 const OPTION_EXAMPLES: &str = "examples: 503,at=40s,lasts=10s or delay=2s,endpoint=sync,share=30% or \
                                problem.code=429,problem.retry_after=30s";
@@ -43,10 +43,12 @@ pub enum InvalidArguments {
     },
 }
 
-/// The examples follow only an error that has no suggestion of its own.
+/// The examples follow only an error that suggests no particular fix.
 fn describe(errors: &ValidationErrors, examples: &str) -> String {
     let mut messages: Vec<String> = errors.iter().map(ToString::to_string).collect();
-    if errors.iter().any(|error| error.suggestion.is_none()) {
+    let is_vague =
+        |it: &ValidationError| matches!(it.suggestion, None | Some(Suggestion::OneOf(_)));
+    if errors.iter().any(is_vague) {
         messages.push(examples.to_owned());
     }
     messages.join("; ")

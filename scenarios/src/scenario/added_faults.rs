@@ -37,12 +37,21 @@ pub enum InvalidChange {
     AfterEnd(Duration),
     #[error("no step can start within a --ramp that the scenario itself does not have")]
     WithinRamp,
+    #[error("that time has passed; remove `at` to start now")]
+    InThePast,
+    #[error("no fault that was added by hand is active")]
+    NothingToEnd,
+    #[error("the run is ending")]
+    RunEnded,
 }
 
 /// The locations are in generated text, which the user never sees.
 fn without_locations(errors: &ValidationErrors) -> String {
     let messages = errors.iter().map(|error| ValidationError {
-        key: error.key.rsplit('.').next().unwrap_or_default().to_owned(),
+        key: match error.key.rsplit('.').next() {
+            None | Some("do" | "inject") => String::new(),
+            Some(key) => key.to_owned(),
+        },
         ..error.clone()
     });
     let messages: Vec<_> = messages.map(|it| it.to_string()).collect();
@@ -172,7 +181,7 @@ impl Scenario {
 }
 
 /// The fault that an action injects or clears.
-fn fault_name(action: &Action) -> Option<&String> {
+pub(super) fn fault_name(action: &Action) -> Option<&String> {
     match action {
         Action::Inject(injection) => Some(&injection.rule.name),
         Action::Clear(name) => name.as_ref(),

@@ -41,6 +41,13 @@ pub struct DurationAdvice<'a> {
     pub unavailable: &'a Unavailable,
 }
 
+/// The shortest durations, in seconds.
+struct Shortest {
+    accepted: u64,
+    /// Includes the time that the agents need to finish.
+    working: u64,
+}
+
 impl DurationAdvice<'_> {
     /// Adds the advice to `errors`, if `--duration` is too short and a longer one would be accepted.
     pub fn add_to(self, mut errors: ValidationErrors) -> ValidationErrors {
@@ -61,18 +68,7 @@ impl DurationAdvice<'_> {
     fn message(self) -> Option<String> {
         let requested = read_duration(self.adjustments.overrides.duration.as_ref()?).ok()?;
         let written = self.parse(None)?;
-        let longest = whole_seconds(written.duration);
-        if requested.is_zero() || requested >= written.duration || !self.accepts(longest) {
-            return None;
-        }
-        let accepted = self.first_accepted(requested.as_secs(), longest);
-        let needed = whole_seconds(self.time_needed(&written)).clamp(accepted, longest);
-        // A repeated step can make a longer duration invalid again.
-        let working = if self.accepts(needed) {
-            needed
-        } else {
-            longest
-        };
+        let Shortest { accepted, working } = self.shortest(&written, requested)?;
 
         let mut message = format!("the shortest that works is {}", seconds_text(working));
         if accepted < working {
@@ -89,6 +85,31 @@ impl DurationAdvice<'_> {
             );
         }
         Some(message)
+    }
+
+    /// Returns `wanted` if the scenario accepts this number of whole seconds, and otherwise the shortest duration that works.
+    pub(super) fn at_least(self, wanted: Duration) -> Option<Duration> {
+        if self.accepts(wanted.as_secs()) {
+            return Some(wanted);
+        }
+        let shortest = self.shortest(&self.parse(None)?, wanted)?;
+        Some(Duration::from_secs(shortest.working))
+    }
+
+    fn shortest(self, written: &Scenario, rejected: Duration) -> Option<Shortest> {
+        let longest = whole_seconds(written.duration);
+        if rejected.is_zero() || rejected >= written.duration || !self.accepts(longest) {
+            return None;
+        }
+        let accepted = self.first_accepted(rejected.as_secs(), longest);
+        let needed = whole_seconds(self.time_needed(written)).clamp(accepted, longest);
+        // A repeated step can make a longer duration invalid again.
+        let working = if self.accepts(needed) {
+            needed
+        } else {
+            longest
+        };
+        Some(Shortest { accepted, working })
     }
 
     /// The scenario with a duration of `seconds`, or with its own.

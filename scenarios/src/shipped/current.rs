@@ -141,6 +141,10 @@ pub const SHIPPED: &[Shipped] = &[
         name: "smoke",
         text: include_str!("../../smoke.toml"),
     },
+    Shipped {
+        name: "playground",
+        text: include_str!("../../playground.toml"),
+    },
 ];
 
 /// All shipped scenarios.
@@ -232,7 +236,7 @@ mod tests {
                  operations-mix, two-servers, portal-outage, lost-answers, slow-portal, clock-skew, \
                  wave-429, storm-426, corrected-426, revocation-wave, hostile-portal, operations-under-faults, \
                  restore-and-upgrade, failed-restores, damaged-servers, release-rollout, api-down, replay-after-restart, soak, \
-                 muddled-portal, refused-tokens, large-fleet, rolling-deploy, smoke",
+                 muddled-portal, refused-tokens, large-fleet, rolling-deploy, smoke, playground",
             ),
         ];
         for (name, error) in rows {

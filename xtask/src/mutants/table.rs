@@ -21,6 +21,7 @@ pub(super) const AGENTS_BY_SCENARIO: &[(&str, u64)] = &[
     ("rotation-wave", 100),
     ("revocation-wave", 100),
     ("soak", 2),
+    ("playground", 4),
     ("enrollment-storm", 100),
     // One host in a hundred has a wrong key.
     ("wrong-key-lockout", 200),

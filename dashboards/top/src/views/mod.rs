@@ -28,6 +28,7 @@ use record::snapshot::Arrivals;
 use record::{Micros, Snapshot, progress_line};
 
 use crate::fault::Fault;
+use crate::fault_dialog::FaultDialog;
 use crate::history::History;
 use crate::outline::Outline;
 use crate::text::{Scroll, draw_lines, first_fitting, line, page, span, wrapped};
@@ -85,6 +86,7 @@ pub(crate) struct Scene<'a> {
     pub(crate) key_hints: &'a KeyHints,
     pub(crate) view: View,
     pub(crate) help: Option<&'a Scroll>,
+    pub(crate) fault_dialog: Option<&'a FaultDialog>,
     pub(crate) frozen: bool,
     pub(crate) status: &'a str,
     pub(crate) message: Option<&'a str>,
@@ -175,6 +177,9 @@ pub(crate) fn draw(scene: &Scene<'_>, buffer: &mut Buffer, area: Rect) {
     draw_lines(scene.theme, buffer, body, &lines);
     if let Some(scroll) = scene.help {
         draw_help(scene, buffer, body, scroll);
+    }
+    if let Some(dialog) = scene.fault_dialog {
+        draw_fault_dialog(scene.theme, buffer, body, dialog);
     }
 }
 
@@ -280,6 +285,7 @@ fn draw_title_bar(scene: &Scene<'_>, buffer: &mut Buffer, area: Rect) {
 fn draw_status_bar(scene: &Scene<'_>, buffer: &mut Buffer, area: Rect) {
     let width = usize::from(area.width);
     let keys = match scene.view {
+        _ if scene.fault_dialog.is_some() => FAULT_DIALOG_KEYS,
         View::Agents => scene.key_hints.agents,
         _ => scene.key_hints.line,
     };
@@ -317,9 +323,9 @@ impl KeyHints {
 /// The keys of a live run.
 pub(crate) static RUN_KEYS: KeyHints = KeyHints {
     line: [
-        " 1-6 Tab  p pause ramp-up  f freeze  s snapshot  q stop  Q stop now  ? help",
-        " 1-6 Tab  p pause  f freeze  s snapshot  q stop  ? help",
-        " 1-6 Tab p f s q Q  ? help",
+        " 1-6 Tab  i inject fault  e end faults  p pause  f freeze  q stop  ? help",
+        " 1-6 Tab  i inject  e end  f freeze  q stop  ? help",
+        " 1-6 Tab i e p f s q Q  ? help",
     ],
     agents: [
         " 1-6 Tab  / filter  Enter follow  Esc  p pause  f freeze  s snapshot  q  ? help",
@@ -332,6 +338,8 @@ pub(crate) static RUN_KEYS: KeyHints = KeyHints {
         "Up, Down     scroll; also PgUp, PgDn, Home, End",
         "/            filter by node, cluster, state; Esc clears",
         "Enter        show an agent's events; Esc goes back",
+        "i            inject a fault",
+        "e            end the faults that were added by hand",
         "p            pause or resume starting new agents",
         "f            freeze or unfreeze the display",
         "s            save the current snapshot to a file",
@@ -367,6 +375,14 @@ pub(crate) static REPLAY_KEYS: KeyHints = KeyHints {
     ],
 };
 
+const FAULT_DIALOG_KEYS: [&str; 3] = [
+    " Up Down choose  Backspace edit  Enter inject  Esc cancel",
+    " Up Down  Enter inject  Esc cancel",
+    " Up Down Enter Esc",
+];
+
+/// The maximum width of the fault dialog, including its border.
+const FAULT_DIALOG_WIDTH: u16 = 80;
 /// The maximum width of the help, including its border.
 const HELP_WIDTH: u16 = 60;
 /// The width of its key column.
@@ -390,6 +406,28 @@ fn draw_help(scene: &Scene<'_>, buffer: &mut Buffer, body: Rect, scroll: &Scroll
         width,
         height,
     };
+    let rows = page(theme, rows, height.saturating_sub(2), scroll);
+    draw_box(theme, buffer, area, " Keys ", rows);
+}
+
+/// At the bottom, so that the charts stay visible.
+fn draw_fault_dialog(theme: Theme, buffer: &mut Buffer, body: Rect, dialog: &FaultDialog) {
+    let width = FAULT_DIALOG_WIDTH.min(body.width);
+    let inside = usize::from(width).saturating_sub(4);
+    let rows = dialog.lines(theme, inside, body.height.saturating_sub(2).into());
+    let height = (rows.len() as u16 + 2).min(body.height);
+    let area = Rect {
+        x: body.x + (body.width - width) / 2,
+        y: body.bottom() - height,
+        width,
+        height,
+    };
+    draw_box(theme, buffer, area, " Inject a fault ", rows);
+}
+
+/// Draws rows within a border, over the view.
+fn draw_box(theme: Theme, buffer: &mut Buffer, area: Rect, title: &str, rows: Vec<Line<'_>>) {
+    let inside = usize::from(area.width).saturating_sub(4);
     let border = |left: &str, heading: &str, right: &str| {
         let rule = "─".repeat((inside + 2).saturating_sub(heading.chars().count()));
         line(
@@ -398,8 +436,7 @@ fn draw_help(scene: &Scene<'_>, buffer: &mut Buffer, body: Rect, scroll: &Scroll
             format!("{left}{heading}{rule}{right}"),
         )
     };
-    let rows = page(theme, rows, height.saturating_sub(2), scroll);
-    let mut lines = vec![border("┌", " Keys ", "┐")];
+    let mut lines = vec![border("┌", title, "┐")];
     for row in rows {
         let blank = inside.saturating_sub(row.width());
         let mut line = line(theme, Tone::Heading, "│ ");

@@ -222,6 +222,12 @@ impl MetricsCollector {
         collector
     }
 
+    /// Takes account of the fault rules that were added to a running scenario.
+    #[doc(hidden)]
+    pub fn expect_faults(&mut self, scenario: &Scenario) {
+        self.intent = Intent::from_scenario(scenario);
+    }
+
     #[doc(hidden)]
     pub fn use_external(&mut self) {
         self.is_external = true;

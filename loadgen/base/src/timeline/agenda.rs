@@ -4,33 +4,50 @@
 //! passes in the fleet's state each second.
 
 use std::collections::BTreeSet;
-use std::iter::{Enumerate, Peekable};
-use std::slice;
 use std::time::Duration;
 
 use record::RequestCounters;
 use record::label::ByLabel;
 use record::series::Gauge;
-use scenario::internal::{Action, Scenario, TimelineEntry};
+use scenario::internal::{Condition, Scenario};
 
 /// The pending steps, each identified by its index in the timeline.
-pub struct Agenda<'a> {
+pub struct Agenda {
     agents: u64,
-    upcoming: Peekable<Enumerate<slice::Iter<'a, TimelineEntry>>>,
-    /// The steps whose time has passed, but whose condition is not met yet.
-    waiting: Vec<(usize, &'a TimelineEntry)>,
+    starts: Vec<Start>,
+    /// The number of steps whose time has passed.
+    reached: usize,
+    /// Those of them whose condition is not met yet.
+    waiting: Vec<usize>,
 }
 
-/// The index and action of a step that is due.
-pub type DueStep<'a> = (usize, &'a Action);
+struct Start {
+    at: Duration,
+    once: Option<Condition>,
+}
 
-impl<'a> Agenda<'a> {
-    pub fn new(scenario: &'a Scenario) -> Self {
+impl Agenda {
+    pub fn new(scenario: &Scenario) -> Self {
+        let starts = scenario.timeline.iter().map(|entry| Start {
+            at: entry.at,
+            once: entry.once,
+        });
         Self {
             agents: scenario.agents(),
-            upcoming: scenario.timeline.iter().enumerate().peekable(),
+            starts: starts.collect(),
+            reached: 0,
             waiting: Vec::new(),
         }
+    }
+
+    /// Continues with a scenario that differs only after the steps that were [reached](Self::reached).
+    pub fn follow(&mut self, scenario: &Scenario) {
+        self.starts = Self::new(scenario).starts;
+    }
+
+    /// The number of steps whose time has passed.
+    pub fn reached(&self) -> usize {
+        self.reached
     }
 
     /// Whether any step has a condition, which requires the state of the whole fleet.
@@ -44,19 +61,20 @@ impl<'a> Agenda<'a> {
     }
 
     /// The time of the next step, if there is one.
-    pub fn next_at(&mut self) -> Option<Duration> {
-        self.upcoming.peek().map(|(_, entry)| entry.at)
+    pub fn next_at(&self) -> Option<Duration> {
+        self.starts.get(self.reached).map(|start| start.at)
     }
 
     /// Returns the steps that are due by `time`, in order. Steps with a condition start waiting
     /// instead.
-    pub fn take_due(&mut self, time: Duration) -> Vec<DueStep<'a>> {
+    pub fn take_due(&mut self, time: Duration) -> Vec<usize> {
         let mut due = Vec::new();
-        while let Some((number, entry)) = self.upcoming.next_if(|(_, entry)| entry.at <= time) {
-            match entry.once {
-                None => due.push((number, &entry.action)),
-                Some(_) => self.waiting.push((number, entry)),
+        while let Some(start) = self.starts.get(self.reached).filter(|it| it.at <= time) {
+            match start.once {
+                None => due.push(self.reached),
+                Some(_) => self.waiting.push(self.reached),
             }
+            self.reached += 1;
         }
         due
     }
@@ -66,7 +84,7 @@ impl<'a> Agenda<'a> {
         &mut self,
         gauges: &ByLabel<Gauge, u64>,
         counters: &RequestCounters,
-    ) -> Vec<DueStep<'a>> {
+    ) -> Vec<usize> {
         self.take_satisfied_before(None, gauges, counters)
     }
 
@@ -76,27 +94,20 @@ impl<'a> Agenda<'a> {
         unfinished: Option<usize>,
         gauges: &ByLabel<Gauge, u64>,
         counters: &RequestCounters,
-    ) -> Vec<DueStep<'a>> {
-        let is_met = |(number, entry): &mut (usize, &TimelineEntry)| {
+    ) -> Vec<usize> {
+        let is_met = |number: &mut usize| {
             unfinished.is_none_or(|unfinished| *number < unfinished)
-                && entry
+                && self.starts[*number]
                     .once
                     .is_none_or(|it| it.is_met(self.agents, gauges, counters))
         };
-        let satisfied = self.waiting.extract_if(.., is_met);
-        satisfied
-            .map(|(number, entry)| (number, &entry.action))
-            .collect()
+        self.waiting.extract_if(.., is_met).collect()
     }
 
     /// The waiting steps among `met`, whose conditions were evaluated elsewhere.
-    pub fn take_selected(&mut self, met: &BTreeSet<usize>) -> Vec<DueStep<'a>> {
-        let selected = self
-            .waiting
-            .extract_if(.., |(number, _)| met.contains(number));
-        selected
-            .map(|(number, entry)| (number, &entry.action))
-            .collect()
+    pub fn take_selected(&mut self, met: &BTreeSet<usize>) -> Vec<usize> {
+        let selected = self.waiting.extract_if(.., |number| met.contains(number));
+        selected.collect()
     }
 }
 
@@ -129,26 +140,24 @@ mod tests {
         let mut gauges = ByLabel::default();
         let mut counters = RequestCounters::default();
         let mut agenda = Agenda::new(&scenario);
-        let numbers =
-            |due: Vec<DueStep<'_>>| due.iter().map(|(number, _)| *number).collect::<Vec<_>>();
 
         // The last step has no `at`, so it is sorted first.
         assert_eq!(agenda.next_at(), Some(Duration::ZERO));
         assert!(agenda.take_due(Duration::ZERO).is_empty());
         gauges[Gauge::Healthy] = 5;
         assert!(agenda.take_satisfied(&gauges, &counters).is_empty());
-        assert_eq!(numbers(agenda.take_due(seconds(5))), [1]);
+        assert_eq!(agenda.take_due(seconds(5)), [1]);
         assert!(agenda.take_due(seconds(10)).is_empty());
         let during_step_1 = agenda.take_satisfied_before(Some(1), &gauges, &counters);
         assert!(during_step_1.is_empty());
-        assert_eq!(numbers(agenda.take_satisfied(&gauges, &counters)), [2]);
+        assert_eq!(agenda.take_satisfied(&gauges, &counters), [2]);
         for _ in 0..3 {
             counters.planned(protocol::endpoint::Endpoint::Sync);
             counters.started(protocol::endpoint::Endpoint::Sync);
             counters.ended(protocol::endpoint::Endpoint::Sync, Outcome::Ok);
         }
         let during_step_2 = agenda.take_satisfied_before(Some(2), &gauges, &counters);
-        assert_eq!(numbers(during_step_2), [0]);
+        assert_eq!(during_step_2, [0]);
         assert!(
             agenda.take_satisfied(&gauges, &counters).is_empty(),
             "each step is returned once"

@@ -318,7 +318,8 @@ impl<'a> Partition<'a> {
     }
 
     /// Performs a timeline step and records its result.
-    pub(super) fn step(&mut self, number: usize, action: &Action) {
+    pub(super) fn step(&mut self, number: usize) {
+        let action = &self.scenario.timeline[number].action;
         let observer = self.simulation.observer();
         observer.trace_step(self.simulation.now(), &self.timeline[number].what);
         let outcome = StepResult::combine(

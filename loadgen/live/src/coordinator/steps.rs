@@ -13,8 +13,9 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use fleet_base::metrics::report::timeline;
 use fleet_base::targets::external::cancellation::Cancellation;
-use fleet_base::timeline::agenda::DueStep;
+use fleet_base::timeline::agenda::Agenda;
 use fleet_base::timeline::interpreter::StepResult;
 use fleet_base::worker::WorkerLost;
 use futures_util::FutureExt as _;
@@ -22,10 +23,11 @@ use futures_util::future::{LocalBoxFuture, MaybeDone, join_all, maybe_done};
 use record::internal::StepSpan;
 use record::timeline::{StepOutcome, StepStatus};
 use record::{Micros, Snapshot};
-use scenario::internal::Action;
+use scenario::internal::{FaultChange, InvalidChange, Scenario};
 use tokio::sync::watch;
 
 use super::{Coordinator, INTERRUPT_TIMEOUT_MS, elapsed};
+use crate::shard::ExpectFaults;
 use crate::shard_handle::ShardHandle;
 use crate::user_requests::Interrupt;
 
@@ -37,17 +39,17 @@ const SLOW_STEP: Micros = Micros::from_seconds(3);
 
 /// The steps that are due and have not finished.
 #[derive(Default)]
-pub(super) struct StepQueue<'a> {
-    waiting: VecDeque<DueStep<'a>>,
-    running: Option<RunningStep<'a>>,
+pub(super) struct StepQueue {
+    waiting: VecDeque<usize>,
+    running: Option<RunningStep>,
     head_start_until: Micros,
     cancellation: Cancellation,
 }
 
-struct RunningStep<'a> {
+struct RunningStep {
     number: usize,
     started_at: Micros,
-    future: MaybeDone<LocalBoxFuture<'a, FinishedStep>>,
+    future: MaybeDone<LocalBoxFuture<'static, FinishedStep>>,
 }
 
 struct FinishedStep {
@@ -56,8 +58,8 @@ struct FinishedStep {
     is_cancelled: bool,
 }
 
-impl<'a> StepQueue<'a> {
-    pub(super) fn push(&mut self, due: Vec<DueStep<'a>>, now: Micros) {
+impl StepQueue {
+    pub(super) fn push(&mut self, due: Vec<usize>, now: Micros) {
         if self.running.is_none() && !due.is_empty() {
             self.head_start_until = now + HEAD_START;
         }
@@ -74,7 +76,7 @@ impl<'a> StepQueue<'a> {
 
     /// The lowest index in the timeline among these steps.
     pub(super) fn first_unfinished(&self) -> Option<usize> {
-        let waiting = self.waiting.iter().map(|(number, _)| *number);
+        let waiting = self.waiting.iter().copied();
         waiting
             .chain(self.running.as_ref().map(|it| it.number))
             .min()
@@ -104,11 +106,32 @@ impl<'a> StepQueue<'a> {
 }
 
 impl Coordinator {
+    /// Adds the steps of a change from the dashboard. They are performed when they are due, like all others.
+    pub(super) async fn change_faults(
+        &mut self,
+        change: &FaultChange,
+        agenda: &mut Agenda,
+        snapshot: &watch::Sender<Snapshot>,
+    ) -> Result<Arc<Scenario>, InvalidChange> {
+        let scenario = Arc::new(self.scenario.changed_by(change, self.now().into())?);
+        self.broadcast(async |shard| shard.agents.send(ExpectFaults(Arc::clone(&scenario))).await)
+            .await;
+
+        let mut steps = timeline(&scenario, &self.unavailable);
+        steps[..agenda.reached()].clone_from_slice(&self.timeline[..agenda.reached()]);
+        self.timeline = steps.into();
+        snapshot.send_modify(|snapshot| snapshot.timeline = Arc::clone(&self.timeline));
+        agenda.follow(&scenario);
+        self.scenario = Arc::clone(&scenario);
+        Ok(scenario)
+    }
+
     /// Starts the next step, unless one is running or it must wait for another shard.
-    pub(super) fn start_next_step(&self, steps: &mut StepQueue<'_>) {
+    pub(super) fn start_next_step(&self, steps: &mut StepQueue) {
         while steps.running.is_none()
-            && let Some(&(number, action)) = steps.waiting.front()
+            && let Some(&number) = steps.waiting.front()
         {
+            let action = &self.scenario.timeline[number].action;
             if self.timeline[number].became != StepStatus::LeftOut {
                 let membership = self.membership.as_ref();
                 if membership.is_some_and(|it| it.must_wait(number, action)) {
@@ -117,11 +140,7 @@ impl Coordinator {
                 steps.running = Some(RunningStep {
                     number,
                     started_at: self.now(),
-                    future: maybe_done(self.step_future(
-                        number,
-                        action,
-                        steps.cancellation.clone(),
-                    )),
+                    future: maybe_done(self.step_future(number, steps.cancellation.clone())),
                 });
             }
             steps.waiting.pop_front();
@@ -129,18 +148,18 @@ impl Coordinator {
     }
 
     /// Performs an action in every shard. A shard that is lost meanwhile is removed when the coordinator next uses it.
-    fn step_future<'a>(
+    fn step_future(
         &self,
         number: usize,
-        action: &'a Action,
         cancellation: Cancellation,
-    ) -> LocalBoxFuture<'a, FinishedStep> {
+    ) -> LocalBoxFuture<'static, FinishedStep> {
         let scenario = Arc::clone(&self.scenario);
         let clock = self.clock;
         let mut interrupted = self.interrupted.clone();
         let shards = self.shards.iter().map(|it| it.cancellable(&cancellation));
         let shards: Vec<_> = shards.collect();
         Box::pin(async move {
+            let action = &scenario.timeline[number].action;
             let perform = async |shard: &ShardHandle| {
                 let result =
                     AssertUnwindSafe(shard.perform(&scenario, action, Some(number), clock));
@@ -174,7 +193,7 @@ impl Coordinator {
     /// Removes the running step, and records and publishes its outcome. A step that has not finished counts as cancelled.
     pub(super) fn record_step(
         &mut self,
-        steps: &mut StepQueue<'_>,
+        steps: &mut StepQueue,
         snapshot: &watch::Sender<Snapshot>,
     ) {
         let Some(mut step) = steps.running.take() else {
@@ -209,7 +228,7 @@ impl Coordinator {
     /// Lets the calls in flight of a cancelled queue finish until `deadline`, and records the steps that are left.
     pub(super) async fn end_steps(
         &mut self,
-        mut steps: StepQueue<'_>,
+        mut steps: StepQueue,
         deadline: Micros,
         snapshot: &watch::Sender<Snapshot>,
     ) {
@@ -233,7 +252,7 @@ impl Coordinator {
             }
             self.record_step(&mut steps, snapshot);
         }
-        let waiting = steps.waiting.iter().map(|(number, _)| *number);
+        let waiting = steps.waiting.iter().copied();
         self.cancelled_steps
             .extend(waiting.filter(|it| self.timeline[*it].became == StepStatus::ToCome));
     }

@@ -1,6 +1,7 @@
 //! Commands for a shard whose target is external.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use agent_drive::DialectHeaders;
 use agent_drive::client::Client;
@@ -37,32 +38,19 @@ impl Command<Shard> for UseExternal {
             lock(collector).content.use_external(&mut owners);
             lock(collector).use_external();
         }
-        let rules = scenario.fault_rules();
-        let relay = rules
-            .iter()
-            .any(|it| !it.rule.fault.site().is_at_node())
-            .then(|| relay(scenario, client.dialect()));
         for pending in &mut shard.pending {
-            let spec = Arc::make_mut(&mut pending.spec);
-            spec.bind_keys_to_token();
-            let population = &scenario.populations[pending.population];
-            if population.protocol == Protocol::Pbx && !rules.is_empty() {
-                let (cluster, node) = scenario_names(population, spec.index);
-                let real = (spec.cluster.as_str(), spec.node.as_str());
-                shard.faults.alias(real, (&cluster, &node));
-                if let Some(relay) = &relay {
-                    relay.alias(real, (&cluster, &node));
-                }
-            }
+            Arc::make_mut(&mut pending.spec).bind_keys_to_token();
         }
         shard.external = Some(Arc::new(Interception {
-            relay,
+            relay: relay(scenario, client.dialect()),
+            uses_relay: AtomicBool::new(false),
             dialect_headers: DialectHeaders::new(shard.dialect.clone()),
             release_keys: Arc::clone(&shard.release_keys),
             request_ids: RequestIds::new(client.id_headers()?, run_id()),
             host_addresses: None,
             uses_tls: shard.transport.base().is_secure(),
         }));
+        shard.prepare_external_faults();
         Ok(())
     }
 }
@@ -96,31 +84,61 @@ impl Command<Shard> for UpdateRelay {
     type Response = Result<(), ControlError>;
 
     async fn run(self, shard: &mut Shard) -> Self::Response {
-        // Without a relay, the scenario has no rule that this could affect.
-        let Some(rules) = shard.relay_rules() else {
+        let Some(external) = &shard.external else {
             return Ok(());
         };
-        match self {
+        let rules = external.relay.rules().control(relay_time(shard.clock));
+        let updated = match self {
             Self::Inject(inject) => inject.apply(rules),
             Self::Clear(clear) => clear.apply(rules),
             Self::Publish(release) => release.apply(rules),
+        };
+        // An unused relay learns of releases only in case the user adds a 426 later.
+        if external.uses_relay.load(Ordering::Relaxed) {
+            updated
+        } else {
+            Ok(())
         }
     }
 }
 
 impl Shard {
-    /// Prepares for fault rules that the scenario does not contain. Has no effect once the agents have begun.
-    pub(super) fn allow_faults(&mut self) {
-        if let Some(external) = self.external.as_mut().and_then(Arc::get_mut) {
-            let dialect = external.dialect_headers.dialect();
-            external
-                .relay
-                .get_or_insert_with(|| relay(&self.scenario, dialect));
+    /// Prepares for fault rules that the scenario does not contain.
+    pub(super) fn allow_faults(&self) {
+        if let Some(external) = &self.external {
+            external.uses_relay.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Lets the scenario's rules, if it has any, select agents by its own names as well as by those of their tokens.
+    pub(super) fn prepare_external_faults(&self) {
+        let rules = self.scenario.fault_rules();
+        let Some(external) = self.external.as_ref().filter(|_| !rules.is_empty()) else {
+            return;
+        };
+        let needs_relay = rules.iter().any(|it| !it.rule.fault.site().is_at_node());
+        let populations = self.scenario.populations.iter().zip(&self.rosters);
+        for ((population, roster), slots) in populations.zip(&self.slots) {
+            if population.protocol != Protocol::Pbx {
+                continue;
+            }
+            for (index, slot) in (roster.first..).zip(slots) {
+                let (cluster, node) = scenario_names(population, index);
+                let name = lock(&self.collectors[slot.collector]).name(slot.index);
+                let real = (name.cluster.as_str(), name.node.as_str());
+                self.faults.alias(real, (&cluster, &node));
+                if needs_relay {
+                    external.relay.alias(real, (&cluster, &node));
+                }
+            }
+        }
+        if needs_relay {
+            self.allow_faults();
         }
     }
 
     pub(super) fn relay_rules(&self) -> Option<Control<'_>> {
-        let relay = self.external.as_ref()?.relay.as_ref()?;
+        let relay = &self.external.as_ref()?.relay;
         Some(relay.rules().control(relay_time(self.clock)))
     }
 }

@@ -11,9 +11,10 @@ use fleet_base::worker::Command;
 use protocol::checkin::EntityTag;
 use protocol::id::{AgentId, Generation};
 use record::Micros;
-use scenario::internal::Injection;
+use scenario::internal::{Injection, Scenario};
 use serde::{Deserialize, Serialize};
 
+use super::setup::as_text;
 use super::{AgentSlot, Shard};
 use crate::agent::Outage;
 
@@ -114,6 +115,22 @@ impl Command<Shard> for AnnounceStep {
                 }
             }
         }
+    }
+}
+
+/// Replaces the shard's scenario with one that has further faults.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ExpectFaults(#[serde(with = "as_text")] pub(crate) Arc<Scenario>);
+
+impl Command<Shard> for ExpectFaults {
+    type Response = ();
+
+    async fn run(self, shard: &mut Shard) {
+        shard.scenario = self.0;
+        for collector in &shard.collectors {
+            lock(collector).expect_faults(&shard.scenario);
+        }
+        shard.prepare_external_faults();
     }
 }
 

@@ -5,6 +5,7 @@
 use std::borrow::Cow;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use agent_core::machine::Stamp;
 use agent_core::port::Clock as _;
@@ -37,8 +38,9 @@ use crate::targets::tap::Tap;
 /// The state that the interceptors of a shard share.
 #[derive(Debug)]
 pub struct Interception {
-    /// Absent if the scenario has no fault for requests or connections.
-    pub relay: Option<Relay>,
+    pub relay: Relay,
+    /// Requests bypass the relay until the scenario has a fault for requests or connections.
+    pub uses_relay: AtomicBool,
     pub dialect_headers: DialectHeaders,
     pub release_keys: Arc<ReleaseKeys>,
     pub uses_tls: bool,
@@ -129,12 +131,12 @@ impl<S: Signer + Sync + std::fmt::Debug> Interceptor for AgentInterceptor<S> {
                 observer,
             } = call;
             let shared = Arc::clone(&self.shared);
-            let Some(relay) = &shared.relay else {
+            if !shared.uses_relay.load(Ordering::Relaxed) {
                 return self.forward(connection, exchange, observer).await;
-            };
+            }
             let response = self
                 .exchange_with_faults(
-                    relay,
+                    &shared.relay,
                     Intercepted {
                         connection,
                         exchange,

@@ -1,0 +1,135 @@
+//! Writes a run that was changed on the dashboard as a scenario file, and builds the commands that repeat it.
+
+use std::fs::File;
+use std::io::{self, Write as _};
+use std::path::{Path, PathBuf};
+
+use agent_drive::secrets::{add_own_path, redact, scrub};
+use clap::CommandFactory as _;
+use clap::parser::ValueSource;
+use record::Micros;
+use record::result::RunInfo;
+use scenario::draft::duration_value;
+use scenario::internal::{InvalidChange, Repetition};
+
+use crate::cli::{AnyCommand, Cli};
+use crate::text::{quoted, quoted_file};
+
+#[derive(Debug, thiserror::Error)]
+enum WriteError {
+    #[error(transparent)]
+    Scenario(#[from] InvalidChange),
+    #[error(transparent)]
+    File(#[from] io::Error),
+}
+
+/// Writes the file into `out`, and returns the lines that describe it.
+pub(crate) fn save(run: &RunInfo, out: &Path) -> Vec<String> {
+    write(run, out).unwrap_or_else(|error| {
+        vec![format!(
+            "{}: the scenario was not written: {error}",
+            out.display()
+        )]
+    })
+}
+
+fn write(run: &RunInfo, out: &Path) -> Result<Vec<String>, WriteError> {
+    let repetition = Repetition::of_run(run)?;
+    let overrides = overrides(run, &repetition);
+    let text = scrub(&format!(
+        "# A run that was changed on the dashboard. Repeat it with: loadgen run FILE{overrides}\n\n{}",
+        repetition.draft
+    ));
+    let (path, mut file) = create_unused(out)?;
+    file.write_all(text.as_bytes())?;
+    add_own_path(&path);
+
+    let mut lines = vec![format!("scenario: {}", path.display())];
+    if repetition.is_extended {
+        lines.push(format!(
+            "  it lasts {}, longer than this run, because the scenario's ramp, steps or expectations need that time",
+            Micros::from(repetition.duration)
+        ));
+    }
+    // A result marks a secret only by its placeholder.
+    if text.contains("\"redacted\"") || text.contains("[redacted]") {
+        lines.push("  its secrets are masked as `redacted`, as in the result".to_owned());
+    }
+    let file = quoted_file(&path.to_string_lossy());
+    let live_options = live_options(run);
+    lines.push(format!(
+        "  repeat live: loadgen run {file}{overrides}{live_options}"
+    ));
+    lines.push(format!(
+        "  repeat in virtual time: loadgen sim {file}{overrides}"
+    ));
+    Ok(lines)
+}
+
+/// Creates `scenario.toml`, or else the first unused one of `scenario-2.toml` and so on.
+fn create_unused(out: &Path) -> io::Result<(PathBuf, File)> {
+    let mut path = out.join("scenario.toml");
+    let mut number = 1;
+    loop {
+        match File::create_new(&path) {
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => number += 1,
+            created => return Ok((path, created?)),
+        }
+        path.set_file_name(format!("scenario-{number}.toml"));
+    }
+}
+
+/// The options that changed the scenario, each after a space. They may have come from the environment.
+fn overrides(run: &RunInfo, repetition: &Repetition) -> String {
+    let mut options = String::new();
+    for (option, value) in &run.overrides {
+        options += &match option.as_str() {
+            "--real-pace" => format!(" {option}"),
+            // The file has this duration, but LOADGEN_DURATION would replace it.
+            "--duration" => {
+                let duration = duration_value(repetition.duration);
+                format!(" {option} {}", duration.as_str().unwrap_or(value))
+            }
+            _ if option.starts_with("--") => format!(" {option} {}", quoted(value)),
+            _ => continue,
+        };
+    }
+    options
+}
+
+/// The other options of this process's command line, such as `--portal`, each after a space.
+fn live_options(run: &RunInfo) -> String {
+    let mut program = Cli::<AnyCommand>::command();
+    let matches = program.get_matches_mut();
+    let mut options = String::new();
+    let Some((command, matches)) = program
+        .find_subcommand("run")
+        .zip(matches.subcommand_matches("run"))
+    else {
+        return options;
+    };
+
+    let arguments = command.get_arguments();
+    for argument in arguments.filter(|it| matches.ids().any(|id| id == it.get_id())) {
+        let id = argument.get_id().as_str();
+        let Some(option) = argument.get_long().map(|name| format!("--{name}")) else {
+            continue;
+        };
+        let is_replaced = run.overrides.contains_key(&option) || matches!(id, "fault" | "out");
+        if is_replaced || matches.value_source(id) != Some(ValueSource::CommandLine) {
+            continue;
+        }
+        if !argument.get_action().takes_values() {
+            options += &format!(" {option}");
+            continue;
+        }
+        for value in matches.get_raw(id).into_iter().flatten() {
+            let mut value = value.to_string_lossy().into_owned();
+            if argument.is_hide_env_values_set() {
+                value = redact(&value);
+            }
+            options += &format!(" {option}={}", quoted(&value));
+        }
+    }
+    options
+}
