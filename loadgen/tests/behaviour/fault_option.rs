@@ -30,9 +30,8 @@ fn fault_is_a_step_in_the_summary_the_report_and_the_verdict() {
     let dir = TestDir::new();
     let options = ["--fault", "503,at=40s,lasts=10s", "--out=out"];
     let output = dir.call(&[&STEADY[..], &options].concat());
-    let verdict = output.assert_verdict(1, "FAIL");
-    assert!(verdict.contains("(injected)"), "{verdict}");
-    assert!(output.stdout.contains(BY_HAND), "{output:#?}");
+    assert!(output.assert_verdict(1, "FAIL").contains(BY_HAND));
+    assert!(output.stdout.contains("injected"), "{output:#?}");
     assert!(output.stderr.contains("timeline, 40 s: fault `manual-1`"));
 
     assert!(injections(&dir.result(), "manual-1") > 0);

@@ -102,7 +102,8 @@ impl Repetition {
     pub fn of_run(run: &RunInfo) -> Result<Self, InvalidChange> {
         let scenario = Scenario::of_run(run)?;
         let written = |time| scenario.written_times.time(time).unwrap_or_default();
-        let end = Duration::from_secs(run.window.until.as_seconds().ceil() as u64).max(SECOND);
+        let round_up = |time: Duration| Duration::from_secs(time.as_secs_f64().ceil() as u64);
+        let end = round_up(run.window.until.into());
         let mut draft = Draft::of_text(&scenario.text)?;
 
         // The added steps that the run did not reach would only make the file longer.
@@ -116,7 +117,10 @@ impl Repetition {
             draft.remove("/invariants");
         }
 
-        let longest = draft.duration().max(written(end));
+        // Every scenario must cover its ramp and its warm-up.
+        let ramps = scenario.populations.iter().map(|it| it.arrival.length());
+        let shortest = round_up(ramps.fold(scenario.warm_up + SECOND, Duration::max)).max(end);
+        let longest = draft.duration().max(written(shortest));
         draft.set("duration", duration_value(longest));
         let advice = DurationAdvice {
             text: &draft.to_string(),
@@ -124,7 +128,7 @@ impl Repetition {
             tempo: scenario.tempo_override(),
             unavailable: &Unavailable::new(),
         };
-        let duration = advice.at_least(end).unwrap_or(scenario.duration);
+        let duration = advice.at_least(shortest).unwrap_or(scenario.duration);
         draft.set("duration", duration_value(written(duration)));
         Ok(Self {
             draft,
@@ -250,6 +254,14 @@ mod tests {
             assert_eq!(repeated.duration.as_secs(), start + 42);
             assert_eq!(added(&repeated), [21, 27, 36].map(|it| start + it));
         }
+    }
+
+    #[test]
+    fn repetition_of_a_run_that_ended_in_its_ramp_ends_with_the_ramp() {
+        let changed = add(&parse("playground", Adjustments::default()), "503", 2_000).unwrap();
+        let (repetition, repeated) = repeat(&changed, 6_000);
+        assert!(repetition.is_extended);
+        assert_eq!(repeated.duration.as_secs(), 10);
     }
 
     #[test]
