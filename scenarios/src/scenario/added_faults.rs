@@ -267,7 +267,8 @@ mod tests {
     fn other_steps_keep_their_secrets_and_the_text_has_none() {
         let text = "name = 's'\nduration = '1m'\npopulation = [{ name = 'a', count = 1 }]\n\
                     expect = [{ enrolled.exactly = 'all' }]\n[[timeline]]\nat = '50s'\n\
-                    do.set_document = { release = '2026.11.1', agent_version = '1.4.0', secrets.hcloud_token = 'hunter2' }";
+                    do.set_document = { release = '2026.11.1', agent_version = '1.4.0', secrets = { hcloud_token = 'hunter2', s3 = { \
+                    endpoint = 'https://s3.example', region = 'r', bucket = 'b', folder = 'f', access_key = 'a', secret_key = 's' } } }";
         let original = Scenario::parse("s", text).unwrap();
         let changed = add(original.clone(), &["503"]).unwrap();
         assert_eq!(changed.timeline[1..], original.timeline);
