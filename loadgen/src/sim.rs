@@ -32,7 +32,7 @@ use tokio::time::{Instant, Interval, interval_at};
 
 use self::sweep::run_sweep;
 use crate::cli::{SimOptions, WireChoice};
-use crate::text::quoted;
+use crate::text::{quoted, quoted_file};
 use crate::version::{COMMIT, NAME, VERSION_WITH_BUILD};
 
 /// The delay before the first progress line, and the interval between later ones.
@@ -45,6 +45,7 @@ pub(crate) fn sim(options: SimOptions) -> Result<Exit, Usage> {
         protocol::mutant::choose(mutant);
     }
     let scenario = load_paced_scenario(&options.scenario, options.pace)?;
+    let scenario = options.faults.add_to(scenario)?;
     if let Some(trace) = &options.trace
         && is_same_file(trace, Path::new(&options.scenario.scenario))
     {
@@ -247,6 +248,9 @@ fn repeat_command(options: &SimOptions, seed: u64) -> String {
     if let Some(tempo) = options.pace.get() {
         command.push_str(&format!(" --tempo {tempo}"));
     }
+    for fault in &options.faults.fault {
+        command.push_str(&format!(" --fault {}", quoted(fault)));
+    }
     #[cfg(any(debug_assertions, mutants))]
     if let Some(mutant) = &options.mutant {
         command.push_str(&format!(" --mutant {mutant}"));
@@ -257,13 +261,4 @@ fn repeat_command(options: &SimOptions, seed: u64) -> String {
         WireChoice::Signed => " --wire signed",
     });
     command
-}
-
-/// Quotes a path for the shell, so that `loadgen` does not take it for an option either.
-fn quoted_file(file: &str) -> String {
-    if file.starts_with('-') {
-        quoted(&format!("./{file}"))
-    } else {
-        quoted(file)
-    }
 }

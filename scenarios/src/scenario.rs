@@ -1,6 +1,8 @@
 //! The validated scenario.
 
 mod adaptation;
+pub(crate) mod added_faults;
+pub(crate) mod changes;
 pub(crate) mod client;
 pub(crate) mod load;
 pub(crate) mod ramp;
@@ -9,6 +11,7 @@ mod secret_labels;
 pub(crate) mod short_duration;
 pub(crate) mod tempo;
 pub(crate) mod validated;
+pub(crate) mod written_times;
 
 pub use self::validated::{GeneratorLimits, Overrides, schema};
 #[expect(clippy::disallowed_types, reason = "released path")]
