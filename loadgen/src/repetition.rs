@@ -52,7 +52,7 @@ fn write(run: &RunInfo, out: &Path) -> Result<Vec<String>, WriteError> {
         ));
     }
     // A result marks a secret only by its placeholder.
-    if text.contains("\"redacted\"") || text.contains("[redacted]") {
+    if text.contains("\"redacted\"") || text.contains("[redacted") {
         lines.push("  its secrets are masked as `redacted`, as in the result".to_owned());
     }
     let file = quoted_file(&path.to_string_lossy());

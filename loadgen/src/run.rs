@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
+use agent_drive::secrets::is_secret_label;
 use command_line::LogFormat;
 use console::Usage;
 use console::mode::{Mode, Preparer};
@@ -73,9 +74,9 @@ pub(crate) fn run(
     let (scenario, _) = load_live_scenario(&options.run, options.pace)?;
     let scenario = options.faults.add_to(scenario)?;
     let preparer = preparer(*options.build, options.population);
-    let text_at_start = scenario.text.clone();
+    let at_start = scenario.clone();
     let save_changes = |run: &RunInfo, out: &Path| {
-        if run.scenario_toml == text_at_start {
+        if run.scenario_toml == at_start.text_without_labels(is_secret_label) {
             Vec::new()
         } else {
             repetition::save(run, out)

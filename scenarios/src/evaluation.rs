@@ -288,11 +288,11 @@ impl Scenario {
         decision
             .reason
             .extend(clauses.iter().flat_map(|it| ["; ", it]));
-        self.mention_added_faults(&mut decision, details.conclusion.as_mut());
         if decision.exit == Exit::Overloaded {
             evaluations.iter_mut().for_each(Evaluation::withdraw_blame);
         }
         self.explain_no_enrollment(result, details, &mut evaluations, &mut decision);
+        self.mention_added_faults(&mut decision, details.conclusion.as_mut());
         self.word_reactions(details, &evaluations);
         result.expectations = evaluations;
         result.set_decision(&decision);

@@ -114,3 +114,14 @@ fn live_run_injects_it_in_shards_and_in_front_of_a_portal() {
         assert!(injections(&dir.result(), "manual-1") > 0);
     }
 }
+
+#[test]
+fn hidden_label_does_not_count_as_a_change_on_the_dashboard() {
+    let dir = TestDir::with_scenario(
+        "name = 's'\nduration = '1s'\nexpect = [{ duplicate_identities.at_most = 0 }]\n\
+         population = [{ name = 'n', count = 1, labels = { api_key = 'Wq3zLm8vXc5nBt2k' } }]",
+    );
+    dir.call(&["run", "s.toml", "--out=out"]);
+    assert!(dir.result().run.scenario_toml.contains("[redacted 1]"));
+    assert!(!dir.path("out/scenario.toml").exists());
+}

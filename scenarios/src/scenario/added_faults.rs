@@ -170,12 +170,7 @@ impl Scenario {
         );
         decision.reason += &format!("; {clause}");
         if let Some(conclusion) = conclusion {
-            let longer = format!("{}; {clause}", conclusion.sentence);
-            if Conclusion::new(decision.exit, std::slice::from_ref(&longer)).sentence == longer {
-                conclusion.sentence = longer;
-            } else {
-                conclusion.remarks.push(format!("note: {clause}"));
-            }
+            conclusion.sentence += &format!("; {clause}");
         }
     }
 }
