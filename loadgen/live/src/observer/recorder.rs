@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
-use agent_drive::secrets::{SecretSet, redact_start};
+use agent_drive::secrets::{REDACTED, SecretSet, is_sensitive_name, redact_start};
 use record::Micros;
 use record::internal::{
     OBSERVED_STEPS_MAX, ObservedTarget, PROCESS_CPU, Repeated, SERIES_PER_METRIC_MAX, SLOW_READ,
@@ -20,6 +20,7 @@ use super::series::{Reading, Series, within_limits};
 
 const LABELS_MAX: usize = 16;
 const LABEL_BYTES_MAX: usize = 120;
+const CREDENTIAL_BYTES_MIN: usize = 32;
 const SUGGESTION_BYTES_MAX: usize = 200;
 const KNOWN_SERIES_MAX: usize = 65_536;
 const HISTORIES_PER_METRIC_MAX: usize = 128;
@@ -281,10 +282,15 @@ impl Recorder {
         size.histories += 1;
 
         let shown = |text: &str| redact_start(text, LABEL_BYTES_MAX, &SecretSet::default());
-        let labels = sample.labels.iter().take(LABELS_MAX);
-        let labels = labels
-            .map(|(name, value)| (shown(name), shown(value)))
-            .collect();
+        let label = |(name, value): (&String, &String)| {
+            // A key can look like a pod's name. A short value, as in `key="sessions"`, names something else.
+            let is_credential = is_sensitive_name(name) && value.len() >= CREDENTIAL_BYTES_MIN;
+            (
+                shown(name),
+                shown(if is_credential { REDACTED } else { value }),
+            )
+        };
+        let labels = sample.labels.iter().take(LABELS_MAX).map(label).collect();
         let series = Series::new(sample.name.clone(), labels, sample.is_counter);
         self.histories.push(series);
         Some(self.histories.len() - 1)
@@ -576,6 +582,15 @@ mod tests {
         );
         assert!(nearest(&["queue"]).is_empty());
         assert!(observe(&["late"], [page, "late 1"]).nearest.is_empty());
+    }
+
+    #[test]
+    fn name_of_a_pod_is_shown_unless_its_label_says_that_it_is_a_key() {
+        let name = "portal-api-server-7d9f8b6c5d-x2k4p";
+        let page = format!(r#"a{{api_key="{name}",key="users",pod="{name}"}} 1"#);
+        let target = observe(&["a"], [page]);
+        let values: Vec<_> = target.series[0].labels.values().collect();
+        assert_eq!(values, [REDACTED, "users", name]);
     }
 
     #[test]

@@ -430,7 +430,7 @@ fn followed_history_starts_before_selection_and_has_no_secrets() {
     assert_eq!(
         events.iter().map(|it| it.what.as_str()).collect::<Vec<_>>(),
         [
-            r"sync: HTTP 502 other_5xx: bad [redacted]\n\u001b[2J",
+            r"sync: HTTP 502: bad [redacted]\n\u001b[2J",
             "state: down"
         ]
     );
