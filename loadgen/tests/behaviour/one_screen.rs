@@ -2,14 +2,18 @@
 
 use std::fs::File;
 use std::io::Read as _;
+use std::sync::{Arc, OnceLock};
 
 use record::internal::{Recovery, RunResult};
 use rustix::fs::{Mode, OFlags};
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 use rustix::termios::{Winsize, tcsetwinsize};
 
+use crate::portal::{Portal, Proxy, ProxyAction};
 use crate::program::{ENROLLED, TestDir};
 
+const NEW_DOCUMENT: &str = "do.set_document = { release = '2026.11.1', agent_version = '1.4.0', \
+    host = { snapshot_schedule = '0 */6 * * *', snapshot_retention = 3, ingress_mode = 'bundled' } }";
 const THREE_PROBLEMS: &str = "
 [[timeline]]
 at = '70s'
@@ -168,27 +172,65 @@ fn later_requests_start_when_the_agents_sent_again() {
 }
 
 #[test]
-fn failed_convergence_has_a_row_with_its_agents() {
-    let timeline = "{ at = '47s', do.inject = { name = 'x', fault.document = 'stale', when.node = ['n-3', 'n-6'] } }, \
-                    { at = '48s', do.set_document = { release = '2026.11.2', agent_version = '1.4.0' } }";
+fn failed_convergence_has_a_row_for_a_portal_that_keeps_its_first_document() {
+    let portal = Portal::plain();
+    let first_response = Arc::new(OnceLock::new());
+    let proxy = Proxy::start(portal.address(), move |_, request| {
+        if request.endpoint() != "sync" {
+            return ProxyAction::Forward;
+        }
+        let first = Arc::clone(&first_response);
+        ProxyAction::Rewrite(Box::new(move |response| {
+            first.get_or_init(|| response).clone()
+        }))
+    });
+    let dir = TestDir::with_scenario(&format!(
+        "name = 's'\nduration = '8s'\ngenerator.lateness_p99_at_most = '5s'\n\
+         population = [{{ name = 'n', count = 1, tempo = 0.02, node = {{ boot_time = '0s', task_cost = '1ms' }} }}]\n\
+         portal.document = {{ release = '2026.11.1', agent_version = '1.4.0' }}\n\
+         timeline = [{{ at = '3s', {NEW_DOCUMENT} }}]\n\
+         expect = [{{ convergence = {{ share = '100%', within = '2s' }} }}]"
+    ));
+    dir.write("keys", portal.running.release_keys[0].public.to_string());
+    let control = &portal.running.lab_url;
+    let output = dir.run(&[
+        "--portal",
+        &proxy.url,
+        "--control",
+        control,
+        "--release-key=keys",
+    ]);
+
+    output.assert_verdict(1, "FAIL");
+    let incident = &result(&dir).details.incidents[0];
+    assert_eq!(incident.explains, [0], "{output:#?}");
+    assert!(incident.periods[0].from_s >= 3, "{output:#?}");
+    assert!(
+        incident
+            .brief
+            .ends_with("got a stale document: a newer one had been set"),
+        "{output:#?}"
+    );
+}
+
+#[test]
+fn failure_without_an_incident_names_its_time_and_its_agents() {
+    let timeline = format!(
+        "{{ at = '47s', do.inject = {{ name = 'x', fault = 'api_down' }} }}, {{ at = '48s', {NEW_DOCUMENT} }}"
+    );
     let dir = scenario(
-        timeline,
+        &timeline,
         "{ convergence = { share = '100%', within = '30s' } }",
     );
-    let text = words(&summary(&dir, "s.toml", 100));
-    assert!(
-        text.contains("stale document") && text.contains("n-3") && text.contains("n-6"),
-        "{text}"
-    );
-    assert_eq!(result(&dir).details.incidents[0].explains, [0]);
+    let text = words(&summary(&dir, "s.toml", 80));
+    assert!(text.contains("violated first at 78 s, by n-"), "{text}");
 }
 
 #[test]
 fn document_that_arrives_with_the_next_sync_is_not_stale() {
-    let timeline =
-        "{ at = '48s', do.set_document = { release = '2026.11.2', agent_version = '1.4.0' } }";
+    let timeline = format!("{{ at = '48s', {NEW_DOCUMENT} }}");
     let dir = scenario(
-        timeline,
+        &timeline,
         "{ convergence = { share = '100%', within = '30s' } }",
     );
     summary(&dir, "s.toml", 80);

@@ -70,7 +70,7 @@ fn warm_up_enrollments_have_own_percentiles() {
         rows[1].starts_with("| enroll | 20 |") && rows[1].contains("2.03 s"),
         "{rows:?}"
     );
-    assert!(output(&["report", "out", "--format=html"]).contains("~2.03 s"));
+    assert!(output(&["report", "out", "--format=html"]).contains(">2.03 s<"));
     assert!(
         output(&["report", "out", "--format=csv"])
             .contains(r#""whole_run","enroll","p50_us",2031615"#)
