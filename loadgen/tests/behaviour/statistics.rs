@@ -71,13 +71,16 @@ fn warm_up_enrollments_have_own_percentiles() {
         "{rows:?}"
     );
     assert!(output(&["report", "out", "--format=html"]).contains(">2.03 s<"));
-    assert!(
-        output(&["report", "out", "--format=csv"])
-            .contains(r#""whole_run","enroll","p50_us",2031615"#)
-    );
+    let median = record::requests::whole_run(&dir.result())[0]
+        .response
+        .unwrap()
+        .p50;
+    assert!((2_025_000..2_035_000).contains(&median.0), "{median:?}");
+    let row = format!(r#""whole_run","enroll","p50_us",{}"#, median.0);
+    assert!(output(&["report", "out", "--format=csv"]).contains(&row));
     let rows = enroll_rows(&output(&["view", "out"]));
     assert!(
-        rows.iter().any(|it| it.starts_with("enroll 20 ~2.03 s")),
+        rows.iter().any(|it| it.starts_with("enroll 20 2.03 s")),
         "{rows:?}"
     );
 

@@ -429,10 +429,7 @@ fn followed_history_starts_before_selection_and_has_no_secrets() {
     let events = &collector.followed().unwrap().events;
     assert_eq!(
         events.iter().map(|it| it.what.as_str()).collect::<Vec<_>>(),
-        [
-            r"sync: HTTP 502: bad [redacted]\n\u001b[2J",
-            "state: down"
-        ]
+        [r"sync: HTTP 502: bad [redacted]\n\u001b[2J", "state: down"]
     );
 }
 
