@@ -365,6 +365,16 @@ fn requests_that_overtake_the_final_queue_do_not_end_a_slow_period() {
 }
 
 #[test]
+fn last_request_alone_does_not_end_a_slow_period() {
+    let found = rows(|at| match at {
+        240..1_199 => Ms(4_000),
+        _ => NORMAL,
+    });
+    assert!(found[0].starts_with("24 s to the end | slow"), "{found:#?}");
+    assert!(found[0].ends_with("did not recover"), "{found:#?}");
+}
+
+#[test]
 fn aborted_requests_do_not_prolong_a_slow_period_unless_they_are_the_final_queue() {
     let portals: [fn(u64) -> Reply; 3] = [
         // They had not waited long.

@@ -168,7 +168,12 @@ fn reaches_end(episode: &Episode<'_>, agents: &AffectedAgents, during: Counts, l
     if agents.unrecovered >= agents.count && (agents.are_concentrated(episode) || later == 0) {
         return true;
     }
-    if ends_in_queue(course) {
+    // An unfair lock lets a single request overtake its queue.
+    let has_one_fast_agent = matches!(episode.symptom(), Symptom::Slow { .. })
+        && later == 0
+        && agents.unrecovered >= REQUESTS_MIN
+        && agents.unrecovered + 1 == agents.count;
+    if has_one_fast_agent || ends_in_queue(course) {
         return true;
     }
     if during.share() >= TOTAL_SHARE && agents.recovered_by_us > last {
