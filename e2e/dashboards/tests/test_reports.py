@@ -74,7 +74,11 @@ def test_first_screen_has_the_incidents_and_both_charts(loadgen, browser, name):
         notes = [it.get_property("textContent") for it in browser.all("#incidents .notes")]
         assert notes == [" ".join(it["row"]["notes"]).replace("`", "") for it in incidents if it["row"]["notes"]]
         headings = " ".join(it.text.lower() for it in browser.all("#incidents thead th")).strip()
-        assert bool(headings) == bool(incidents) and headings in " ".join(terminal.split())
+        assert headings == ("when endpoint what happened requests agents afterwards" if incidents else "")
+        # The terminal has one line for each injected symptom, and hostile-portal repeats its symptoms.
+        assert ("injected:" in terminal) == bool(incidents)
+        if name != "hostile-portal":
+            assert all(it["when"] in terminal for it in incidents), terminal
         assert len(browser.all("#overview .plot .finding" if incidents else "#overview .plot .step")) == 2
     finally:
         browser.execute_cdp_cmd("Emulation.clearDeviceMetricsOverride", {})
