@@ -58,6 +58,26 @@ def incident_cells(number, incident):
     return [f"{number}.", incident["when"], incident["endpoints"][0], *row]
 
 
+def symptom_label(incident):
+    symptom = incident["measured"]["symptom"]
+    if symptom["type"] != "error":
+        return {"slow": "slow response", "no_response": "no response"}[symptom["type"]]
+    return f"HTTP {symptom['status']}" if symptom.get("status", 200) >= 300 else f"`{symptom['outcome']}`"
+
+
+def assert_terminal_has_the_incidents(terminal, incidents):
+    """The terminal has one line for each symptom, with the requests of all of its incidents."""
+    by_symptom = {}
+    for incident in incidents:
+        by_symptom.setdefault(symptom_label(incident), []).append(incident)
+    lines = [it for it in terminal.splitlines() if it.startswith("injected: ")]
+    assert len(lines) == len(by_symptom), terminal
+    for line, (label, alike) in zip(lines, by_symptom.items(), strict=True):
+        requests = sum(it["measured"]["affected"] for it in alike)
+        assert line.startswith(f"injected: {requests:,} × {label} on "), terminal
+        assert (alike[0]["when"] if len(alike) == 1 else ", between ") in line
+
+
 @pytest.mark.parametrize("name", ["steady", "storm-426", "hostile-portal"])
 def test_first_screen_has_the_incidents_and_both_charts(loadgen, browser, name):
     terminal = loadgen("sim", name, "--agents=100", "--out=out").stdout
@@ -75,10 +95,7 @@ def test_first_screen_has_the_incidents_and_both_charts(loadgen, browser, name):
         assert notes == [" ".join(it["row"]["notes"]).replace("`", "") for it in incidents if it["row"]["notes"]]
         headings = " ".join(it.text.lower() for it in browser.all("#incidents thead th")).strip()
         assert headings == ("when endpoint what happened requests agents afterwards" if incidents else "")
-        # The terminal has one line for each injected symptom, and hostile-portal repeats its symptoms.
-        assert ("injected:" in terminal) == bool(incidents)
-        if name != "hostile-portal":
-            assert all(it["when"] in terminal for it in incidents), terminal
+        assert_terminal_has_the_incidents(terminal, incidents)
         assert len(browser.all("#overview .plot .finding" if incidents else "#overview .plot .step")) == 2
     finally:
         browser.execute_cdp_cmd("Emulation.clearDeviceMetricsOverride", {})
