@@ -415,7 +415,7 @@ impl AgentApi {
         while let Some(remaining) =
             triggered.next_wait(&self.portal, started_at.elapsed(), self.clock.now())
         {
-            tokio::time::sleep_until(Instant::now() + remaining).await;
+            tokio::time::sleep(remaining).await;
         }
     }
 

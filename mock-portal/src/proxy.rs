@@ -17,7 +17,7 @@ use protocol::endpoint::{self, Endpoint};
 use protocol::id::AgentId;
 use serde_json::Value;
 use tokio::sync::Mutex;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep};
 
 use crate::agent_api::{Aborted, Peer, close_after, to_http_response};
 use crate::clock::Clock;
@@ -130,7 +130,7 @@ impl ProxiedConnection {
         let started_at = Instant::now();
         let delay = async {
             while let Some(wait) = relayed.next_wait(started_at.elapsed(), clock.now()) {
-                sleep_until(Instant::now() + wait).await;
+                sleep(wait).await;
             }
         };
         flight.unless_reset(delay).await?;

@@ -69,6 +69,6 @@ impl Pass<'_> {
         let mut resets = self.gate.resets.subscribe();
         // Cannot fail, because the gate owns the sender.
         let _ = resets.wait_for(|resets| *resets > 0).await;
-        tokio::time::sleep_until(tokio::time::Instant::now() + GRACE).await;
+        tokio::time::sleep(GRACE).await;
     }
 }

@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use http::Response;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::time::{Instant, Sleep, sleep_until};
+use tokio::time::{Instant, Sleep, sleep};
 
 pub use player::Reset;
 use player::ScriptPlayer;
@@ -136,7 +136,7 @@ impl<T> MonitoredStream<T> {
             inner,
             progress,
             timeouts,
-            timer: Box::pin(sleep_until(Instant::now() + timeouts.idle)),
+            timer: Box::pin(sleep(timeouts.idle)),
             timer_phase: Some(WAITING),
             line: LineFinder::default(),
             end_deferred: false,
@@ -418,7 +418,7 @@ mod tests {
             let requests = async {
                 for _ in 0..20 {
                     for seconds in [pause, head] {
-                        sleep_until(Instant::now() + Duration::from_secs(seconds)).await;
+                        sleep(Duration::from_secs(seconds)).await;
                         client.write_all(b"x").await.unwrap();
                     }
                 }

@@ -22,7 +22,7 @@ use agent_core::port::{Clock, Host, Portal, Store, Watch};
 use agent_core::seed::Seed;
 use protocol::limits::LOG_TAIL_LINES_MAX;
 use tokio::sync::oneshot;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::sleep;
 
 pub use crate::deprecated::in_driver::*;
 
@@ -78,7 +78,7 @@ where
         let grace_period = async {
             stop.await;
             let _ = stop_tx.send(());
-            sleep_until(Instant::now() + STOP_GRACE_PERIOD).await;
+            sleep(STOP_GRACE_PERIOD).await;
         };
         tokio::select! {
             biased;

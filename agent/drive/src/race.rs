@@ -33,7 +33,7 @@ pub(crate) async fn first_success<T, E>(
 
 #[cfg(test)]
 mod tests {
-    use tokio::time::{Instant, sleep_until};
+    use tokio::time::{Instant, sleep};
 
     use super::*;
 
@@ -50,7 +50,7 @@ mod tests {
         ] {
             let start = Instant::now();
             let attempts = attempts.into_iter().map(|(seconds, result)| async move {
-                sleep_until(Instant::now() + Duration::from_secs(seconds)).await;
+                sleep(Duration::from_secs(seconds)).await;
                 result
             });
             let result = first_success(attempts, Duration::from_secs(10)).await;

@@ -255,7 +255,7 @@ fn run(
         let stop = async {
             tokio::select! {
                 _ = sigterm.recv() => {}
-                () = tokio::time::sleep_until(tokio::time::Instant::now() + RUN_TIMEOUT) => {}
+                () = tokio::time::sleep(RUN_TIMEOUT) => {}
             }
         };
         let reason = driver.run_until(stop).await;

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use protocol::endpoint::Endpoint;
 use serde_json::json;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep};
 
 /// The time allowed for the work that follows enrollment.
 const SETTLE_TIME: Duration = Duration::from_secs(60);
@@ -41,10 +41,7 @@ fn main() {
     }
     let to_enrollment = started.elapsed();
 
-    let wait = |duration| {
-        let sleep = async { sleep_until(Instant::now() + duration).await };
-        lab.runtime.block_on(sleep);
-    };
+    let wait = |duration| lab.runtime.block_on(async { sleep(duration).await });
     wait(SETTLE_TIME);
     let process = format!("/proc/{}", agent.0.id());
     let cpu_seconds = || {

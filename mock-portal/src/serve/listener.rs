@@ -8,7 +8,7 @@ use std::time::Duration;
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 
 /// Large enough that the kernel refuses no connection when a whole fleet reconnects within one
 /// second.
@@ -64,7 +64,7 @@ pub(crate) async fn listen_again(address: SocketAddr) -> Result<TcpListener, Bin
     loop {
         match bind(address).and_then(open) {
             Err(error) if error.kind() == io::ErrorKind::AddrInUse && Instant::now() < deadline => {
-                sleep_until(Instant::now() + REOPEN_RETRY_DELAY).await;
+                sleep(REOPEN_RETRY_DELAY).await;
             }
             opened => return opened.map_err(|error| BindError::new(address, error)),
         }
@@ -145,7 +145,7 @@ impl Listener {
                 Ok(listener) => self.open = Some(listener),
                 Err(error) => {
                     tracing::warn!(%error, address = %self.address, "cannot reopen the port yet; retrying");
-                    sleep_until(Instant::now() + REOPEN_RETRY_DELAY).await;
+                    sleep(REOPEN_RETRY_DELAY).await;
                 }
             }
         }
@@ -207,7 +207,7 @@ mod tests {
         assert!(error.to_string().contains("in use"), "{error}");
 
         let release = async {
-            sleep_until(Instant::now() + REOPEN_WAIT_MAX / 2).await;
+            sleep(REOPEN_WAIT_MAX / 2).await;
             drop(copy);
         };
         let (reopened, ()) = tokio::join!(listen_again(address), release);

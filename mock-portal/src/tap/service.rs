@@ -16,7 +16,7 @@ use bytes::Bytes;
 use http::StatusCode;
 use http::header::CONTENT_LENGTH;
 use hyper::body::Frame;
-use tokio::time::{Instant, Sleep, sleep_until};
+use tokio::time::{Sleep, sleep};
 
 /// Lets the first half of a body leave before its connection is closed.
 const FLUSH: Duration = Duration::from_millis(200);
@@ -108,7 +108,7 @@ impl ServiceFault {
         head.headers.insert(CONTENT_LENGTH, content.len().into());
         let half = |pause| BrokenBody {
             start: Some(content.slice(..content.len() / 2)),
-            pause: Some(Box::pin(sleep_until(Instant::now() + pause))),
+            pause: Some(Box::pin(sleep(pause))),
         };
         let body = match self {
             Self::Page(status) => {

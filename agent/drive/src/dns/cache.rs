@@ -88,7 +88,7 @@ mod tests {
     use std::cell::Cell;
 
     use futures_util::future::join_all;
-    use tokio::time::{advance, sleep_until, timeout};
+    use tokio::time::{advance, sleep, timeout};
 
     use super::*;
 
@@ -96,7 +96,7 @@ mod tests {
     async fn lookup(cache: &Cache, count: &Cell<u32>, ttl: Option<u64>) -> io::Result<SocketAddr> {
         let addresses = cache.get_or_resolve(443, || async {
             count.set(count.get() + 1);
-            sleep_until(Instant::now() + Duration::from_secs(1)).await;
+            sleep(Duration::from_secs(1)).await;
             Ok(Resolved {
                 addresses: vec![[127, 0, 0, 1].into(), [127, 0, 0, 2].into()],
                 ttl: Some(Duration::from_secs(ttl.ok_or(io::ErrorKind::NotFound)?)),

@@ -355,14 +355,6 @@ impl<'a> Host<'a> {
     }
 }
 
-#[expect(
-    clippy::disallowed_methods,
-    reason = "systemd sends no signal when a unit has new processes"
-)]
-async fn wait(time: Duration) {
-    tokio::time::sleep(time).await;
-}
-
 /// Reads a regular file. Other file types, such as a FIFO, could block forever.
 fn read_regular_file(path: &Path) -> io::Result<Vec<u8>> {
     if fs::metadata(path)?.is_file() {

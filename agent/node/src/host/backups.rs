@@ -15,6 +15,7 @@ use agent_drive::tls::Trust;
 use protocol::id::{NodeName, SnapshotName};
 use protocol::pbx::enroll::S3Access;
 use reqwest::Method;
+use tokio::time::sleep;
 
 use super::bucket::Buckets;
 use super::cluster::Cluster;
@@ -22,7 +23,7 @@ use super::download::Downloads;
 use super::k3s::datastore::{Datastore, DatastoreError};
 use super::k3s::log::{JOURNAL_DELAY, K3sLog};
 use super::k3s::{K3sFiles, retention};
-use super::support::{certificate_pem, now, wait};
+use super::support::{certificate_pem, now};
 use super::task::{LogSink, TaskError};
 use crate::config::Config;
 use crate::trust::CaFile;
@@ -203,7 +204,7 @@ impl Backups<'_> {
         let location = bucket.location(name);
         match bucket.size_of(name).await? {
             None => {
-                wait(JOURNAL_DELAY).await;
+                sleep(JOURNAL_DELAY).await;
                 let cause = self.k3s_log.upload_failure(name).await;
                 Err(TaskError(format!(
                     "{location} does not exist: k3s did not upload it; {cause}"

@@ -46,14 +46,13 @@ use kube::{Api, Client, Config, Resource, ResourceExt as _};
 use protocol::id::NodeName;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 pub(super) use self::drain::{Obstacles, Pods};
 pub(super) use self::nodes::NodeSighting;
 pub(super) use self::revocation::AccountSet;
 pub(super) use self::saved_node::SavedNode;
 use super::download::error_chain;
-use super::support::wait;
 
 pub(super) const KUBECONFIG: &str = "/etc/rancher/k3s/k3s.yaml";
 /// All agents write as one field manager, so that a new leader owns the fields of the previous one.
@@ -271,7 +270,7 @@ impl Cluster {
                     cause: WAITS_FOR_FINALIZERS.to_owned(),
                 });
             }
-            wait(FINALIZER_POLL_INTERVAL).await;
+            sleep(FINALIZER_POLL_INTERVAL).await;
         }
         Ok(())
     }

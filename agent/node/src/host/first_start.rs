@@ -10,7 +10,7 @@ use agent_core::internal::pbx::FIRST_START_MS;
 use agent_drive::files::{Durability, replace};
 use jiff::Timestamp;
 use protocol::pbx::sync::UnitState;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::k3s::UNIT;
 use super::k3s::datastore::Datastore;
@@ -18,7 +18,7 @@ use super::k3s::log::{JOURNAL_DELAY, RECENT};
 use super::k3s::service::{API_POLL_INTERVAL, RESTART_WAIT, Service};
 use super::k3s::setup::Setup;
 use super::recovery::checkpoint::Checkpoints;
-use super::support::{now, wait};
+use super::support::now;
 use super::task::{TaskError, file_error, task_error};
 use crate::state::StateDir;
 
@@ -75,7 +75,7 @@ impl FirstStart<'_> {
             let has_restarted =
                 invocation.is_some() && service.k3s_invocation().await? != invocation;
             if has_restarted || !service.is_k3s_running().await? {
-                wait(JOURNAL_DELAY).await;
+                sleep(JOURNAL_DELAY).await;
                 return Err(self
                     .explain("k3s did not run until its API was ready")
                     .await);
@@ -84,7 +84,7 @@ impl FirstStart<'_> {
                 let symptom = format!("the API of k3s is not ready: {}", error.summary());
                 return Err(self.explain(&symptom).await);
             }
-            wait(API_POLL_INTERVAL).await;
+            sleep(API_POLL_INTERVAL).await;
         }
         Ok(())
     }

@@ -3,7 +3,6 @@
 use std::fs::File;
 use std::io::{self, Read as _};
 use std::path::Path;
-use std::time::Duration;
 
 use agent_core::port::Clock as _;
 use agent_drive::NodeClock;
@@ -29,14 +28,6 @@ pub fn random_bytes<const N: usize>() -> Result<[u8; N], SysError> {
 /// A cryptographically secure generator for sealing. Once seeded, it cannot fail.
 pub(super) fn secure_rng() -> Result<StdRng, SysError> {
     Ok(StdRng::from_seed(random_bytes()?))
-}
-
-#[expect(
-    clippy::disallowed_methods,
-    reason = "neither k3s's manifest scan nor API startup sends a notification"
-)]
-pub(super) async fn wait(duration: Duration) {
-    tokio::time::sleep(duration).await;
 }
 
 /// The node's wall clock.

@@ -10,7 +10,7 @@ use std::time::Duration;
 use agent_core::limits::Limits;
 use agent_drive::files::Root;
 use serde::{Deserialize, Serialize};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::sleep;
 
 use super::watchdog::{self, Watchdog};
 use crate::crashes::uptime;
@@ -84,7 +84,7 @@ impl Heartbeat {
                 process_file::write(&self.root, HEARTBEAT, &Beat { at, stale_after });
                 after_beat();
             }
-            sleep_until(Instant::now() + stale_after / BEATS_UNTIL_STALE).await;
+            sleep(stale_after / BEATS_UNTIL_STALE).await;
         }
     }
 

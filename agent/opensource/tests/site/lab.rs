@@ -233,6 +233,5 @@ fn assert_no_panic(stderr: &[u8]) {
 
 /// Sleeps for one polling interval.
 pub(crate) async fn poll_delay() {
-    let deadline = tokio::time::Instant::now() + Duration::from_millis(20);
-    tokio::time::sleep_until(deadline).await;
+    tokio::time::sleep(Duration::from_millis(20)).await;
 }

@@ -369,8 +369,7 @@ fn file_contains(file: &Path, needle: &str) -> bool {
 
 /// Sleeps for one polling interval.
 pub(crate) async fn poll_delay() {
-    let deadline = tokio::time::Instant::now() + Duration::from_millis(20);
-    tokio::time::sleep_until(deadline).await;
+    tokio::time::sleep(Duration::from_millis(20)).await;
 }
 
 #[cfg(feature = "lab")]

@@ -19,9 +19,10 @@ use agent_core::port::Clock as _;
 use agent_drive::files::{Durability, rename, replace, temp_path};
 use agent_drive::{NodeClock, crash_point};
 use protocol::checkin::{Service, UnitState};
+use tokio::time::sleep;
 
 use super::start_failure::with_reason;
-use super::{Host, POLL_INTERVAL, POLLS_MAX, TaskError, remove_if_exists, wait};
+use super::{Host, POLL_INTERVAL, POLLS_MAX, TaskError, remove_if_exists};
 use crate::host::systemd::JobKind;
 
 /// The wait for the mail helper's restart, which comes to half a minute.
@@ -234,7 +235,7 @@ impl Host<'_> {
             if !self.units(unit)?.has_job(unit).await? {
                 break;
             }
-            wait(POLL_INTERVAL).await;
+            sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }

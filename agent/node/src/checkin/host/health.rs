@@ -11,10 +11,10 @@ use ring::rand::SystemRandom;
 use ring::signature::{RSA_PKCS1_SHA256, RsaKeyPair};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{PrivateKeyDer, UnixTime};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::probes::DEADLINE;
-use super::{Host, POLL_INTERVAL, POLLS_MAX, STDERR_CHARS_MAX, TaskError, wait};
+use super::{Host, POLL_INTERVAL, POLLS_MAX, STDERR_CHARS_MAX, TaskError};
 use crate::child;
 
 /// doveadm's exit code for a lookup that worked and found no user.
@@ -95,7 +95,7 @@ impl Host<'_> {
             if result.is_ok() || started_at.elapsed() > 3 * RELOAD_TIME {
                 return result;
             }
-            wait(RELOAD_TIME).await;
+            sleep(RELOAD_TIME).await;
             self.look_up_user().await
         };
         // A lookup hangs while Dovecot cannot connect. Leave time to read the cause from its log.
@@ -155,7 +155,7 @@ impl Host<'_> {
             if self.socket_count(socket)? > 0 && self.path(socket).exists() {
                 return Some(Ok(()));
             }
-            wait(POLL_INTERVAL).await;
+            sleep(POLL_INTERVAL).await;
         }
         let message = no_listener(socket);
         let message = match self.ended_milter(socket).await {
@@ -183,7 +183,7 @@ impl Host<'_> {
             if self.socket_count(&socket).is_none_or(|count| count <= 1) {
                 return;
             }
-            wait(POLL_INTERVAL).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 }

@@ -9,8 +9,9 @@ use std::{fs, io, panic, thread};
 
 use rustix::process::{Gid, Pid, Signal, Uid, kill_process};
 use rustix::thread::{set_thread_res_gid, set_thread_res_uid};
+use tokio::time::sleep;
 
-use super::{Host, POLL_INTERVAL, POLLS_MAX, wait};
+use super::{Host, POLL_INTERVAL, POLLS_MAX};
 use crate::checkin::last_use::log_open_sessions;
 
 /// The longest name of a protocol in the kernel.
@@ -48,7 +49,7 @@ impl Host<'_> {
             if !idle.iter().any(exists) {
                 break;
             }
-            wait(POLL_INTERVAL).await;
+            sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }

@@ -15,9 +15,10 @@ use agent_core::internal::checkin::{
 use protocol::checkin::UnitState;
 use rustix::process::geteuid;
 use tokio::net::TcpStream;
+use tokio::time::sleep;
 
 use super::health::HealthError;
-use super::{Host, Owners, POLL_INTERVAL, POLLS_MAX, TaskError, wait};
+use super::{Host, Owners, POLL_INTERVAL, POLLS_MAX, TaskError};
 use crate::child;
 use crate::host::systemd::JobKind;
 
@@ -132,7 +133,7 @@ impl Host<'_> {
             if connection.is_ok() && units.state(POSTSRSD).await? == UnitState::Active {
                 return Ok(());
             }
-            wait(POLL_INTERVAL).await;
+            sleep(POLL_INTERVAL).await;
         }
         let message = format!("{POSTSRSD} did not start; see `journalctl -u {POSTSRSD}`");
         Err(TaskError(self.with_exit_reason(POSTSRSD, message).await))

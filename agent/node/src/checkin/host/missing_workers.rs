@@ -9,9 +9,10 @@ use agent_core::internal::checkin::{
 use agent_drive::files::{Durability, replace};
 use protocol::checkin::{Service, UnitState};
 use rustix::process::{Resource, Rlimit, prlimit};
+use tokio::time::sleep;
 
 use super::idle_workers::to_pid;
-use super::{Host, POLL_INTERVAL, TaskError, Units, ports, remove_if_exists, wait};
+use super::{Host, POLL_INTERVAL, TaskError, Units, ports, remove_if_exists};
 use crate::checkin::status::DIRECTORY;
 use crate::checkin::workers::NginxProcesses;
 
@@ -88,9 +89,9 @@ impl Host<'_> {
             };
             // The task's deadline limits this.
             while self.is_reloading(count.master) {
-                wait(POLL_INTERVAL).await;
+                sleep(POLL_INTERVAL).await;
             }
-            wait(COUNT_INTERVAL).await;
+            sleep(COUNT_INTERVAL).await;
         }
         Ok(shortage)
     }

@@ -6,8 +6,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use agent_core::internal::checkin::MissingWorkers;
+use tokio::time::sleep;
 
-use super::{Host, POLL_INTERVAL, POLLS_MAX, TaskError, Units, wait};
+use super::{Host, POLL_INTERVAL, POLLS_MAX, TaskError, Units};
 use crate::checkin::workers::NginxProcesses;
 
 /// The log in which nginx explains a rejected configuration, and the limit for reading it.
@@ -33,11 +34,11 @@ impl Host<'_> {
             let now = NginxProcesses::find(&self.0.root, units).await?;
             if !now.workers.iter().any(|pid| before.workers.contains(pid)) {
                 if !now.old_workers.is_empty() {
-                    wait(CLOSING_TIME).await;
+                    sleep(CLOSING_TIME).await;
                 }
                 break;
             }
-            wait(POLL_INTERVAL).await;
+            sleep(POLL_INTERVAL).await;
         }
         let workers_before = before.workers.len() + before.old_workers.len();
         Ok(self.tend_workers(Some(workers_before as u64)).await)
@@ -57,12 +58,12 @@ impl Host<'_> {
         for _ in 0..POLLS_MAX {
             // The task's deadline limits this.
             while master.is_some_and(|pid| self.is_reloading(pid)) {
-                wait(POLL_INTERVAL).await;
+                sleep(POLL_INTERVAL).await;
             }
             if !units.processes(unit).await?.is_subset(&old_processes) {
                 return Ok(());
             }
-            wait(POLL_INTERVAL).await;
+            sleep(POLL_INTERVAL).await;
         }
 
         let reason = rejection_since(&log, offset).map(|it| self.secrets().redact(&it));

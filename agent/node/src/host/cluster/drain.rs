@@ -17,10 +17,9 @@ use kube::api::{DeleteParams, EvictParams, ListParams, Preconditions};
 use protocol::id::NodeName;
 use protocol::pbx::operation::DrainOptions;
 use serde_json::json;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use super::{ApiError, Cluster, FIELD_MANAGER, Result, qualified_name, uid};
-use crate::host::support::wait;
 use crate::host::task::LogSink;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -169,7 +168,7 @@ impl Cluster {
             if is_last_round || remaining.is_empty() {
                 return remaining;
             }
-            wait(POLL_INTERVAL).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 

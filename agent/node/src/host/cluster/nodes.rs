@@ -16,9 +16,9 @@ use kube::api::{Patch, PatchParams};
 use protocol::id::NodeName;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
+use tokio::time::sleep;
 
 use super::{ApiError, Cluster, FIELD_MANAGER, Result, uid};
-use crate::host::support::wait;
 
 // Node annotations of k3s's etcd member controller.
 const MEMBER: &str = "etcd.k3s.cattle.io/node-name";
@@ -96,7 +96,7 @@ impl Cluster {
         let Some(before) = self.sight_node(node).await? else {
             return Ok(None);
         };
-        wait(period).await;
+        sleep(period).await;
         match self.sight_node(node).await? {
             Some(after) if after != before => Err(ApiError::NodeAlive(node.clone())),
             Some(_) | None => Ok(Some(Uid(before.uid))),
@@ -192,7 +192,7 @@ impl Cluster {
             {
                 return Ok(());
             }
-            wait(Duration::from_secs(1)).await;
+            sleep(Duration::from_secs(1)).await;
         }
         Err(ApiError::Unexpected(format!(
             "the deleted Node {node} is still listed; check its finalizers, and that etcd has a quorum"

@@ -13,8 +13,7 @@ use http::request::Parts;
 use http::{HeaderMap, Method, Request, Response, StatusCode};
 use kube::Client;
 use kube::client::Body;
-
-use crate::host::support::wait;
+use tokio::time::sleep;
 
 /// The delay before each retry. Together with `Retry-After`, a request waits at most 12 s.
 const DELAYS_MS: [u64; 5] = [250, 500, 1_000, 2_000, 4_000];
@@ -42,7 +41,7 @@ async fn send(client: Client, request: Request<Body>) -> kube::Result<Response<B
         }
         let delay = delay.max(retry_after(response.headers()));
         drop(response);
-        wait(delay).await;
+        sleep(delay).await;
     }
     client.send(Request::from_parts(parts, body)).await
 }

@@ -12,14 +12,13 @@ use k8s_openapi::api::core::v1::ServiceAccount;
 use k8s_openapi::api::rbac::v1::{ClusterRoleBinding, RoleBinding};
 use kube::api::ObjectMeta;
 use serde::{Deserialize, Serialize};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::access::LABEL;
 use super::{
     ADMISSION_TIMEOUT, ApiError, Cluster, FINALIZER_POLL_INTERVAL, FINALIZER_TIMEOUT, NAMESPACE,
     Result, WAITS_FOR_FINALIZERS,
 };
-use crate::host::support::wait;
 
 const PARALLEL_REQUESTS: usize = 32;
 /// The leader can bind an `edit` account again just before the account is deleted.
@@ -154,7 +153,7 @@ impl Cluster {
                 && remaining.iter().any(|object| object.is_deleting)
                 && Instant::now() < deadline
             {
-                wait(FINALIZER_POLL_INTERVAL).await;
+                sleep(FINALIZER_POLL_INTERVAL).await;
                 remaining = targets(self.access_objects().await?);
             }
         }

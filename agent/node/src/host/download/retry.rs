@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use reqwest::StatusCode;
 use reqwest::header::{HeaderMap, RETRY_AFTER};
+use tokio::time::sleep;
 
 use super::{DownloadError, error_chain, failed};
-use crate::host::support::wait;
 use crate::trust::Rejection;
 
 /// The waits between attempts. They fit into the 5 s that the monitor gives the bucket.
@@ -130,6 +130,6 @@ pub(in crate::host) async fn with_retries<T, F: Future<Output = Result<T, Failur
             _ => return Err(error),
         };
         tracing::warn!("{error}; retrying in {delay:?}");
-        wait(delay).await;
+        sleep(delay).await;
     }
 }

@@ -24,6 +24,7 @@ use agent_drive::files::{Durability, Root, replace};
 use protocol::id::{OperationId, SnapshotName};
 use protocol::pbx::sync::UnitState;
 use tokio::process::Command;
+use tokio::time::sleep;
 
 pub(in crate::host) use self::aside::DataId;
 pub(in crate::host) use self::cleanup::CleanupRecord;
@@ -37,7 +38,7 @@ use crate::child;
 use crate::host::bucket::BucketError;
 use crate::host::download::FileDigest;
 use crate::host::scratch::ScratchError;
-use crate::host::support::{file_contains, hash_file, wait};
+use crate::host::support::{file_contains, hash_file};
 use crate::host::systemd::{Launch, UNITS, UnitError, Units};
 use crate::host::task::LogSink;
 use crate::uninstall::{Leftover, leftovers};
@@ -419,7 +420,7 @@ StandardOutput=append:{}
         let reset = self.reset_files(operation);
         // While the unit's state cannot be read, the reset may still run. The files checked below show its outcome.
         while !matches!(units.state(&reset.unit).await, Ok(state) if !is_busy(state)) {
-            wait(RESET_POLL_INTERVAL).await;
+            sleep(RESET_POLL_INTERVAL).await;
         }
         if !reset.log.exists() {
             return Evidence::NotStarted;

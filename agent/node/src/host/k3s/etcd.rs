@@ -20,10 +20,10 @@ use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use serde::{Deserialize, Serialize};
+use tokio::time::sleep;
 use zeroize::Zeroizing;
 
 use super::encryption::bootstrap_file;
-use crate::host::support::wait;
 
 const AUTHORITY: &str = "/var/lib/rancher/k3s/server/tls/etcd/server-ca";
 /// Covers two elections, which k3s's etcd begins after 5 to 10 s.
@@ -220,7 +220,7 @@ impl Etcd {
         let attempts = async {
             for _ in 1..READ_ATTEMPTS {
                 match self.confirmed_members(url).await {
-                    Err(EtcdError::Rejected { .. }) => wait(RETRY_DELAY).await,
+                    Err(EtcdError::Rejected { .. }) => sleep(RETRY_DELAY).await,
                     result => return result,
                 }
             }

@@ -11,11 +11,12 @@ use protocol::pbx::enroll::EnrollResponse;
 use protocol::pbx::sync::DesiredState;
 use protocol::text::escape_controls;
 use tokio::process::Command;
+use tokio::time::sleep;
 
 use super::files::{self, K3sFiles, Token};
 use super::retention::snapshot_time;
 use crate::host::credentials::SecretSource;
-use crate::host::support::{now, wait};
+use crate::host::support::now;
 use crate::host::task::TaskError;
 use crate::redact::Redactor;
 use crate::{child, records};
@@ -109,7 +110,7 @@ impl K3sLog<'_> {
     ) -> Option<String> {
         let (_, rest) = error.split_once("error ID ")?;
         let id = rest.get(..ERROR_ID_DIGITS)?;
-        wait(JOURNAL_DELAY).await;
+        sleep(JOURNAL_DELAY).await;
         let log = log_since(self.root, since).await?;
         let prefix = format!("error ID {id}: ");
         let (_, cause) = log.lines().rev().find_map(|it| it.split_once(&prefix))?;

@@ -10,6 +10,7 @@ use jiff::Timestamp;
 use protocol::id::NodeName;
 use protocol::pbx::sync::UnitState;
 use serde_json::Value;
+use tokio::time::sleep;
 
 use super::compatibility::overriding_flag;
 use super::files::{self, K3sFiles};
@@ -18,7 +19,7 @@ use super::suspension::Suspension;
 use crate::conditions::{Condition, node as kinds};
 use crate::host::cluster::Cluster;
 use crate::host::problems::Problems;
-use crate::host::support::{now, wait};
+use crate::host::support::now;
 use crate::host::systemd::{UnitError, Units};
 use crate::host::task::{LogSink, TaskError, task_error};
 
@@ -101,7 +102,7 @@ impl Service<'_> {
         let since = now();
         let Err(error) = job.await else { return Ok(()) };
         if matches!(error, UnitError::Job { .. }) {
-            wait(JOURNAL_DELAY).await;
+            sleep(JOURNAL_DELAY).await;
             let reason = match self.k3s_log.exit_reason(since).await {
                 Some(reason) => Some(reason),
                 // At its start limit, systemd rejects the job without running k3s again.
@@ -254,7 +255,7 @@ impl Service<'_> {
                 log(&line);
                 logged = line;
             }
-            wait(API_POLL_INTERVAL).await;
+            sleep(API_POLL_INTERVAL).await;
         }
     }
 

@@ -14,13 +14,14 @@ use agent_drive::files::{Durability, replace};
 use protocol::pbx::enroll::BootstrapSecrets;
 use protocol::pbx::operation::DrainOptions;
 use protocol::seal::{Sealed, seal};
+use tokio::time::sleep;
 
 use super::{Node, NodeInner};
 use crate::config;
 use crate::host::credentials::SecretSource as _;
 use crate::host::problems::HostDuty;
 use crate::host::recovery::fence::FENCED;
-use crate::host::support::{secure_rng, wait};
+use crate::host::support::secure_rng;
 use crate::host::task::{LogSink, TaskError, file_error, operation, task_error};
 use crate::host::{backups, drain};
 use crate::server_id::Binding;
@@ -158,7 +159,7 @@ impl Node<'_> {
                 // Under an alternative root, there is no k3s to wait for.
                 let needs_rescan = !addons.is_empty() && self.0.root.is_system_root();
                 if needs_rescan && !rescanned.load(Ordering::Relaxed) {
-                    wait(Duration::from_secs(MANIFEST_SCAN_SECONDS)).await;
+                    sleep(Duration::from_secs(MANIFEST_SCAN_SECONDS)).await;
                     rescanned.store(true, Ordering::Relaxed);
                 }
             }

@@ -19,7 +19,7 @@ use agent_drive::files::Root;
 use futures_util::future::{join, join_all};
 use protocol::id::{NodeName, OperationId};
 use serde::{Deserialize, Serialize};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::checkpoint::{Checkpoints, is_replacement_running};
 use super::peers::Peers;
@@ -30,7 +30,7 @@ use crate::host::k3s;
 use crate::host::k3s::datastore::{CleanupRecord, Datastore};
 use crate::host::k3s::etcd::Member;
 use crate::host::problems::{HostDuty, Problems};
-use crate::host::support::{now, wait};
+use crate::host::support::now;
 use crate::host::systemd::Units;
 use crate::host::task::{TaskError, task_error};
 
@@ -160,7 +160,7 @@ fn with_local_access(error: &ApiError) -> String {
 
 async fn wait_for(nodes: &[NodeSighting], grace: Duration) {
     if !nodes.is_empty() {
-        wait(grace).await;
+        sleep(grace).await;
     }
 }
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use agent_drive::crash_point;
 use agent_drive::files::Root;
+use tokio::time::sleep;
 
 use super::peers::Peers;
 use crate::host::k3s::datastore::Datastore;
@@ -14,7 +15,7 @@ use crate::host::k3s::etcd::{Etcd, Member, RETRY_DELAY};
 use crate::host::k3s::log::K3sLog;
 use crate::host::k3s::service::Service;
 use crate::host::k3s::{self, K3sFiles};
-use crate::host::support::{now, wait};
+use crate::host::support::now;
 use crate::host::systemd::Units;
 use crate::host::task::{LogSink, TaskError, task_error};
 
@@ -141,7 +142,7 @@ where
             if result.is_ok() {
                 break;
             }
-            wait(RETRY_DELAY).await;
+            sleep(RETRY_DELAY).await;
         }
     };
     let _ = tokio::time::timeout(TIME_MAX, attempts).await;

@@ -2,10 +2,8 @@
 
 use std::time::Duration;
 
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 use zbus::{Connection, DBusError as _};
-
-use crate::host::support::wait;
 
 /// How long a request is repeated. A restart of D-Bus or systemd usually takes less than a second.
 const OUTAGE_MAX: Duration = Duration::from_secs(30);
@@ -52,7 +50,7 @@ where
         match result {
             Err(error) if is_interruption(&error) && Instant::now() < deadline => {
                 tracing::debug!("repeating a request to systemd: {error}");
-                wait(RETRY_INTERVAL).await;
+                sleep(RETRY_INTERVAL).await;
             }
             result => return result,
         }

@@ -7,12 +7,12 @@
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
+use tokio::time::sleep;
 use zbus::{Connection, OwnedObjectPath};
 
 use super::UnitError;
 use super::bus::{is_interruption, with_reconnect};
 use super::proxies::{JobRemovedStream, ManagerProxy, list_unit, manager, service, unit_at};
-use crate::host::support::wait;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const REQUESTS_MAX: u32 = 3;
@@ -151,7 +151,7 @@ impl Job<'_> {
     /// Waits until the job is gone. The job does not depend on D-Bus, so only the caller's deadline limits an outage.
     async fn status_after(&self, job: &OwnedObjectPath) -> zbus::Result<UnitStatus> {
         loop {
-            wait(POLL_INTERVAL).await;
+            sleep(POLL_INTERVAL).await;
             match self.status().await {
                 Ok(status) if status.job.as_ref() == Some(job) => {}
                 Err(error) if is_interruption(&error) => {}

@@ -7,10 +7,9 @@
 use std::time::Duration;
 
 use agent_drive::files::Root;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use zbus::proxy::CacheProperties;
 
-use crate::host::support::wait;
 use crate::host::systemd::{self, UnitError};
 
 /// The time for logind to respond, and to act once its delay has passed.
@@ -64,7 +63,7 @@ async fn through_logind(root: &Root) -> Result<(), LogindError> {
     let delay = response.map_err(|_| LogindError::NoResponse)??;
     let shutdown = async {
         while !systemd::is_shutting_down(root).await {
-            wait(Duration::from_secs(1)).await;
+            sleep(Duration::from_secs(1)).await;
         }
     };
     let begun = timeout(delay.min(DELAY_MAX) + LOGIND_TIMEOUT, shutdown).await;
