@@ -30,6 +30,7 @@ use tokio_rustls::{LazyConfigAcceptor, TlsAcceptor};
 
 use crate::tls::{TlsFaultAction, TlsFaults};
 use crate::wire::{ConnectionTimeouts, MonitoredStream, Progress, Reset};
+use agent_drive::internal::error_chain;
 use listener::Listener;
 pub(crate) use listener::listen_again;
 pub use listener::{BindError, ClosedInterval, ClosedTimes, listen};
@@ -313,15 +314,4 @@ where
             tracing::debug!(error = %error_chain(&error), "a connection broke");
         }
     }
-}
-
-/// Formats an error and its sources on one line.
-fn error_chain(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut cause = error.source();
-    while let Some(error) = cause {
-        text = format!("{text}: {error}");
-        cause = error.source();
-    }
-    text
 }

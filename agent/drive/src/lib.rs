@@ -43,6 +43,7 @@ pub mod crash;
 mod deprecated;
 pub mod dns;
 pub mod driver;
+mod error_text;
 pub mod failure;
 pub mod files;
 mod header_files;
@@ -50,6 +51,8 @@ mod http2;
 pub mod http_manager;
 pub mod http_portal;
 pub mod intercept;
+#[doc(hidden)]
+pub mod internal;
 mod keep_alive;
 pub mod meter;
 pub mod observe;

@@ -34,6 +34,7 @@ use std::time::{Duration, SystemTime};
 
 use agent_core::pbx::task::Uid;
 use agent_drive::files::Root;
+use agent_drive::internal::error_chain;
 use agent_drive::transport::reachable_address;
 use http::{Request, Uri};
 use k8s_openapi::NamespaceResourceScope;
@@ -52,7 +53,6 @@ pub(super) use self::drain::{Obstacles, Pods};
 pub(super) use self::nodes::NodeSighting;
 pub(super) use self::revocation::AccountSet;
 pub(super) use self::saved_node::SavedNode;
-use super::download::error_chain;
 
 pub(super) const KUBECONFIG: &str = "/etc/rancher/k3s/k3s.yaml";
 /// All agents write as one field manager, so that a new leader owns the fields of the previous one.

@@ -17,6 +17,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use agent_drive::files::{self, Durability};
+use agent_drive::internal::error_chain;
 use agent_drive::tls::{Trust, client_config};
 use agent_drive::unmeasured::client_builder;
 use protocol::hash::Sha256Hex;
@@ -306,19 +307,4 @@ pub(super) async fn check_status(mut response: Response, label: &str) -> Result<
         status,
         response.headers(),
     ))
-}
-
-/// Formats an error and its chain of sources on one line.
-pub(crate) fn error_chain(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut source = error.source();
-    while let Some(cause) = source {
-        let cause_text = cause.to_string();
-        if !text.contains(&cause_text) {
-            text.push_str(": ");
-            text.push_str(&cause_text);
-        }
-        source = cause.source();
-    }
-    text
 }

@@ -7,9 +7,8 @@ use std::path::Path;
 
 use agent_core::internal::pbx::Task;
 use agent_core::journal::{Recorded, Work};
+use agent_drive::internal::error_chain;
 use protocol::id::OperationId;
-
-use super::download::error_chain;
 
 /// Receives the lines of an operation's log.
 pub(super) type LogSink<'a> = &'a mut (dyn FnMut(&str) + Send);

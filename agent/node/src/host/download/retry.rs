@@ -4,11 +4,12 @@ use std::error::Error;
 use std::io;
 use std::time::Duration;
 
+use agent_drive::internal::error_chain;
 use reqwest::StatusCode;
 use reqwest::header::{HeaderMap, RETRY_AFTER};
 use tokio::time::sleep;
 
-use super::{DownloadError, error_chain, failed};
+use super::{DownloadError, failed};
 use crate::trust::Rejection;
 
 /// The waits between attempts. They fit into the 5 s that the monitor gives the bucket.

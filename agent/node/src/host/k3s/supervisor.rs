@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use agent_drive::files::Root;
+use agent_drive::internal::error_chain;
 use agent_drive::tls::{Trust, client_config, provider};
 use agent_drive::unmeasured::client_builder;
 use base64::Engine as _;
@@ -24,7 +25,7 @@ use super::encryption::Keys;
 use super::etcd::{Etcd, Member};
 use super::files::{K3sFiles, Token};
 use crate::host::cluster::KUBECONFIG;
-use crate::host::download::{error_chain, get, require_ok};
+use crate::host::download::{get, require_ok};
 
 const RESPONSE_BYTES_MAX: usize = 1024 * 1024;
 const TIMEOUT: Duration = Duration::from_secs(20);

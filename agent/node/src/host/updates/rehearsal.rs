@@ -8,12 +8,12 @@ use std::ffi::OsString;
 use std::path::Path;
 use std::time::Duration;
 
+use agent_drive::internal::error_chain;
 use protocol::text::printable;
 use tokio::process::Command;
 use tokio::time::timeout;
 
 use crate::child;
-use crate::host::download::error_chain;
 use crate::host::task::TaskError;
 
 /// The exit code with which `pbx-agent check` says that it could not start.
