@@ -10,7 +10,7 @@ use tokio::process::Command;
 
 use super::cluster::Cluster;
 use super::k3s;
-use super::k3s::log::{JOURNALCTL, printable};
+use super::k3s::log::{JOURNALCTL, redact_line};
 use super::systemd::Units;
 use super::updates::binaries::AGENT_UNIT;
 use super::updates::slots::Slots;
@@ -33,7 +33,7 @@ impl Diagnostics<'_> {
             (Section::K3sLog, journal(self.root, k3s::UNIT).await),
             (Section::AgentLog, journal(self.root, AGENT_UNIT).await),
         ];
-        let redact = |text: String| text.lines().map(|it| printable(it, redactor)).collect();
+        let redact = |text: String| text.lines().map(|it| redact_line(it, redactor)).collect();
         bundle_redacted(sections.map(|(it, text)| (it, redact(text))).into())
     }
 

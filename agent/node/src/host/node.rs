@@ -240,7 +240,7 @@ impl TaskRunner<Agent> for Node<'_> {
         let mut redactor = None;
         let mut log_line = |line: &str| {
             let redactor = redactor.get_or_insert_with(|| self.k3s_log().redactor());
-            log.write(&k3s::log::printable(line, redactor));
+            log.write(&k3s::log::redact_line(line, redactor));
         };
         let result = self.run_task(task, &mut log_line).await;
         // D-Bus, k3s and the network may stop before the agent does. The task then resumes after the reboot.

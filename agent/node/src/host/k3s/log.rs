@@ -98,7 +98,7 @@ impl K3sLog<'_> {
     pub(in crate::host) async fn last_error(&self, since: Timestamp) -> Option<String> {
         let log = log_since(self.root, since).await?;
         let error = log.lines().rev().find_map(error_message)?;
-        let error = printable(error, &self.redactor());
+        let error = redact_line(error, &self.redactor());
         Some(escape_controls(&format!("{error:.MESSAGE_CHARS_MAX$}")))
     }
 
@@ -148,7 +148,7 @@ fn upload_cause(log: &str) -> Option<&str> {
 
 /// Removes the known secrets from a line. A line with a keyword such as `token` may hold an unknown one and is left out, unless
 /// it is the reason for an exit: most of those have such a word.
-pub(in crate::host) fn printable(line: &str, redactor: &Redactor) -> String {
+pub(in crate::host) fn redact_line(line: &str, redactor: &Redactor) -> String {
     let line = LogLine::new(redactor.redact(line));
     if exit_reason(line.as_str()).is_some() {
         line.into_string()
@@ -197,7 +197,7 @@ fn latest_exit(log: &str, redactor: impl FnOnce() -> Redactor) -> Option<String>
         .or_else(|| log.rsplit_once("Control process exited, "))?;
     let status = exit.lines().next()?;
     if let Some(error) = before.lines().rev().find_map(error_message) {
-        let error = printable(error, &redactor());
+        let error = redact_line(error, &redactor());
         return Some(format!("{status}; its last error was {error}"));
     }
     // A wrapper script, the dynamic linker and systemd's own `exec` report in no known format. A signal can follow any line.
@@ -208,7 +208,7 @@ fn latest_exit(log: &str, redactor: impl FnOnce() -> Redactor) -> Option<String>
     Some(match last_line {
         Some(line) => format!(
             "{status}; its last line was {}",
-            printable(line, &redactor())
+            redact_line(line, &redactor())
         ),
         None => status.to_owned(),
     })
@@ -336,16 +336,16 @@ mod tests {
             format!(r#"level=error msg="Shutdown request received: \"{reason}\"""#),
         ] {
             assert_eq!(exit_reason(&line), Some(reason));
-            assert_eq!(printable(&line, &redactor), line);
+            assert_eq!(redact_line(&line, &redactor), line);
         }
-        assert_eq!(printable(reason, &Redactor::everything()), "[redacted]");
+        assert_eq!(redact_line(reason, &Redactor::everything()), "[redacted]");
         for line in [
             r#"level=fatal msg="invalid token K10ab::server:tuna""#,
             r#"level=fatal msg="invalid token swordfish""#,
             r#"level=info msg="joining with swordfish""#,
             r#"level=info msg="the token is swordfish or tuna""#,
         ] {
-            let shown = printable(line, &redactor);
+            let shown = redact_line(line, &redactor);
             assert!(!shown.contains("swordfish") && !shown.contains("tuna"));
         }
     }
