@@ -92,6 +92,7 @@ impl BaseUrl {
                 format!("it must end with its path, without `{delimiter}`"),
             ));
         }
+
         let uri = Uri::from_str(url).map_err(|error| invalid_url(url, error.to_string()))?;
         let secure = match uri.scheme() {
             Some(scheme) if *scheme == Scheme::HTTPS => true,
@@ -106,6 +107,7 @@ impl BaseUrl {
                 "plain http is for loopback addresses only; write https://",
             ));
         }
+
         let authority = uri.authority().map_or("", |a| a.as_str()).to_owned();
         let port_suffix = authority.get(uri.host().unwrap_or_default().len()..);
         let port = match port_suffix.unwrap_or_default().strip_prefix(':') {
@@ -116,11 +118,13 @@ impl BaseUrl {
                 _ => return Err(invalid_url(url, format!("{digits:?} is not a valid port"))),
             },
         };
+
         let path = uri.path().trim_end_matches('/');
         let prefix = path
             .strip_suffix(base_path)
             .unwrap_or(path)
             .trim_end_matches('/');
+
         Ok(Self {
             secure,
             plain_http,

@@ -361,6 +361,7 @@ pub(crate) fn parse_headers(option: &str, lines: &[String]) -> Result<HeaderMap,
         let (name, value) = line.split_once(':')?;
         Some((name.trim().parse().ok()?, value.trim().parse().ok()?))
     };
+
     let mut headers = HeaderMap::new();
     for (number, line) in (1..).zip(lines) {
         let (name, mut value) = parse(line).ok_or_else(|| HeaderError::Malformed {
@@ -373,6 +374,7 @@ pub(crate) fn parse_headers(option: &str, lines: &[String]) -> Result<HeaderMap,
                 name,
             });
         }
+
         let text = String::from_utf8_lossy(value.as_bytes());
         if let Some(placeholder) = misspelt_placeholder(&text) {
             return Err(HeaderError::UnknownPlaceholder {
@@ -387,9 +389,11 @@ pub(crate) fn parse_headers(option: &str, lines: &[String]) -> Result<HeaderMap,
                 name,
             });
         }
+
         for part in text.split(REQUEST_ID).flat_map(|it| it.split(TRACEPARENT)) {
             crate::secrets::add_header(name.as_str(), part);
         }
+
         value.set_sensitive(true);
         headers
             .try_append(name, value)

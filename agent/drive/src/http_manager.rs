@@ -129,6 +129,7 @@ where
             request, intended, ..
         } = call;
         self.meter.planned(Endpoint::CheckIn, intended);
+
         let exchange = Exchange {
             method: Method::POST,
             path: checkin::PATH,
@@ -144,6 +145,7 @@ where
             ),
             patience: TimeoutMode::Whole,
         };
+
         let mut in_flight = InFlightCall::start(&mut self.meter, Endpoint::CheckIn, intended);
         let sent = exchange.body.len();
         let call = Intercepted {
@@ -154,6 +156,7 @@ where
         };
         let response = call.send(&mut self.interceptor).await;
         in_flight.used_connection(self.connection.usage());
+
         match response {
             Ok(raw) => {
                 let headers: Vec<(&str, &[u8])> = raw

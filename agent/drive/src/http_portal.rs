@@ -258,6 +258,7 @@ where
         } = call;
         let endpoint = request.endpoint();
         self.meter.planned(endpoint, intended);
+
         let (path, body) = self
             .encode(&request, stamp.as_ref())
             .inspect_err(|_| self.meter.dropped(endpoint))?;
@@ -277,6 +278,7 @@ where
             self.meter.dropped(endpoint);
             return Err(error);
         }
+
         let mut in_flight = InFlightCall::start(&mut self.meter, endpoint, intended);
         let sent = exchange.body.len();
         let call = Intercepted {
@@ -287,6 +289,7 @@ where
         };
         let response = call.send(&mut self.interceptor).await;
         in_flight.used_connection(self.connection.usage());
+
         match response {
             Ok(raw) => {
                 // Only the headers of an error response are read.
@@ -303,6 +306,7 @@ where
                     None => read_reply(dialect, endpoint, raw.status, &headers, &raw.body),
                 };
                 explain_unreadable_response(&mut reply, &raw);
+
                 in_flight.transferred(sent, raw.body.len());
                 in_flight.end(Outcome::of(&reply));
                 Ok(reply)

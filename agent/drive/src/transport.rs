@@ -546,6 +546,7 @@ impl Connection {
             Ok(active) => active,
             Err(failure) => return Http1Attempt::Ended(Err(failure)),
         };
+
         let slot = active.slot.clone();
         let result = timeout
             .run(
@@ -554,10 +555,12 @@ impl Connection {
             )
             .await
             .unwrap_or(Err(ExchangeError::TimedOut));
+
         let io_times = slot.times();
         if let Some(at) = io_times.first_out {
             observer.first_byte_out(at);
         }
+
         let failure = match result {
             Ok(raw) => {
                 if let Some(at) = io_times.last_in {

@@ -219,6 +219,7 @@ fn run(
     // The services must be able to read the created directories, regardless of the caller's umask.
     rustix::process::umask(Mode::from_raw_mode(0o022));
     raise_file_limit();
+
     let state_dir = StateDir::of("opensource-agent", root.path(&settings.state), STATE_MODE)?;
     let (records, mut durable, problems) = Records::open(&state_dir)?;
     if retries == Retries::Now {
@@ -227,10 +228,12 @@ fn run(
     for problem in problems {
         tracing::warn!("{problem}");
     }
+
     let facts = settings.facts.clone();
     let seed = random_bytes().context("cannot read the system's random source")?;
     let durable = Arc::new(durable);
     recorder.lock().durable = Some(Arc::clone(&durable));
+
     let outcome = runtime()?.block_on(async {
         let host = open_host(root, records, facts.clone(), &settings).await;
         if retries == Retries::Now {
@@ -238,6 +241,7 @@ fn run(
         }
         let restart_counts = host.restart_counts(&durable).await;
         recorder.lock().findings.initial_restart_counts = restart_counts;
+
         let world = World {
             portal: Port(Manager::new(client(&settings)?, host.clone())),
             host: Port(host.clone()),
@@ -251,6 +255,7 @@ fn run(
             Seed(u64::from_ne_bytes(seed)),
             world,
         );
+
         let mut sigterm = signal(SignalKind::terminate())?;
         let stop = async {
             tokio::select! {
@@ -260,12 +265,14 @@ fn run(
         };
         let reason = driver.run_until(stop).await;
         recorder.lock().findings.revived_units = host.revived_units();
+
         if reason == ExitReason::Stopped {
             bail!(
                 "the run was interrupted or took longer than {RUN_TIMEOUT:?}; \
                  the next run continues"
             );
         }
+
         let outcome = recorder.lock().outcome.clone();
         let has_checked_in = outcome == Some(RunOutcome::Finished);
         tokio::select! {
@@ -282,6 +289,7 @@ fn run(
         }
         Ok(outcome)
     })?;
+
     match outcome {
         None | Some(RunOutcome::Finished) => Ok(()),
         // The cause has already been logged.

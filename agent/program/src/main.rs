@@ -107,6 +107,7 @@ fn main() -> ExitCode {
 fn run_command(command: AgentCommand, root: &Root) -> Result<(), Failure> {
     // Make new files private to their owner by default.
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o077));
+
     match command {
         AgentCommand::Run {
             dialect,

@@ -128,6 +128,7 @@ async fn drive<'a>(
     for problem in &problems {
         tracing::warn!("{problem}");
     }
+
     let version = facts.agent_version.clone();
     let node = Node::open_configured(
         root, state_dir, records, problems, &config, version, downloads,
@@ -137,6 +138,7 @@ async fn drive<'a>(
     node.rehearse_updates(check::rehearsal(root, dialect.file));
     let config = config.base;
     node.review_enrollment(&mut durable, &config, dialect.headers.dialect());
+
     let errors = Box::new(PortalErrors::of(&config));
     let world = World {
         portal: HttpPortal::new(&portal, dialect.headers, node.clone(), ())
@@ -149,6 +151,7 @@ async fn drive<'a>(
     };
     let seed = random_bytes().context("cannot read the system's random source")?;
     let seed = Seed(u64::from_ne_bytes(seed));
+
     let mut terminated = signal(SignalKind::terminate())?;
     let mut interrupted = signal(SignalKind::interrupt())?;
     let stop = async {
@@ -159,6 +162,7 @@ async fn drive<'a>(
     };
     let mut stop = pin!(stop);
     tracing::info!("pbx-agent {} started", build::version());
+
     let retry_interval = Duration::from_millis(facts.limits.backoff_ms_min);
     let mut is_verified = true;
     let mut binding = Binding::of(root, &durable);
@@ -186,12 +190,14 @@ async fn drive<'a>(
             None => std::future::pending().await,
         }
     };
+
     let driver = Driver::<Agent, _, _, _, _, _>::boot(Arc::new(durable), facts, seed, world);
     let reason = tokio::select! {
         biased;
         reason = clone_detected => reason,
         _ = driver.run_until(&mut stop) => return Ok(()),
     };
+
     tracing::error!("{reason}");
     let _status = StatusWriter::idle(root);
     // Exiting would only make systemd restart the agent.

@@ -109,6 +109,7 @@ async fn query_name(
     if no_aaaa {
         return query(RecordType::A).await;
     }
+
     let a = pin!(query(RecordType::A));
     let aaaa = pin!(query(RecordType::AAAA));
     let (a, aaaa) = match select(a, aaaa).await {
@@ -132,6 +133,7 @@ async fn query_name(
             (a, aaaa)
         }
     };
+
     match (a, aaaa) {
         (Ok(mut a), Ok(aaaa)) => {
             a.addresses.extend(aaaa.addresses);

@@ -185,6 +185,7 @@ fn in_script(script: &str) -> Vec<String> {
             .get(at + 1)
             .filter(|it| !it.starts_with(['-', '|', '>', '<']) && *it != "&&");
         let next = next.map_or("", |it| it.trim_end_matches(';'));
+
         let argument_of = |option: &str| match word.strip_prefix(option)? {
             "" => Some(next),
             attached => Some(attached.trim_start_matches('=')),
@@ -197,10 +198,12 @@ fn in_script(script: &str) -> Vec<String> {
             user.contains(':') && !user.contains("://") && user.contains(char::is_alphabetic)
         });
         let mut values: Vec<_> = user.map(password_of).into_iter().collect();
+
         values.extend(password_option.and_then(argument_of));
         if word.starts_with('-') && word.chars().all(is_name_char) && is_credential(word, next) {
             values.push(next);
         }
+
         // A quoted word may be the script of a nested shell, or a connection string.
         let is_script = word.contains(char::is_whitespace) && word.len() < script.len();
         for (name, value_start) in settings(word, '=') {
@@ -215,6 +218,7 @@ fn in_script(script: &str) -> Vec<String> {
                 values.extend(Some(first).filter(|it| it.len() >= super::VALUE_BYTES_MIN));
             }
         }
+
         // A bare argument that looks like a key.
         if is_opaque(word)
             && (!is_resource_name(word) || is_sensitive_name(word))
@@ -226,6 +230,7 @@ fn in_script(script: &str) -> Vec<String> {
             values.push(word);
         }
         found.extend(values.into_iter().map(str::to_owned));
+
         for (name, value_start) in settings(word, ':') {
             // A header or a JSON field, and not a host with its port or an image with its tag.
             let value = &word[value_start..];
@@ -235,11 +240,13 @@ fn in_script(script: &str) -> Vec<String> {
                 found.extend(in_header(quoted.next().unwrap_or_default()));
             }
         }
+
         found.extend(if is_script {
             in_script(word)
         } else {
             in_url(word)
         });
+
         let program = word.rsplit('/').next().unwrap_or(word);
         let known = PASSWORD_OPTIONS
             .iter()

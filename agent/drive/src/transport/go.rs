@@ -192,11 +192,13 @@ impl Connection {
                     }
                     continue;
                 }
+
                 self.usage.version = Some(HttpVersion::Http2);
                 let started =
                     tokio::time::timeout_at(timeout.deadline, extensions.start_http2(stream));
                 self.session = Some(started.await.unwrap_or(Err(Failure::TimedOutAnswer))?);
             }
+
             let cause = match self.send_http2(&request, reused, timeout, observer).await {
                 Ok(response) => return Ok(response),
                 Err(StreamError::Unsent(_)) if reused => continue,
@@ -205,6 +207,7 @@ impl Connection {
                 }
                 Err(StreamError::Unprocessed(cause)) => cause,
             };
+
             let attempts = resends + 1;
             if resends == RESENDS_MAX {
                 return Err(ResponseError::NeverAccepted { cause, attempts }.into());
@@ -216,6 +219,7 @@ impl Connection {
             if Instant::now() >= timeout.deadline {
                 return Err(ResponseError::NotAcceptedInTime { cause, attempts }.into());
             }
+
             resends += 1;
             self.usage.is_resent = true;
         }
