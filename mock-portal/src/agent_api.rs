@@ -328,6 +328,7 @@ impl AgentApi {
             portal: &self.portal,
             endpoint: Some(endpoint),
         };
+
         let body_bytes = flight.read_body(&mut body, &self.dialect).await?;
         let headers = raw_headers(&head);
         let raw = RawRequest {
@@ -338,12 +339,14 @@ impl AgentApi {
                 .as_ref()
                 .map_or(Body::TooLarge, |body| Body::Complete(body)),
         };
+
         let mut triggered = self.portal.select_faults(&raw, self.clock.now());
         if let Some(triggered) = &triggered {
             flight.record_faults(triggered.names());
             flight.unless_reset(self.apply_delays(triggered)).await?;
         }
         guard.disarm();
+
         let now = self.clock.now();
         let manager_request = ManagerRequest {
             place: route,
@@ -366,6 +369,7 @@ impl AgentApi {
             now,
             nonce,
         );
+
         if let Some(status) = manager_status {
             self.check_ins.count(status);
         }
@@ -384,6 +388,7 @@ impl AgentApi {
         );
         flight.record_response(&encoded, None, triggered.as_ref());
         flight.finish(with_faults(outcome, triggered.as_ref()));
+
         let mut response = to_http_response(encoded);
         let script = triggered.as_ref().and_then(RequestFaults::script);
         if let Some(script) = script {

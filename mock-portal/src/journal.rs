@@ -698,6 +698,7 @@ pub(crate) mod tests {
             endpoint: None,
             ..entry("x", Endpoint::Sync, Some(ProblemCode::NotFound), "{}")
         });
+
         let rows: &[(Value, &[u64])] = &[
             (json!({}), &[1, 2, 3, 4, 5]),
             (json!({"agent": "a"}), &[1, 2]),
@@ -722,6 +723,7 @@ pub(crate) mod tests {
             };
             assert_eq!(numbers(&journal.page(&filter)), *expected, "{filter_json}");
         }
+
         for (since, limit, expected) in [
             (None, 2, &[4, 5][..]),
             (Some(2), 10, &[3, 4, 5]),

@@ -231,6 +231,7 @@ async fn handle(State(kubernetes): State<Kubernetes>, request: Request) -> Respo
     if !is_object_or_absent(&body) || !is_object_or_absent(&body["metadata"]) {
         return status_response(StatusCode::BAD_REQUEST, &path);
     }
+
     let query = parts.uri.query().unwrap_or_default().to_owned();
     let mut objects = kubernetes.objects();
     if objects.is_down {
@@ -239,6 +240,7 @@ async fn handle(State(kubernetes): State<Kubernetes>, request: Request) -> Respo
     if parts.method == Method::GET {
         objects.reconcile(&path);
     }
+
     let existing = objects.by_path.get(&path).cloned();
     match (parts.method, path.as_str(), existing) {
         (Method::GET, "/readyz" | "/readyz/etcd", _) => "ok".into_response(),

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
+use agent_drive::internal::error_chain;
 use http::{Request, Response};
 use hyper::body::{Body, Incoming};
 use hyper::server::conn::http1;
@@ -30,7 +31,6 @@ use tokio_rustls::{LazyConfigAcceptor, TlsAcceptor};
 
 use crate::tls::{TlsFaultAction, TlsFaults};
 use crate::wire::{ConnectionTimeouts, MonitoredStream, Progress, Reset};
-use agent_drive::internal::error_chain;
 use listener::Listener;
 pub(crate) use listener::listen_again;
 pub use listener::{BindError, ClosedInterval, ClosedTimes, listen};
@@ -114,6 +114,7 @@ pub async fn serve<M, S, B>(
     let tls_faults = listener_config.faults.tls.filter(|_| acceptor.is_some());
     let http = http();
     let mut tasks = JoinSet::new();
+
     loop {
         let stream = tokio::select! {
             biased;
@@ -140,6 +141,7 @@ pub async fn serve<M, S, B>(
                 }
             },
         };
+
         listener_config.connections.accepted.fetch_add(1, Relaxed);
         let peer = stream.peer_addr().ok().map(|peer| peer.ip());
         let progress = Arc::new(Progress::from(peer));
@@ -154,6 +156,7 @@ pub async fn serve<M, S, B>(
         };
         tasks.spawn(connection.run(stream, acceptor.clone()));
     }
+
     drop(listener);
     let killed = async {
         loop {
@@ -231,6 +234,7 @@ where
         let Some(acceptor) = acceptor else {
             return self.serve_http(stream).await;
         };
+
         let deadline = Instant::now() + self.timeouts.handshake;
         let acceptor = match self.tls_fault(&stream, deadline).await {
             None => acceptor,
@@ -241,6 +245,7 @@ where
                 return hang_up(stream, deadline).await;
             }
         };
+
         let handshake = timeout_at(deadline, acceptor.accept(stream));
         let result = tokio::select! {
             biased;
@@ -258,6 +263,7 @@ where
                 return tracing::debug!("a TLS handshake took too long");
             }
         };
+
         let counter = match stream.get_ref().1.handshake_kind() {
             Some(HandshakeKind::Resumed) => &self.connections.tls_resumed,
             _ => &self.connections.tls_full,

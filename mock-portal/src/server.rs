@@ -537,6 +537,7 @@ impl AgentService {
             connections: Arc::clone(&self.connections),
             faults,
         };
+
         let api = Arc::clone(&self.api);
         let proxy = self.proxy.clone();
         let service = move |progress: Arc<Progress>| {
@@ -567,6 +568,7 @@ impl AgentService {
                 }
             })
         };
+
         ListenerTask {
             phase,
             task: tokio::spawn(serve::serve(

@@ -79,6 +79,7 @@ pub fn check(request: &Parts, content_length_line: bool) -> Option<Explanation> 
             signature: None,
         })
     };
+
     if request.version != Version::HTTP_11 {
         return violation(VERSION, format!("{:?}", request.version));
     }
@@ -90,6 +91,7 @@ pub fn check(request: &Parts, content_length_line: bool) -> Option<Explanation> 
         1 => {}
         count => return violation(ONE_HOST, format!("{count} of them")),
     }
+
     if chunked && content_length_line {
         let actual = "both, which a proxy and a server may interpret differently".to_owned();
         return violation(ONE_LENGTH, actual);
@@ -101,6 +103,7 @@ pub fn check(request: &Parts, content_length_line: bool) -> Option<Explanation> 
     if request.method == Method::GET && announces_body {
         return violation(EMPTY_GET, "headers that announce a body".to_owned());
     }
+
     if let Some(coding) =
         values(headers, &CONTENT_ENCODING).find(|coding| !coding.eq_ignore_ascii_case("identity"))
     {

@@ -72,6 +72,7 @@ pub(crate) fn check_route<'a>(
             return Err((None, rejection));
         }
     };
+
     let endpoint = Some(route.endpoint);
     let body = match request.body {
         Body::Complete(body) if body.len() <= BODY_BYTES_MAX => body,
@@ -88,9 +89,11 @@ pub(crate) fn check_route<'a>(
             ));
         }
     };
+
     if request.method == "POST" {
         check_content_type(request).map_err(|rejection| (endpoint, rejection))?;
     }
+
     Ok(RoutedRequest {
         route,
         target: request.target,
@@ -168,6 +171,7 @@ pub(crate) fn parse_signature_headers<'a>(
         key_id: field(HeaderField::KeyId)?.to_owned(),
         body_hash: field(HeaderField::BodyHash)?.to_owned(),
     };
+
     let agent = AgentId::new(agent).map_err(|_| {
         malformed(
             dialect.header_agent_id(),
@@ -175,6 +179,7 @@ pub(crate) fn parse_signature_headers<'a>(
             quote_truncated(agent),
         )
     })?;
+
     let timestamp = at;
     let at = dialect.parse_timestamp(at).ok_or_else(|| {
         let format = dialect.header_time_format();
@@ -198,6 +203,7 @@ pub(crate) fn parse_signature_headers<'a>(
             actual,
         )
     })?;
+
     let signature = dialect.parse_signature(signature).ok_or_else(|| {
         let actual = format!("{} characters in another format", signature.len());
         malformed(
@@ -210,6 +216,7 @@ pub(crate) fn parse_signature_headers<'a>(
             actual,
         )
     })?;
+
     Ok(SignatureHeaders {
         agent,
         timestamp,
@@ -295,6 +302,7 @@ pub(crate) fn admit(
             "a signature by another key",
         ));
     };
+
     if let Some(revoked_at) = agent
         .revoked_at
         .filter(|_| !mutant!("lets-revoked-agents-in"))
@@ -307,6 +315,7 @@ pub(crate) fn admit(
             actual,
         ));
     }
+
     let ahead = now.seconds_ahead(verified.at);
     let skew_max = if mutant!("refuses-half-a-minute") {
         CLOCK_SKEW_SECONDS_MAX / 2
@@ -325,6 +334,7 @@ pub(crate) fn admit(
             Some(now.time).filter(|_| !mutant!("keeps-its-time-to-itself"));
         return Err(rejection);
     }
+
     match tx
         .state()
         .replay
@@ -351,6 +361,7 @@ pub(crate) fn admit(
             ));
         }
     }
+
     let is_next = agent.keys.next() == Some(&pair);
     tx.apply(Change::SignatureSeen {
         agent: verified.agent.clone(),
@@ -417,6 +428,7 @@ pub(crate) fn parse_body(
             actual,
         ))
     };
+
     let route = &routed.route;
     if route.has_query || settings.dialect.shapes_requests() {
         settings
@@ -424,6 +436,7 @@ pub(crate) fn parse_body(
             .check_target(route.endpoint, routed.target, &RequestValues::default())
             .map_err(|mismatch| BodyError::of_mismatch("SIGN-2", mismatch))?;
     }
+
     if let (Endpoint::Manifest, Some(release)) = (route.endpoint, &route.release) {
         if !routed.body.is_empty() {
             return Err(invalid(
@@ -434,6 +447,7 @@ pub(crate) fn parse_body(
         }
         return Ok(Request::Manifest(release.clone()));
     }
+
     if !settings.takes_nul && nuls(routed.body).next().is_some() {
         return Err(invalid(
             "RFC 8259, 9",
@@ -441,6 +455,7 @@ pub(crate) fn parse_body(
             "a string with U+0000 (the profile `friendly` allows it)".to_owned(),
         ));
     }
+
     let minimum_protocol = settings.minimum_protocol;
     let canonical = settings
         .dialect
@@ -468,6 +483,7 @@ pub(crate) fn parse_body(
     canonical
         .as_ref()
         .map_err(|error| to_body_error(error.clone()))?;
+
     let request = match (route.endpoint, &route.operation) {
         (Endpoint::Enroll, _) => Request::Enroll(Arc::new(parse(body).map_err(to_body_error)?)),
         (Endpoint::Sync, _) => Request::Sync(parse_report(body).map_err(to_body_error)?),

@@ -132,6 +132,7 @@ impl<'a> Control<'a> {
             ));
         }
         let limit = limit as usize;
+
         let shards = self.portal.settings().shards;
         let first = query
             .cursor
@@ -141,6 +142,7 @@ impl<'a> Control<'a> {
             .cursor
             .as_ref()
             .map_or(Bound::Unbounded, Bound::Excluded);
+
         let mut agents = Vec::new();
         // An ID starts with its shard number, so visiting the shards in order yields the agents in
         // ID order.
@@ -160,6 +162,7 @@ impl<'a> Control<'a> {
                 break;
             }
         }
+
         let has_more = agents.len() > limit;
         agents.truncate(limit);
         let next_cursor = if has_more {
@@ -284,6 +287,7 @@ impl<'a> Control<'a> {
         let bytes =
             input.kind.as_str().len() + input.params.get().len() + json_bytes(&input.consent);
         check_size("operation", bytes, OPERATION_BYTES_MAX)?;
+
         let params = ClearParams::new(input.params);
         let mut warnings = Vec::new();
         match params.check(&input.kind) {
@@ -300,6 +304,7 @@ impl<'a> Control<'a> {
             }
             Err(error) => return Err(ControlError::invalid("params", error.to_string())),
         }
+
         if Kind::of(&input.kind).is_some_and(|it| it.needs_consent()) && input.consent.is_none() {
             warnings.push(format!("{} without consent will be refused", input.kind));
         }
@@ -310,6 +315,7 @@ impl<'a> Control<'a> {
                 "no release {release} is published; agents wait for its manifest"
             ));
         }
+
         let mut shard = self
             .portal
             .shard(self.portal.settings().shards.of_cluster(cluster));
@@ -320,6 +326,7 @@ impl<'a> Control<'a> {
             .clusters
             .get(cluster)
             .ok_or_else(|| ControlError::UnknownCluster(cluster.clone()))?;
+
         let is_enrolled = |node: &NodeName| {
             cluster_state
                 .agents
@@ -331,6 +338,7 @@ impl<'a> Control<'a> {
                 "no agent of node {target} is enrolled yet; the operation waits for it"
             ));
         }
+
         let id = sealer.mint_operation(tx.state());
         tx.apply(Change::OperationMade {
             operation: id.clone(),

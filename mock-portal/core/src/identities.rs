@@ -310,6 +310,7 @@ pub(crate) fn request_rotation_if_due(
             .saturating_sub(keys.registered_at.unix_ms());
         age_ms >= KEY_AGE_MS_MAX
     };
+
     // Fast path: most agents sign with recent keys, and the keys checked below are never older than
     // the signing pair.
     if !is_old(signed_with) {
@@ -321,6 +322,7 @@ pub(crate) fn request_rotation_if_due(
     if agent.keys.next().is_some() {
         return;
     }
+
     let keys = agent.keys.current();
     let key = keys.signing.public();
     let recently_requested =
@@ -333,6 +335,7 @@ pub(crate) fn request_rotation_if_due(
     if !is_old(keys) || recently_requested {
         return;
     }
+
     let cluster = agent.cluster.clone();
     let target = Some(agent.node_name.clone());
     let operation = sealer.mint_operation(tx.state());

@@ -290,11 +290,13 @@ fn reformatted_bodies(body: &[u8]) -> Vec<(&'static str, Vec<u8>)> {
     let Ok(value) = serde_json::from_str::<Value>(json) else {
         return candidates;
     };
+
     let sorted = sorted(value).to_string();
     candidates.push((
         "the hash of the trimmed body",
         json.trim().as_bytes().to_vec(),
     ));
+
     let styles = [
         (
             JsonStyle::Compact,
@@ -361,6 +363,7 @@ fn reformat(json: &str, style: JsonStyle) -> Vec<u8> {
             out.resize(out.len() + depth * width, b' ');
         }
     };
+
     let mut bytes = json.bytes().peekable();
     while let Some(byte) = bytes.next() {
         if in_string {
@@ -369,6 +372,7 @@ fn reformat(json: &str, style: JsonStyle) -> Vec<u8> {
             escaped = byte == b'\\' && !escaped;
             continue;
         }
+
         match byte {
             b' ' | b'\t' | b'\n' | b'\r' => {}
             b'{' | b'[' => {

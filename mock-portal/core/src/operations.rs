@@ -153,6 +153,7 @@ pub(crate) fn next_offer(
         cluster.queue.front()
     };
     let id = id?.clone();
+
     let target = match &tx.state().operations.get(&id)?.target {
         Some(target) => target.clone(),
         None => {
@@ -167,12 +168,14 @@ pub(crate) fn next_offer(
             chosen
         }
     };
+
     let agent = tx.agent(agent_id)?;
     let cluster = tx.state().clusters.get(&agent.cluster)?;
     let is_target = agent_of_node(tx.state(), cluster, &target) == Some(agent_id);
     if !is_target && !mutant!("hands-one-out-to-all") {
         return None;
     }
+
     if tx.state().operations.get(&id)?.handed_to.as_ref() != Some(agent_id) {
         tx.apply(Change::OperationHandedOut {
             operation: id.clone(),
@@ -180,6 +183,7 @@ pub(crate) fn next_offer(
             at: now.time,
         });
     }
+
     let operation = tx.state().operations.get(&id)?;
     let params = sealer.params(agent_id, recipient, &id, operation);
     Some(OperationOffer {

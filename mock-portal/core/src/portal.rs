@@ -308,6 +308,7 @@ impl Portal {
             signature,
             extras,
         } = checks::parse_signature_headers(dialect, request)?;
+
         let keys = {
             let shard = self.shard(self.settings.shards.of_agent(&agent));
             shard
@@ -317,6 +318,7 @@ impl Portal {
                 .map(|agent| agent.keys.clone())
         };
         let keys = keys.ok_or_else(|| checks::unknown_agent(&agent))?;
+
         let parts = SignedRequest {
             method: request.method,
             path: request.target,
@@ -338,6 +340,7 @@ impl Portal {
                 replay_key: ReplayKey::of_bytes(&key, &signed),
             });
         }
+
         let host = request
             .headers
             .iter()
@@ -351,6 +354,7 @@ impl Portal {
             signature: &signature,
             keys: &keys,
         };
+
         let search = lock(&self.search_budget).try_acquire(instant.monotonic_ms);
         let template = dialect.signed_string();
         let layout = if template == Dialect::default().signed_string() {

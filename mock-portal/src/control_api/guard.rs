@@ -66,6 +66,7 @@ pub(super) fn check(token: Option<&LabToken>, request: &Parts) -> Result<(), Con
             "send HTTP/1.1 with a Host header, as every client does",
         )
     })?;
+
     match token {
         Some(token) => {
             let authorization = single_header(&request.headers, &AUTHORIZATION)?;
@@ -93,6 +94,7 @@ pub(super) fn check(token: Option<&LabToken>, request: &Parts) -> Result<(), Con
         }
         None => {}
     }
+
     if is_write(&request.method)
         && let Some(origin) = single_header(&request.headers, &ORIGIN)?
         && origin != format!("http://{host}")

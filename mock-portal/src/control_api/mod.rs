@@ -94,6 +94,7 @@ fn build_router(api: Arc<ControlApi>, proxied: Option<Arc<Proxy>>) -> Router {
         let path = format!("{BASE_PATH}{}", call.path);
         router = router.route(&path, on(call.verb.filter(), handler));
     }
+
     // The health check needs no token: supervisors have none, and the response reveals only the
     // health.
     let health = async |State(api): State<Arc<ControlApi>>| metrics::health(&api);
@@ -113,6 +114,7 @@ fn build_router(api: Arc<ControlApi>, proxied: Option<Arc<Proxy>>) -> Router {
             },
         ),
     );
+
     router
         .fallback(async |request: Result<ControlRequest, ControlApiError>| {
             request.map_or_else(|error| error, unknown_call)

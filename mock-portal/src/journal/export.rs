@@ -65,6 +65,7 @@ pub fn file(journal: Arc<Journal>, matching: Match, since: u64, format: Format) 
         .collect::<Vec<_>>()
         .into_iter();
     drop(ring);
+
     let mut filter = Filter {
         matching,
         since: Some(since),
@@ -81,6 +82,7 @@ pub fn file(journal: Arc<Journal>, matching: Match, since: u64, format: Format) 
             let open = open.by_ref().take(PAGE_SIZE);
             lines.extend(open.map(|(number, entry)| journal.line(number, entry, true)));
         }
+
         let mut text = String::new();
         for line in lines {
             let line = shareable(line);
@@ -96,6 +98,7 @@ pub fn file(journal: Arc<Journal>, matching: Match, since: u64, format: Format) 
         }
         (!text.is_empty()).then(|| Bytes::from(text))
     });
+
     let (head, tail) = match format {
         Format::Jsonl => (None, None),
         Format::Har => {
@@ -202,12 +205,14 @@ fn har_entry(mut line: Line) -> Value {
             explanation.rule, explanation.expected, explanation.came
         )),
     };
+
     let status = http::StatusCode::from_u16(line.status).ok();
     let content_type = match (line.code, explanation.is_some()) {
         (Some(_), _) => protocol::problem::Problem::CONTENT_TYPE,
         (None, false) => "application/json",
         (None, true) => "", // no response, an injected page, or the Manager's response
     };
+
     let body = line.body.take();
     let entry = HarEntry {
         started_at,
@@ -229,6 +234,7 @@ fn har_entry(mut line: Line) -> Value {
         },
         comment: &explanation.unwrap_or_default(),
     };
+
     let mut entry = entry.to_json();
     entry["_journal"] = json!(line);
     entry

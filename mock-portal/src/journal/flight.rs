@@ -178,6 +178,7 @@ impl Journal {
         }
         let pass = self.gate.enter().await;
         let started_at = clock.elapsed();
+
         let Arrival {
             head,
             target,
@@ -208,6 +209,7 @@ impl Journal {
             flags: Vec::new(),
             unknown_members: Vec::new(),
         };
+
         let is_known = entry.node.is_some();
         let tapped = reserved.map(|(tap, permit)| {
             let messages = Messages {
@@ -220,6 +222,7 @@ impl Journal {
                 permit,
             })
         });
+
         let mut ring = self.ring();
         let id = ring.next_id();
         let open = OpenEntry {
@@ -228,6 +231,7 @@ impl Journal {
             preceded_by: ring.last(),
         };
         ring.open.insert(id, open);
+
         Flight {
             journal: self,
             clock,
@@ -404,6 +408,7 @@ impl Flight<'_> {
                 outcome.flags.push(Flag::UnknownMembers);
             }
         }
+
         // An injected error comes before authentication, so the claimed agent is used.
         if matches!(outcome.status, 429 | 500..)
             && self.is_known
@@ -415,6 +420,7 @@ impl Flight<'_> {
         {
             outcome.flags.push(Flag::TooOften);
         }
+
         let (Some(endpoint), Some(agent)) = (self.endpoint, &outcome.agent) else {
             return;
         };
@@ -432,6 +438,7 @@ impl Flight<'_> {
         } else {
             BodyFields::inspect(endpoint, canonical)
         };
+
         let timing = RequestTiming {
             endpoint,
             began: self.started_at,
@@ -439,6 +446,7 @@ impl Flight<'_> {
             excused: outcome.code.is_some() || outcome.faults.is_some() || fields.is_first,
         };
         outcome.flags.extend(self.journal.evaluate(agent, timing));
+
         if !fields.unknown.is_empty() {
             outcome.flags.push(Flag::UnknownMembers);
         } else if !is_same_report && let Some(known) = self.journal.detector().known_report(agent) {

@@ -224,6 +224,7 @@ impl Match {
         let mismatch = |condition, is_met: bool, actual: Option<Cow<'a, str>>| {
             (!is_met).then_some(Mismatch { condition, actual })
         };
+
         [
             mismatch(
                 "endpoint",

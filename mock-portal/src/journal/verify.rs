@@ -145,6 +145,7 @@ impl ExpectedCount {
             count => format!("{count} requests match"),
         };
         let summary = format!("{actual}, and {self} was expected");
+
         let too_few = result.count < self.at_least;
         let (detail, hint) = if self.at_most.is_some_and(|max| result.count > max) {
             (summary, "`matches` has the newest of them".to_owned())
@@ -182,6 +183,7 @@ impl ExpectedCount {
                 ..result
             });
         };
+
         Err(VerificationError {
             detail,
             hint,
@@ -254,6 +256,7 @@ impl Journal {
         let mut count = 0;
         let mut matches: Vec<(u64, Entry)> = Vec::new();
         let mut nearest: Vec<UnredactedMiss> = Vec::new();
+
         let open = ring.open.iter().filter(|(id, open)| counts(**id, open));
         let open = open.map(|(_, open)| (IN_FLIGHT, &open.entry, Some(open)));
         let ended = ring
@@ -279,8 +282,10 @@ impl Journal {
                 (Some(_), _) => {}
             }
         }
+
         let evicted = ring.evicted_matches(matching, since);
         drop(ring);
+
         let line = |(number, entry)| self.line(number, entry, false);
         MatchResult {
             count,

@@ -38,6 +38,7 @@ fn respond(folders: &[(Folder, Vec<PathBuf>)], uri: &Uri) -> Response {
     };
     let path = percent_decode_str(uri.path().trim_matches('/')).decode_utf8_lossy();
     let (bucket, key) = path.split_once('/').unwrap_or((&path, ""));
+
     let credential = parameter("X-Amz-Credential");
     let is_allowed = |(folder, _): &&(Folder, Vec<PathBuf>)| {
         folder.bucket == bucket
@@ -50,6 +51,7 @@ fn respond(folders: &[(Folder, Vec<PathBuf>)], uri: &Uri) -> Response {
         let body = "<Error><Code>InvalidAccessKeyId</Code></Error>";
         return (StatusCode::FORBIDDEN, body).into_response();
     }
+
     #[expect(clippy::disallowed_methods, reason = "the service has its own clock")]
     let now = Timestamp::now() + CLOCK_OFFSET;
     let earliest = (now - SIGNATURE_AGE_MAX)
@@ -59,6 +61,7 @@ fn respond(folders: &[(Folder, Vec<PathBuf>)], uri: &Uri) -> Response {
         let date = now.strftime("%a, %d %b %Y %H:%M:%S GMT").to_string();
         return (StatusCode::FORBIDDEN, [("date", date)]).into_response();
     }
+
     let mut objects = BTreeMap::new();
     for (folder, roots) in allowed {
         let directories = roots
@@ -73,10 +76,12 @@ fn respond(folders: &[(Folder, Vec<PathBuf>)], uri: &Uri) -> Response {
             objects.insert(key.trim_start_matches('/').to_owned(), file.path());
         }
     }
+
     if !key.is_empty() {
         let object = objects.get(key).and_then(|it| fs::read(it).ok());
         return object.ok_or(StatusCode::NOT_FOUND).into_response();
     }
+
     let keys = objects
         .keys()
         .filter(|it| it.starts_with(&*parameter("prefix")));

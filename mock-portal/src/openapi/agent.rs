@@ -109,12 +109,14 @@ fn error_codes(endpoint: Endpoint) -> Vec<ProblemCode> {
     let has_protocol = matches!(endpoint, Endpoint::Enroll | Endpoint::Sync);
     let has_body = endpoint.method() == "POST";
     let is_enrollment = matches!(endpoint.authentication(), Authentication::Token);
+
     let mut codes = vec![];
     let mut add_if = |applies: bool, extra: &[Code]| {
         if applies {
             codes.extend_from_slice(extra);
         }
     };
+
     add_if(has_path_parameter, &[Code::NotFound]);
     add_if(true, &[Code::BodyTooLarge]);
     add_if(has_body, &[Code::UnsupportedMediaType]);
@@ -253,6 +255,7 @@ fn signature_headers(dialect: &Dialect, generator: &mut SchemaGenerator) -> Vec<
         description: "The agent's ID.".to_owned(),
         schema: generator.subschema_for::<AgentId>(),
     };
+
     let mut timestamp = HeaderDescription {
         name: dialect.header_timestamp(),
         description: format!(
@@ -268,6 +271,7 @@ fn signature_headers(dialect: &Dialect, generator: &mut SchemaGenerator) -> Vec<
         );
         timestamp.schema = json_schema!({"type": "string"});
     }
+
     let mut signature = HeaderDescription {
         name: dialect.header_signature(),
         description: "The signature (SIGN-2).".to_owned(),
@@ -283,6 +287,7 @@ fn signature_headers(dialect: &Dialect, generator: &mut SchemaGenerator) -> Vec<
         );
         signature.schema = json_schema!({"type": "string"});
     }
+
     let plain_headers = [agent_id, timestamp, signature];
     let parameters = dialect.signature_headers().iter().map(|template| {
         let plain = plain_headers
@@ -316,6 +321,7 @@ fn error_response(status: u16, codes: &[ProblemCode], dialect: &Dialect) -> Valu
             _ => {}
         }
     }
+
     let mut header = |name: &str, description: &str, schema: Value| {
         let header = json!({"description": description, "required": true, "schema": schema});
         headers.insert(name.to_owned(), header);
@@ -338,6 +344,7 @@ fn error_response(status: u16, codes: &[ProblemCode], dialect: &Dialect) -> Valu
         ),
         _ => {}
     }
+
     let code = dialect.member_code();
     let mut narrowed = json!({
         "properties": {"status": {"const": status}, code: {"enum": codes}}, "required": required,
@@ -353,6 +360,7 @@ fn error_response(status: u16, codes: &[ProblemCode], dialect: &Dialect) -> Valu
         reshapes_errors(dialect).then_some(Message::Error),
         schema,
     );
+
     let titles: Vec<String> = codes.iter().map(|code| format!("`{code}`")).collect();
     let mut response = json!({
         "description": titles.join(", "), "content": content(dialect.error_content_type(), &schema),

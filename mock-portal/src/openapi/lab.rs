@@ -62,12 +62,14 @@ fn operation(call: &Call, generator: &mut SchemaGenerator) -> Value {
             "schema": (parameter.schema)(generator),
         })
     }));
+
     let response_schema = (call.answer)(generator);
     let mut success =
         json!({"description": "Done.", "content": content("application/json", &response_schema)});
     if let Some(content_type) = call.lines() {
         success["content"][content_type] = json!({"schema": {"type": "string"}});
     }
+
     let mut codes = vec![
         Code::InvalidRequest,
         Code::Unauthorized,
@@ -77,6 +79,7 @@ fn operation(call: &Call, generator: &mut SchemaGenerator) -> Value {
     ];
     codes.extend(call.id.map(|_| Code::NotFound));
     codes.extend(call.is_assertion().then_some(Code::Conflict));
+
     let mut operation = json!({
         "operationId": format!("{}{}", call.verb.as_str().to_ascii_lowercase(), call.path.replace(['/', '{', '}'], "-")),
         "summary": call.does, "parameters": parameters, "security": [{}, {"lab_token": []}],

@@ -39,6 +39,7 @@ fn show(options: Journal) -> Result<(), Failure> {
             "older entries were evicted; raise serve --journal"
         );
     }
+
     let mut held = BTreeSet::new();
     loop {
         let mut text = String::new();
@@ -52,6 +53,7 @@ fn show(options: Journal) -> Result<(), Failure> {
                 text.push_str(&format_entry(entry, ""));
             }
         }
+
         // JSON output has each request once.
         if options.follow && !options.json {
             let open = client.get(&format!("/journal?in_flight=true&limit=1000{matching}"))?;
@@ -63,10 +65,12 @@ fn show(options: Journal) -> Result<(), Failure> {
             text.extend(now_held.difference(&held).map(String::as_str));
             held = now_held;
         }
+
         let stdout_open = command_line::print_if_open(text.as_bytes());
         if !stdout_open.map_err(|error| anyhow!("{}", StdoutError(&error)))? || !options.follow {
             return Ok(());
         }
+
         let next = page["next"].as_u64().unwrap_or_default();
         wait_for_next(&client, &options.matching, next)?;
         page = client.get(&format!("/journal?since={next}{matching}"))?;
@@ -185,6 +189,7 @@ fn format_entry(entry: &Value, suffix: &str) -> String {
         Value::Null => format!("{} {}", field("method"), field("target")),
         _ => field("endpoint"),
     };
+
     let mut outcome = match &entry["code"] {
         Value::Null if is_in_flight(entry) => "in flight".to_owned(),
         Value::Null if entry["status"] == 0 => "no response".to_owned(),
@@ -194,6 +199,7 @@ fn format_entry(entry: &Value, suffix: &str) -> String {
     if entry["lost"] == true && entry["status"] != 0 {
         outcome.push_str(", lost");
     }
+
     let explanation = match &entry["explanation"] {
         Value::Null => String::new(),
         // These blame no protocol rule, so nothing was expected of the request.
@@ -217,6 +223,7 @@ fn format_entry(entry: &Value, suffix: &str) -> String {
         .map(|name| format!("  fault `{}`", display_value(name)))
         .filter(|label| !explanation.contains(label.trim_start()))
         .collect();
+
     let flags: Vec<String> = array_field(entry, "flags")
         .iter()
         .map(display_value)
@@ -233,6 +240,7 @@ fn format_entry(entry: &Value, suffix: &str) -> String {
     if !unknown.is_empty() {
         anomalies.push_str(&format!(" ({})", unknown.join(", ")));
     }
+
     format!(
         "{:>6}  {:<24}  {source:<20}  {route:<10}  {outcome}{explanation}{fault_names}{anomalies}{suffix}\n",
         if is_in_flight(entry) {

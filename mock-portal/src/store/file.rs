@@ -356,6 +356,7 @@ fn validate(path: &Path) -> Result<(), DataError> {
         path: path.to_owned(),
         error,
     };
+
     let mut prefix = Vec::new();
     let file = File::open(path).map_err(io)?;
     file.take(MAGIC.len() as u64)
@@ -367,6 +368,7 @@ fn validate(path: &Path) -> Result<(), DataError> {
     if prefix.len() < MAGIC.len() {
         return Err(damaged(path, "it is truncated"));
     }
+
     catch_corruption(path, || {
         let database = match ReadOnlyDatabase::open(path) {
             Ok(database) => database,
@@ -374,6 +376,7 @@ fn validate(path: &Path) -> Result<(), DataError> {
             Err(error) => return Err(open_error(path, error)),
         };
         read_metadata(path, &database)?;
+
         let transaction = database
             .begin_read()
             .map_err(|error| damaged(path, error))?;

@@ -126,6 +126,7 @@ impl ScriptPlayer {
                     return Poll::Ready(Err(fault_error()));
                 }
             }
+
             let is_over = self.script.is_cancelled();
             if is_over && steps.is_endless() {
                 return Poll::Ready(Err(fault_error()));

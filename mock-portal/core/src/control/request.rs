@@ -105,12 +105,14 @@ impl TokensInput {
             );
             return Err(ControlError::invalid("server_id", message));
         }
+
         let expires_at = self.expires_in_seconds.map(|seconds| {
             let ms = i64::try_from(seconds)
                 .unwrap_or(i64::MAX)
                 .saturating_mul(1000);
             Timestamp::from_unix_ms(now.unix_ms().saturating_add(ms))
         });
+
         let first = self.first.unwrap_or(1);
         let last = first.checked_add(count - 1).filter(|_| first > 0);
         let Some(last) = last else {
@@ -124,6 +126,7 @@ impl TokensInput {
             let message = "requires `count`; set that, or omit this field";
             return Err(ControlError::invalid("first", message.to_owned()));
         }
+
         (first..=last)
             .map(|number| self.binding(number, expires_at))
             .collect()

@@ -190,6 +190,7 @@ fn corrupt_object(
         };
         [b"{", field.as_bytes(), comma, rest].concat()
     };
+
     match fault {
         Json::ByteOrderMark | Json::Half | Json::Empty => body.to_vec(),
         Json::DoubledMember => match fields.keys().next() {

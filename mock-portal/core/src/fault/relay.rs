@@ -242,6 +242,7 @@ impl Passage<'_> {
         for framing in [CONNECTION, CONTENT_LENGTH, TRANSFER_ENCODING] {
             headers.remove(framing);
         }
+
         let rules = &self.relay.rules;
         let dialect = &rules.settings().dialect;
         let route = self
@@ -255,6 +256,7 @@ impl Passage<'_> {
         let RequestFaults {
             triggered, sender, ..
         } = &mut self.faults;
+
         if let (Some(route), Some(body)) = (route, &canonical) {
             self.relay.history().observe(route, sender, body);
         }
@@ -277,6 +279,7 @@ impl Passage<'_> {
             }
             _ => true,
         });
+
         let offset_ms = self.clock_offset_ms(now);
         if offset_ms != 0 {
             // `finish` writes the shifted date.
@@ -289,6 +292,7 @@ impl Passage<'_> {
                 is_altered = true;
             }
         }
+
         if is_altered
             && let Some(message) = message
             && let Some(body) = canonical

@@ -292,6 +292,7 @@ impl WireResponse {
         // The space keeps the chunk non-empty; an empty chunk would end the body.
         let chunk = || [body, b" "].concat();
         let size = format!("{:x}\r\n", length + 1);
+
         match framing {
             Framing::MalformedChunk => {
                 let invalid_size = b"\r\nnumber\r\n \r\n0\r\n\r\n";

@@ -160,9 +160,11 @@ impl Manager {
             Ok(body) => body,
             Err(response) => return response,
         };
+
         let mut state = self.state();
         let key = state.find_key(request);
         let peer = self.peer(request);
+
         let rejections = state.rejections.get(&peer).copied();
         let recent =
             rejections.filter(|it| now.unix_ms() - it.since.unix_ms() < REJECTION_WINDOW_MS);
@@ -174,6 +176,7 @@ impl Manager {
             .settings
             .refusals_max
             .is_some_and(|max| recent.count >= max);
+
         let mut response = if is_over_limit && self.settings.locks_out_addresses {
             too_many_requests(recent, now)
         } else {
@@ -184,12 +187,14 @@ impl Manager {
         if is_over_limit && response.status >= 400 {
             response = too_many_requests(recent, now);
         }
+
         // Every client that presents a known key gets a session, even if the request failed.
         if let Some(key) = key.filter(|_| response.status != 429 && !request.has_session()) {
             let session = key.session;
             let cookie = format!("{COOKIE}{session}; Path=/; HttpOnly; SameSite=Lax");
             response.headers.push(("Set-Cookie", cookie));
         }
+
         let Some(max) = self.settings.refusals_max else {
             return response;
         };
@@ -200,6 +205,7 @@ impl Manager {
                 .rejections
                 .insert(peer, RejectionWindow { count, ..recent });
         }
+
         let reset = recent.since.unix_seconds() + REJECTION_WINDOW_MS / 1_000;
         response.headers.extend([
             ("X-RateLimit-Limit", max.to_string()),

@@ -77,6 +77,7 @@ impl config::MailInput {
             username: relay.username.clone(),
             password: relay.password.clone().map(PlaintextSecret),
         });
+
         Mail {
             hostname: self.hostname.clone(),
             relayhost: relay,

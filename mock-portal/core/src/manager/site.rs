@@ -186,6 +186,7 @@ impl SiteInput {
                 .collect(),
             ..Nginx::default()
         };
+
         let mut service_number = 0;
         for (node_index, node) in self.nodes.iter().enumerate() {
             for (container_index, container) in node.containers.iter().enumerate() {
@@ -208,12 +209,14 @@ impl SiteInput {
                 }
             }
         }
+
         let mut volumes: Vec<Volume> = self.volumes().collect();
         volumes.sort_by_key(|volume| volume.id);
         let mut ids = BTreeSet::new();
         if let Some(duplicate) = volumes.iter().find(|volume| !ids.insert(volume.id)) {
             return Err(InvalidSite::Volume(duplicate.id.0));
         }
+
         let nodes = self.nodes.iter().map(|node| Node {
             name: node.name.clone(),
             ipv4_address: node.ipv4_address.clone(),
@@ -257,6 +260,7 @@ impl SiteInput {
                 protocol: protocol.to_owned(),
             });
         };
+
         match service {
             ServiceInput::Tcp {
                 port,
