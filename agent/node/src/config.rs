@@ -184,6 +184,7 @@ impl NodeConfig {
             let key = key.chars().take(SHOWN_KEY_CHARS_MAX).collect();
             return Err(ConfigError::UnknownKey { key });
         }
+
         let mut take_string = |key: &'static str| match fields.remove(key) {
             None | Some(Value::Null) => Ok(None),
             Some(Value::String(value)) => Ok(Some(value)),
@@ -200,6 +201,7 @@ impl NodeConfig {
         let node_name = required("node_name", take_string("node_name")?, |text| {
             text.parse::<NodeName>().ok()
         })?;
+
         let token = take_string(TOKEN)?.map(|text| {
             required(TOKEN, Some(text), |text| {
                 text.parse::<EnrollmentToken>().ok()
@@ -210,6 +212,7 @@ impl NodeConfig {
             // Check that the token can be removed now, before it is used up (ENR-5).
             without_token(text)?;
         }
+
         let base = Config {
             portal,
             agent: agent_core::pbx::facts::Config {

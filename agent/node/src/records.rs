@@ -348,6 +348,7 @@ fn recover(
         } => Some(identity_record),
         LoadedRecord::Lost { .. } => None,
     };
+
     report_loss(&mut problems, STATE, &state);
     let had_identity = identity_record
         .as_ref()
@@ -376,6 +377,7 @@ fn recover(
         } => monotonic_state(backup, after_loss()),
         LoadedRecord::Previous { .. } | LoadedRecord::Lost { .. } => after_loss(),
     };
+
     let are_missing = |keys: &KeyPairs| !identity_record.holds(&keys.handle);
     if let Some(identity) = &durable.identity {
         // Without its signing key, the agent has lost its identity regardless of the record.

@@ -413,6 +413,7 @@ fn read<T>(
             error,
         },
     };
+
     let file = match File::open(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Content::Missing),
         file => file.map_err(io_error)?,
@@ -421,6 +422,7 @@ fn read<T>(
     file.take(RECORD_BYTES_MAX + 1)
         .read_to_end(&mut text)
         .map_err(io_error)?;
+
     if text.is_empty() {
         return Ok(Content::Corrupt("it is empty"));
     }
@@ -435,6 +437,7 @@ fn read<T>(
     if envelope.sha256 != Sha256Hex::of(envelope.record.get().as_bytes()) {
         return Ok(Content::Corrupt("its checksum is wrong"));
     }
+
     Ok(match parse(envelope.record) {
         Ok(record) => Content::Intact {
             generation: envelope.generation,

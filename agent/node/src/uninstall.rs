@@ -77,12 +77,14 @@ pub fn leftovers(root: &Root) -> Vec<Leftover> {
         .map(classify)
         .collect();
     units.sort();
+
     // The state directory comes last because it contains the binary, which is needed to repeat the
     // command.
     let directories = [CONFIG_DIR, state::PATH].map(|path| root.path(path));
     let directories = directories
         .into_iter()
         .filter(|path| path.symlink_metadata().is_ok());
+
     // A later agent on this node must not see this one's report.
     let report = [
         REPORT,
@@ -107,9 +109,11 @@ pub fn leftovers(root: &Root) -> Vec<Leftover> {
         .into_iter()
         .chain(metrics)
         .filter(|path| path.exists());
+
     // The hooks go first, because they would restore the other items.
     let hooks = ETC_BACKUP_FILES.into_iter().map(|path| root.path(path));
     let hooks = hooks.filter(|path| path.symlink_metadata().is_ok());
+
     hooks
         .map(Leftover::File)
         .chain(esp_timer::files(root).into_iter().map(Leftover::File))

@@ -150,6 +150,7 @@ fn mail(
     if let Some(mailboxes) = &mailboxes {
         mail.unclaimed = format!("{}/.gc-state.json", mailboxes.trim_end_matches('/'));
     }
+
     let paths = [
         ("STATE_DIRECTORY", state, &mut mail.state),
         (
@@ -192,6 +193,7 @@ fn mail(
             *field = path.trim_end_matches('/').to_owned();
         }
     }
+
     mail.postfix_password = non_empty("MAIL_POSTFIX_DB_PASSWORD").map(PlaintextSecret);
     mail.dovecot_password = non_empty("MAIL_DOVECOT_DB_PASSWORD").map(PlaintextSecret);
     if let Some(text) = non_empty("GC_RETENTION_MS") {

@@ -343,6 +343,7 @@ impl Status {
                 )));
             }
         };
+
         let mut age_max = STALE_SECONDS;
         match Units::of(root).await {
             Ok(units) => {
@@ -354,6 +355,7 @@ impl Status {
             Err(error) => status
                 .add(kinds::DAEMONS_UNKNOWN.with(format!("cannot query the daemons: {error}"))),
         }
+
         if age > age_max {
             let minutes = age / 60;
             status.add(kinds::NOT_RUNNING.with(format!(

@@ -29,6 +29,7 @@ pub(super) fn create(root: &Root, directory: &Directory) -> Result<(), VolumeErr
         path: path.to_owned(),
         error: errno.into(),
     };
+
     let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let mut current: OwnedFd = openat(CWD, root.path(&path), flags, Mode::empty())
         .map_err(|errno| failed("open", &path, errno))?;
@@ -44,12 +45,14 @@ pub(super) fn create(root: &Root, directory: &Directory) -> Result<(), VolumeErr
         current = openat(&current, name.as_str(), flags, Mode::empty())
             .map_err(|errno| failed("open", &path, errno))?;
     }
+
     if existed
         && directory.is_in_use
         && !is_unfinished(&current, directory.mode).map_err(|errno| failed("read", &path, errno))?
     {
         return Ok(());
     }
+
     // The owner changes last, because it marks the directory as finished.
     fchmod(&current, Mode::from_raw_mode(directory.mode))
         .map_err(|errno| failed("change the mode of", &path, errno))?;

@@ -236,6 +236,7 @@ impl TaskRunner<Agent> for Node<'_> {
         if !is_poll {
             log.write("begins");
         }
+
         // Built on demand, because most tasks log nothing.
         let mut redactor = None;
         let mut log_line = |line: &str| {
@@ -243,11 +244,13 @@ impl TaskRunner<Agent> for Node<'_> {
             log.write(&k3s::log::redact_line(line, redactor));
         };
         let result = self.run_task(task, &mut log_line).await;
+
         // D-Bus, k3s and the network may stop before the agent does. The task then resumes after the reboot.
         if result.is_err() && systemd::is_shutting_down(&self.0.root).await {
             log.write("interrupted by a shutdown");
             return std::future::pending().await;
         }
+
         // Only the messages of tasks that logged can quote k3s.
         let result = result.map_err(|TaskError(message)| match &redactor {
             Some(redactor) => TaskError(redactor.redact(&message)),
@@ -258,6 +261,7 @@ impl TaskRunner<Agent> for Node<'_> {
             Ok(_) => log.write("done"),
             Err(TaskError(reason)) => log.write(reason),
         }
+
         let result = result.map_err(|TaskError(message)| TaskFailure {
             message,
             log_tail: log.tail(),

@@ -163,6 +163,7 @@ impl Snapshots {
                 k3s,
             },
         };
+
         let buckets = self.buckets(&secrets);
         let bucket = match source {
             SnapshotSource::Local => None,
@@ -181,6 +182,7 @@ impl Snapshots {
         preflight
             .plan_restore(name, bucket.as_ref(), workspace)
             .await?;
+
         let peers = Peers {
             root,
             name: &self.node,

@@ -54,6 +54,7 @@ impl Evidence<'_> {
             kinds::EVENTS_UNDELIVERABLE
                 .with(format!("events of operation {id} could not be delivered"))
         }));
+
         conditions.extend(self.of_process());
         conditions.extend(self.update_failure.map(|it| kinds::UPDATE_FAILED.with(it)));
         conditions.extend(self.of_document());
@@ -64,6 +65,7 @@ impl Evidence<'_> {
                 offer.id, offer.kind
             )));
         }
+
         let reasons = [&kinds::ENROLLING, &kinds::REQUEST_FAILED, &kinds::K3S_DOWN];
         let has_reason = conditions
             .iter()
@@ -74,6 +76,7 @@ impl Evidence<'_> {
                     .with("the agent has not synced since its start or its last failure"),
             );
         }
+
         settle(&mut conditions, kinds::KINDS);
         conditions
             .iter_mut()
@@ -108,6 +111,7 @@ impl Evidence<'_> {
             };
             conditions.push(kinds::ENROLLING.with(message));
         }
+
         // An idle agent does not retry, and a stopped one has no next attempt.
         if self.idle_reason.is_none() {
             let failure = if self.is_stopped {
@@ -117,6 +121,7 @@ impl Evidence<'_> {
             };
             conditions.extend(failure.iter().map(|it| kinds::REQUEST_FAILED.with(it)));
         }
+
         if self.is_stopped {
             conditions.push(
                 kinds::NOT_RUNNING
@@ -135,6 +140,7 @@ impl Evidence<'_> {
                     .with("the agent keeps crashing or freezing; see `journalctl -u pbx-agent`"),
             );
         }
+
         let release_keys = self.progress.release_keys.as_ref();
         if release_keys.is_some_and(Vec::is_empty) {
             conditions.push(kinds::NO_RELEASE_KEYS.with("this build trusts no release key"));

@@ -33,6 +33,7 @@ impl Health {
         let count = |count: usize| i64::try_from(count).unwrap_or(i64::MAX);
         let is_applied = self.message_of(&kinds::DOCUMENT_NOT_APPLIED).is_none()
             && self.message_of(&kinds::DOCUMENT_REJECTED).is_none();
+
         let mut file = Textfile::default();
         file.gauge(
             "pbx_agent_info",
@@ -79,6 +80,7 @@ impl Health {
         ] {
             file.gauge(name, help, &[], value);
         }
+
         for key in self.release_keys.iter().flatten() {
             let help = "A release key that the running agent trusts.";
             file.gauge(
@@ -94,6 +96,7 @@ impl Health {
             "pbx_agent_conditions",
             &self.conditions,
         );
+
         file.write(&directory.join(FILE))
     }
 }

@@ -22,12 +22,14 @@ impl Health {
             );
             with_message(summary, document.message.as_deref())
         });
+
         let running = status.operation.as_ref().and_then(|operation| {
             Some(format!(
                 "{} ({}) at step {}",
                 operation.id, operation.kind, operation.step?
             ))
         });
+
         let last_operation = self.last_operation.as_ref().map(|last| {
             let summary = format!(
                 "{} ({}) {} at {}",
@@ -35,6 +37,7 @@ impl Health {
             );
             with_message(summary, last.message.as_deref())
         });
+
         let mut lines = vec![
             line("version", Some(&status.version)),
             line("node", status.node_name.as_ref()),
@@ -47,6 +50,7 @@ impl Health {
             line("operation", running),
             line("last operation", last_operation),
         ];
+
         for condition in &self.conditions {
             let kind = KINDS.iter().find(|kind| condition.is(kind));
             let code = kind.map_or("unknown", |kind| kind.code);

@@ -37,6 +37,7 @@ pub(super) fn explain(error: Error, last: &CertificateDer<'_>, remedy: &str) -> 
     let Error::InvalidCertificate(cause) = &error else {
         return error;
     };
+
     let issuer = issuer(last).unwrap_or_else(|| "an unreadable name".to_owned());
     let text = match cause {
         UnknownIssuer => {
@@ -74,6 +75,7 @@ pub(super) fn explain(error: Error, last: &CertificateDer<'_>, remedy: &str) -> 
         ),
         _ => return error,
     };
+
     Other(OtherError(Arc::new(Rejection(printable(&text))))).into()
 }
 

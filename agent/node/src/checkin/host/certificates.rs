@@ -99,6 +99,7 @@ impl Host<'_> {
                 (domain.clone(), format!("{settings}{pair}"))
             })
             .collect();
+
         let mut unusable = Vec::new();
         for (domain, verdict) in self.test_tls_servers(&untested).await {
             let doubt = doubts.get(&domain).filter(|doubt| doubt.is_definite);
@@ -118,6 +119,7 @@ impl Host<'_> {
             };
             unusable.extend(reason.map(|reason| (domain, reason)));
         }
+
         for (domain, reason) in unusable {
             host_state.certificates.remove(&domain);
             host_state.no_certificate.insert(domain, reason);

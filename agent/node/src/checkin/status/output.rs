@@ -88,6 +88,7 @@ impl fmt::Display for Status {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut row =
             |name: &str, value: &str| writeln!(f, "{name:<23} {}", escape_controls(value));
+
         let health = if self.is_healthy() {
             "healthy"
         } else {
@@ -101,6 +102,7 @@ impl fmt::Display for Status {
             let time = time.map(|it| it.to_string());
             row(name, time.as_deref().unwrap_or("none since the boot"))?;
         }
+
         for (service, status) in &self.services {
             let state = status.state.map_or("unknown", |it| it.as_str());
             let mut text = format!("{state}, last apply: {}", status.last_apply);
@@ -109,6 +111,7 @@ impl fmt::Display for Status {
             }
             row(service.as_str(), &text)?;
         }
+
         let OldWorkers { pids, memory_bytes } = &self.nginx_old_workers;
         if !pids.is_empty() {
             let pids: Vec<_> = pids.iter().map(u32::to_string).collect();
@@ -122,6 +125,7 @@ impl fmt::Display for Status {
                 ),
             )?;
         }
+
         self.problems.iter().try_for_each(|it| row("problem", it))?;
         self.warnings.iter().try_for_each(|it| row("warning", it))?;
         let remedies: BTreeSet<_> = self

@@ -131,6 +131,7 @@ impl Cluster {
         } else {
             address.clone()
         };
+
         let file = self.read_kubeconfig()?;
         let cluster = file.clusters.into_iter().find_map(|it| it.cluster);
         let (server, authority) = match cluster {
@@ -141,6 +142,7 @@ impl Cluster {
         let port = server
             .and_then(|url| url.port_u16())
             .unwrap_or(DEFAULT_API_PORT);
+
         let token = token.expose_text().unwrap_or_default();
         // JSON is valid YAML, and its quoting prevents injection.
         let kubeconfig = json!({

@@ -129,6 +129,7 @@ impl Cluster {
             grace_period_seconds,
             ..DeleteParams::default()
         };
+
         let mut remaining: Obstacles = pods
             .keys()
             .map(|pod| (pod.clone(), String::new()))
@@ -165,6 +166,7 @@ impl Cluster {
                     .filter(|reason| ![TERMINATING, SHORTENED].contains(&reason.as_str()))
                     .for_each(|reason| *reason = rejection(&error)),
             }
+
             if is_last_round || remaining.is_empty() {
                 return remaining;
             }

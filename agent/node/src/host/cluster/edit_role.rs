@@ -40,9 +40,11 @@ impl Cluster {
         if editors.is_empty() {
             return Ok(());
         }
+
         for editor in editors {
             self.bind_cluster_wide(editor, "view").await?;
         }
+
         let namespaces = self.list::<Namespace>(&self.all().await?, "").await?;
         let withheld = Rbac {
             cluster_roles: self.list(&self.all().await?, "").await?,
@@ -52,6 +54,7 @@ impl Cluster {
         }
         .withheld_namespaces();
         let bound = self.unbind_editors(&withheld).await?;
+
         let active = namespaces
             .iter()
             .filter(|it| it.metadata.deletion_timestamp.is_none())

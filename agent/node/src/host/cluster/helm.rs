@@ -159,6 +159,7 @@ pub(super) fn chart_status(
         .iter()
         .filter(|it| it.release == release)
         .max_by_key(|it| it.number);
+
     let applied = applied_at(chart).unwrap_or_default();
     let is_current = |job: &&Job| {
         job.creation_timestamp().is_some_and(|at| at.0 >= applied)
@@ -171,6 +172,7 @@ pub(super) fn chart_status(
     let is_complete = job.is_some_and(|job| job_condition(job, "Complete").is_some());
     let is_running =
         any_job.is_some_and(|job| job.status.as_ref().is_some_and(|it| it.active > Some(0)));
+
     let exhausted = |job: &Job| {
         let failed = job_condition(job, "Failed")?;
         let message = failed
@@ -208,6 +210,7 @@ pub(super) fn chart_status(
                     .then(|| "the previous Job failed".to_owned())
             })
     };
+
     let failed = cause.map(|cause| {
         let state = match latest {
             Some(it) => format!("{} (revision {})", it.status, it.number),

@@ -120,6 +120,7 @@ impl Cluster {
                 origin: Origin::Kubelet,
             });
         };
+
         let params = LogParams {
             container: Some(container.name.clone()),
             previous: state.running.is_some(),
@@ -132,6 +133,7 @@ impl Cluster {
             with_probe_timeout(async { self.checked(api.logs(&pod.name_any(), &params).await) })
                 .await;
         let log = log.unwrap_or_default();
+
         // The other lines trace the script's commands, which contain values.
         if let Some(line) = log.lines().rfind(|line| line.starts_with("Error: ")) {
             return Some(PodError {
@@ -139,6 +141,7 @@ impl Cluster {
                 origin: Origin::Helm,
             });
         }
+
         let code = terminated.exit_code;
         let message = terminated.message.as_deref().unwrap_or_default();
         (code != 0).then(|| PodError {

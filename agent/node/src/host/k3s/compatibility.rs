@@ -85,6 +85,7 @@ pub(in crate::host) fn differences(own: &Settings, cluster: &Map<String, Value>)
             found.push(format!("`{key}` is {ours} here and {theirs} there"));
         }
     };
+
     let switch = |field| Some(cluster.get(field)?.as_bool()?.to_string());
     for (key, field) in SWITCHES {
         let set = own.switch(key).map(|it| it.to_string());
@@ -94,6 +95,7 @@ pub(in crate::host) fn differences(own: &Settings, cluster: &Map<String, Value>)
     let set = disables_servicelb.then(|| true.to_string());
     let theirs = switch("DisableServiceLB");
     compare("disable: servicelb", set, false.to_string(), theirs);
+
     for TextSetting {
         key,
         field,
@@ -103,6 +105,7 @@ pub(in crate::host) fn differences(own: &Settings, cluster: &Map<String, Value>)
         let theirs = cluster.get(field).and_then(Value::as_str);
         compare(key, own.text(key), default.into(), theirs.map(Into::into));
     }
+
     let items = |field| cluster.get(field).and_then(Value::as_array).into_iter();
     let ranges = |field| -> Vec<IpNet> { items(field).flatten().filter_map(go_range).collect() };
     let services = ranges("ServiceIPRanges");
@@ -119,6 +122,7 @@ pub(in crate::host) fn differences(own: &Settings, cluster: &Map<String, Value>)
         let set = normalized(own, key, |it| Some(it.parse::<IpNet>().ok()?.trunc()));
         compare(key, set, default.to_owned(), Some(joined(theirs)));
     }
+
     let set = normalized(own, "cluster-dns", |it| it.parse::<IpAddr>().ok());
     let theirs = items("ClusterDNSs").flatten().filter_map(Value::as_str);
     let default = joined(services.iter().filter_map(tenth_address));

@@ -185,6 +185,7 @@ impl Checkpoints<'_> {
                 }
             }
         };
+
         self.store(&checkpoint)?;
         Ok(checkpoint)
     }

@@ -91,6 +91,7 @@ impl Fence<'_> {
         if self.datastore.has_fence_drop_in() && self.is_datastore_settled()? {
             self.datastore.remove_fence_drop_in(self.units).await?;
         }
+
         let data = self.datastore.id();
         let Some(copy) = self.find_other_copy().await? else {
             return Ok(None);
@@ -99,6 +100,7 @@ impl Fence<'_> {
         if !self.is_datastore_settled()? || data != self.datastore.id() {
             return Ok(None);
         }
+
         if let Some(restored_member) = copy.restored_member {
             let record = self.datastore.fence_record()?;
             let record = record.filter(|record| record.restored_member == restored_member);
@@ -115,6 +117,7 @@ impl Fence<'_> {
                 Decision::Report => {}
             }
         }
+
         if !self.service.is_k3s_ready().await? {
             return Ok(None);
         }

@@ -138,6 +138,7 @@ impl Undo<'_> {
                 checkpoint.discard_plan();
             }
         }
+
         let mut problem = None;
         let commits = if checkpoint.is_undone() {
             works
@@ -148,6 +149,7 @@ impl Undo<'_> {
             };
             resolve(situation) == Resolution::Commit
         };
+
         if commits {
             self.units.enable(k3s::UNIT).await?;
         } else {
@@ -166,6 +168,7 @@ impl Undo<'_> {
                 )
             });
         }
+
         if problem.is_none() {
             self.checkpoints.forget()?;
         }
@@ -182,6 +185,7 @@ impl Undo<'_> {
             checkpoint.undo = Some(progress.clone());
             self.checkpoints.store(checkpoint)
         };
+
         // An earlier agent version did not consider the other servers. Its plan stands only once files have moved.
         let is_unfinished = checkpoint
             .undo
@@ -195,6 +199,7 @@ impl Undo<'_> {
         {
             checkpoint.discard_plan();
         }
+
         let mut progress = checkpoint.undo.clone().unwrap_or_else(|| UndoProgress {
             cause: cause.to_owned(),
             ..UndoProgress::default()
@@ -210,12 +215,14 @@ impl Undo<'_> {
                 plan
             }
         };
+
         if !progress.is_reverted && !plan.is_untouched {
             self.revert(&checkpoint, &plan).await?;
             progress.is_reverted = true;
             store(&mut checkpoint, &progress)?;
             crash_point!("undo.reverted");
         }
+
         if !progress.is_complete {
             let stays_out = plan.outcome() == Reversal::StaysOut;
             if stays_out {
@@ -233,6 +240,7 @@ impl Undo<'_> {
             store(&mut checkpoint, &progress)?;
             crash_point!("undo.complete");
         }
+
         let changed = self.k3s.rejected_config(&checkpoint.operation).join(", ");
         if !changed.is_empty() {
             plan.remarks.push(format!(

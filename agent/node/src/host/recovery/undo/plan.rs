@@ -137,6 +137,7 @@ impl Undo<'_> {
         } else {
             NewData::MemberOfOtherCluster
         };
+
         // Only the undo of a restore depends on the previous datastore. etcd no longer writes to it.
         let previous = match datastore.locate(checkpoint.data) {
             Ok(Some(directory)) if new_data == NewData::Restored => {
@@ -146,6 +147,7 @@ impl Undo<'_> {
             }
             _ => Condition::Alone,
         };
+
         let was_failing = checkpoint
             .was_failing
             .unwrap_or(checkpoint.was_running && !checkpoint.was_ready);
