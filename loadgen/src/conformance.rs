@@ -143,6 +143,7 @@ fn check_portal(options: PortalOptions) -> Result<Exit, Usage> {
     let mut cases = cases();
     let mut ids = options.case;
     let json = options.output.json;
+
     if ids.iter().any(|it| it == MODEL) {
         ids.extend(
             case_ids()
@@ -156,6 +157,7 @@ fn check_portal(options: PortalOptions) -> Result<Exit, Usage> {
             .filter(|case| ids.iter().any(|it| it == case.id)),
     );
     cases.sort_by_key(|case| case.basis == Basis::Project);
+
     let declarations = options.external.declarations()?;
     if let Some(unknown) = declarations
         .cases
@@ -167,6 +169,7 @@ fn check_portal(options: PortalOptions) -> Result<Exit, Usage> {
             unknown.name
         )));
     }
+
     let Some(table) = Table::select(&mut cases, &ids, options.output, |case| Row {
         id: case.id,
         basis: case.basis,
@@ -176,6 +179,7 @@ fn check_portal(options: PortalOptions) -> Result<Exit, Usage> {
         return Ok(Exit::Held);
     };
     let table = table.with_declarations(declarations.clone());
+
     let listener = match create_listener() {
         Ok(listener) => listener,
         Err(error) => return Ok(not_started(vec![error], json)),
@@ -195,6 +199,7 @@ fn check_portal(options: PortalOptions) -> Result<Exit, Usage> {
         Err(NotStarted::Usage(errors)) => return Err(Usage(errors.join("\n"))),
         Err(NotStarted::Preflight(errors)) => return Ok(not_started(errors, json)),
     };
+
     let model = ModelOptions {
         seed: options.seed,
         sequences: options.sequences,
@@ -205,6 +210,7 @@ fn check_portal(options: PortalOptions) -> Result<Exit, Usage> {
     };
     let max_lag = options.max_lag.unwrap_or(MAX_LAG);
     session.plan(&cases, model, max_lag, options.max_rate, declarations);
+
     let interrupt = session.interrupt();
     let mut task = runtime.spawn_blocking(move || run_cases(session, &cases, table));
     let ended = runtime.block_on(async {
@@ -220,6 +226,7 @@ fn check_portal(options: PortalOptions) -> Result<Exit, Usage> {
         }
     });
     runtime.shutdown_background();
+
     match ended {
         Some(Ok(exit)) => Ok(exit),
         Some(Err(panicked)) => std::panic::resume_unwind(panicked.into_panic()),

@@ -91,6 +91,7 @@ fn to_lines(scenario: &Scenario, forecast: &Forecast, resources: &ResourcePlan) 
             lines.extend(content.into_iter().map(|line| format!("  {line}")));
         }
     };
+
     add_section("Agents", agents(scenario, forecast));
     add_section("Load", load(scenario, forecast));
     let missing = resources
@@ -99,6 +100,7 @@ fn to_lines(scenario: &Scenario, forecast: &Forecast, resources: &ResourcePlan) 
         .map(|resource| format!("missing: {resource}"));
     let machine: Vec<String> = resources.told.iter().cloned().chain(missing).collect();
     add_section("Resources, including the mock portal", machine);
+
     let timeline = scenario
         .timeline
         .iter()
@@ -109,6 +111,7 @@ fn to_lines(scenario: &Scenario, forecast: &Forecast, resources: &ResourcePlan) 
         });
     add_section("Timeline", timeline.collect());
     add_section("Expected", expectations(scenario));
+
     let (required, optional) = invariants(scenario);
     let describe = |it: Invariant| format!("{it:<19}  {}", it.definition().summary);
     add_section(
@@ -129,6 +132,7 @@ fn to_lines(scenario: &Scenario, forecast: &Forecast, resources: &ResourcePlan) 
         });
         add_section("Optional invariants", optional.collect());
     }
+
     add_section(
         "Reasons why the run cannot end in PASS",
         obstacles(scenario),

@@ -128,6 +128,7 @@ pub(crate) fn explore(options: ExploreOptions) -> Result<Exit, Usage> {
         duration: None,
         seed: options.seed,
     })?;
+
     let mut fleet = Draft::from_source(&scenario, &source).map_err(|it| Usage(it.to_string()))?;
     // The scenario's own steps and expectations might not be valid for a smaller fleet.
     fleet.remove("/timeline");
@@ -141,10 +142,12 @@ pub(crate) fn explore(options: ExploreOptions) -> Result<Exit, Usage> {
             .or((scenario.agents() > default).then_some(default)),
         ..Overrides::default()
     };
+
     let source = fleet.to_string();
     scenario = Scenario::parse_with(&scenario.name, &source, overrides)
         .map_err(|errors| Usage(errors.to_string()))?;
     let fleet = Draft::from_source(&scenario, &source).map_err(|it| Usage(it.to_string()))?;
+
     let last = scenario.seed.saturating_add(options.runs - 1);
     let seeds = scenario.seed..=last.min(SEED_MAX);
     let name = scenario.name.clone();
@@ -166,6 +169,7 @@ pub(crate) fn explore(options: ExploreOptions) -> Result<Exit, Usage> {
             format!("no failure in {schedules} with {agents}"),
         )
     };
+
     execute(
         &options.common,
         &name,

@@ -89,6 +89,7 @@ impl FaultTracker {
             };
             steps.insert((name, at), FaultStep { index, took_effect });
         }
+
         let profile = scenario
             .portal
             .profile
@@ -117,6 +118,7 @@ impl FaultTracker {
                 },
                 None => profile.iter().find(|it| it.rule.name == fault.name),
             };
+
             if let Some(injection) = injection {
                 fault.effect = injection.rule.description().replace('`', "");
                 fault.summary = injection.rule.summary().replace('`', "");
@@ -125,6 +127,7 @@ impl FaultTracker {
             }
             Some(fault)
         };
+
         periods.into_iter().filter_map(describe).collect()
     }
 

@@ -67,6 +67,7 @@ pub(crate) fn probe(options: Options) -> Result<Exit, Usage> {
         Ok(listener) => listener,
         Err(error) => return Ok(not_started(vec![error], json)),
     };
+
     let token_command = TokenCommand::default();
     let (target, external) = options
         .target
@@ -80,10 +81,12 @@ pub(crate) fn probe(options: Options) -> Result<Exit, Usage> {
         Some((Err(NotStarted::Preflight(errors)), _)) => return Ok(not_started(errors, json)),
         Some((Ok(probe), listener)) => (probe, listener),
     };
+
     let Some((report, _)) = unless_interrupted(listener, &token_command, move || probe.run())
     else {
         return was_interrupted();
     };
+
     let mut decision = report.decide();
     let path = &options.proposal;
     agent_drive::secrets::add_own_path(path);
@@ -103,6 +106,7 @@ pub(crate) fn probe(options: Options) -> Result<Exit, Usage> {
         }
         None => {}
     }
+
     if json {
         let mut output = decision_json(&decision, matches!(written, Some(Ok(()))).then_some(path));
         output["probe"] = json!(report);

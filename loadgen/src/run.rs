@@ -36,6 +36,7 @@ pub(crate) fn run(
     let panic_at = options.screen_breaks_at.map(Duration::from_secs);
     #[cfg(not(debug_assertions))]
     let panic_at: Option<Duration> = None;
+
     let observer = options.observe.observer(&options.run)?;
     let (runtime, listener) = match options.metrics.map(crate::metrics::bind).transpose() {
         Ok(server) => server.unzip(),
@@ -46,6 +47,7 @@ pub(crate) fn run(
             ));
         }
     };
+
     let frontend = Frontend {
         version: VERSION,
         commit: COMMIT,
@@ -65,6 +67,7 @@ pub(crate) fn run(
             screen::spawn_live(screen_config, run, out, panic_at)
         },
     };
+
     let mode = match options.shard.zip(options.start_at) {
         Some((id, at)) => Mode::Shard(id, at),
         None => Mode::Whole {
@@ -82,6 +85,7 @@ pub(crate) fn run(
             repetition::save(run, out)
         }
     };
+
     run_scenario(
         scenario,
         preparer,

@@ -132,6 +132,7 @@ fn run_single(
             .map_err(|error| Usage(format!("--history: {error}")))
     });
     let history = history.transpose()?;
+
     // Create the output directory first, because the trace file may be inside it.
     let out = match create_result_directory(options.out.clone(), &scenario.name) {
         Ok(out) => out,
@@ -142,6 +143,7 @@ fn run_single(
         Ok(trace) => trace,
         Err(error) => return Ok(abort(options, scenario.seed, vec![error.to_string()])),
     };
+
     let fleet_options = Options {
         trace: trace.clone().or(history),
         ..fleet_options(options.wire)
@@ -152,6 +154,7 @@ fn run_single(
     let run_progress = progress.clone();
     let mut running =
         runtime.spawn_blocking(move || simulate_scenario(&scenario, &fleet_options, &run_progress));
+
     let joined = runtime.block_on(async {
         let mut ticks = progress_ticker();
         loop {
@@ -168,6 +171,7 @@ fn run_single(
             }
         }
     });
+
     let SimulationOutcome {
         result, decision, ..
     } = match joined {
@@ -176,11 +180,13 @@ fn run_single(
         Ok(Err(NotStarted::Preflight(problems))) => return Ok(abort(options, seed, problems)),
         Err(join_error) => resume_unwind(join_error.into_panic()),
     };
+
     // A failed trace changes the exit code but not the stored result.
     let decision = match (&options.trace, trace.map(|trace| trace.finish())) {
         (Some(file), Some(Err(error))) => report_write_failure("trace", file, &error, decision),
         _ => decision,
     };
+
     print_steps(&result.timeline, &mut BTreeSet::new());
     let stored = Some(SavedResult::save(&result, &out));
     if !options.json {

@@ -376,6 +376,7 @@ impl Checker {
             .rev()
             .take_while(is_peer)
             .chain(after.iter().take_while(is_peer));
+
         if let Some(secrets) = decrypted.enrollment {
             if let Some((field, owner)) = foreign_canary(&secrets, &name.cluster) {
                 let text = format!("{name}: {field} in its enrollment belongs to cluster {owner}");
@@ -403,6 +404,7 @@ impl Checker {
                 violation.map(|(kind, text)| (kind, format!("{name}: enrollment: {text}"))),
             );
         }
+
         if let Some(document) = decrypted.document {
             let is_set = history.documents.is_set_by_run(document.generation);
             let secrets = [&document.secrets[..], &document.extra_secrets].concat();
@@ -416,6 +418,7 @@ impl Checker {
                     (ContentKind::ForeignSecret, text)
                 }),
             );
+
             let peers = peers.map(|peer| (&peer.name, &peer.documents));
             let context = documents::Context {
                 name,
@@ -426,6 +429,7 @@ impl Checker {
                 .documents
                 .check_received(&context, peers, &document, findings);
         }
+
         if let Some(offer) = decrypted.operation {
             let violation = self
                 .owners
@@ -441,6 +445,7 @@ impl Checker {
                 .operations
                 .record_offer(name, offer, self.now, findings);
         }
+
         self.search(agent);
     }
 

@@ -182,6 +182,7 @@ pub fn simulate_scenario(
 ) -> Result<outcome::SimulationOutcome, NotStarted> {
     let partitions = layout::partition_count(scenario);
     progress.lock().partitions = vec![Duration::ZERO; partitions];
+
     // Conditions apply to the whole fleet and a trace must be in time order, so both need all
     // partitions in lockstep.
     let lockstep = options.trace.is_some() || Agenda::has_conditions(scenario);
@@ -194,6 +195,7 @@ pub fn simulate_scenario(
         next: AtomicUsize::new(0),
         totals: Mutex::new(RunTotals::new(scenario, options, Duration::ZERO)),
     };
+
     let results: Result<Vec<()>, NotStarted> = thread::scope(|scope| {
         let mut others = Vec::new();
         let own_result = run.work(|| {
@@ -208,6 +210,7 @@ pub fn simulate_scenario(
                 others.push(other);
             }
         });
+
         let others = others.into_iter().map(|other| match other {
             Ok(other) => match other.join() {
                 Ok(result) => result,
@@ -220,6 +223,7 @@ pub fn simulate_scenario(
         std::iter::once(own_result).chain(others).collect()
     });
     results?;
+
     let totals = run
         .totals
         .into_inner()
@@ -444,6 +448,7 @@ impl<'a> RunTotals<'a> {
             files_peak: usage::open_files(),
             ..result.generator
         };
+
         let wire = match self.options.wire {
             Wire::Typed => "messages were passed in memory",
             Wire::Json => "messages were serialized as JSON",
@@ -472,6 +477,7 @@ impl<'a> RunTotals<'a> {
                 .notes
                 .insert(format!("this run had a deliberate defect: --mutant {name}"));
         }
+
         let (decision, caveats) = self.scenario.evaluate_with_caveats(&mut result);
         outcome::SimulationOutcome {
             result,

@@ -75,6 +75,7 @@ impl Cluster {
             waiting: String::new(),
             next_line: 0,
         };
+
         let mut outage = Outage::default();
         let mut ticks = every_second();
         loop {
@@ -85,6 +86,7 @@ impl Cluster {
             } else {
                 Tolerance::SHORT
             };
+
             match polled {
                 Ok(Some(problems)) => {
                     let results = follower.results.into_values().collect();

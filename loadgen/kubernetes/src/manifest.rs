@@ -146,6 +146,7 @@ pub fn manifests(
 ) -> Vec<Value> {
     const RBAC: &str = "rbac.authorization.k8s.io/v1";
     let run = options.name.as_str();
+
     let mut secrets = Vec::new();
     let mut counts = Vec::new();
     for (shard, assignment) in assignments.iter().enumerate() {
@@ -157,6 +158,7 @@ pub fn manifests(
             object("v1", "Secret", run, &secret_name(run, shard, part), fields)
         }));
     }
+
     let shards = assignments.len();
     let spec = RunSpec {
         result_parts: parts::for_result(scenario.agents().div_ceil(shards.max(1) as u64)),
@@ -169,6 +171,7 @@ pub fn manifests(
         start_timeout_seconds: options.start_timeout.as_secs(),
         secrets: counts,
     };
+
     let secret_names: Vec<&Value> = secrets.iter().map(|it| &it["metadata"]["name"]).collect();
     let results = (0..shards)
         .flat_map(|shard| (0..spec.result_parts).map(move |part| result_part(run, shard, part)));
@@ -177,6 +180,7 @@ pub fn manifests(
         (0..spec.result_parts + EXTRA_PARTS).map(move |part| result_name(run, shard, part))
     });
     let result_names: Vec<String> = result_names.collect();
+
     let leases: Vec<_> = (1..shards)
         .map(|shard| {
             let mut lease = object(
@@ -190,6 +194,7 @@ pub fn manifests(
             lease
         })
         .collect();
+
     // With no name at all, the rule would apply to every Lease.
     let lease_names: Vec<_> = (0..shards).map(|shard| lease_name(run, shard)).collect();
     let rules = json!({"rules": [
@@ -205,6 +210,7 @@ pub fn manifests(
         "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "Role", "name": run},
         "subjects": [{"kind": "ServiceAccount", "name": run}],
     });
+
     let mut objects = vec![
         object("v1", "ServiceAccount", run, run, json!({})),
         object(RBAC, "Role", run, run, rules),
@@ -244,6 +250,7 @@ fn job(options: &JobOptions, spec: &RunSpec, memory_bytes: u64) -> Value {
         "securityContext": {"allowPrivilegeEscalation": false, "readOnlyRootFilesystem": true, "capabilities": {"drop": ["ALL"]}},
         "terminationMessagePolicy": "FallbackToLogsOnError",
     });
+
     let pod = json!({
         "containers": [container],
         "restartPolicy": "Never",
@@ -261,12 +268,14 @@ fn job(options: &JobOptions, spec: &RunSpec, memory_bytes: u64) -> Value {
             "labelSelector": {"matchLabels": {LABEL: run}},
         }],
     });
+
     let annotations = json!({
         // An evicted shard ends the run.
         "karpenter.sh/do-not-disrupt": "true",
         "cluster-autoscaler.kubernetes.io/safe-to-evict": "false",
         "kubectl.kubernetes.io/default-container": CONTAINER,
     });
+
     let run_seconds = if spec.is_search {
         SEARCH_SECONDS_MAX
     } else {

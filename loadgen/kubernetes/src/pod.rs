@@ -91,6 +91,7 @@ pub fn run_shard(
     let state = state
         .ok_or("Kubernetes terminated the pod before it could read the run")?
         .map_err(|error| error.to_string())?;
+
     match state.shards.get(index) {
         None => return Err(format!("the run has no shard {index}")),
         Some(Some(status)) => {
@@ -101,6 +102,7 @@ pub fn run_shard(
         }
         Some(None) => {}
     }
+
     let mut shard = Shard {
         cluster,
         run,
@@ -119,6 +121,7 @@ pub fn run_shard(
         terminated: Some(terminated),
         stop: None,
     };
+
     let outcome = shard
         .work(runtime, options)
         .map_err(|error| format!("{:.ERROR_CHARS_MAX$}", error.to_string()));
@@ -251,6 +254,7 @@ impl Shard<'_> {
         let snapshots = run.snapshots();
         let mut progress = Progress::default();
         let running = spawn_blocking(move || run.wait_for_result());
+
         while !running.is_finished() {
             progress.apply_snapshot(scenario, &snapshots.borrow());
             let steps = match self.index {
@@ -269,6 +273,7 @@ impl Shard<'_> {
                 requests: progress.requests,
                 errors: progress.errors,
             };
+
             is_urgent |= relay.update(&mut self.status, self.log);
             match relay.send(&self.state, &mut self.status).await {
                 Ok(is_sent) => is_urgent |= is_sent,
@@ -281,6 +286,7 @@ impl Shard<'_> {
             if let Some(reason) = relay.stop_reason() {
                 self.stop_all(reason).await;
             }
+
             self.tick(is_urgent).await;
             relay.receive(&self.state).await;
             let first = self.state.shards[0]
@@ -289,6 +295,7 @@ impl Shard<'_> {
                 .unwrap_or_default();
             peers.send_replace(first.peers(self.stop.clone()));
         }
+
         // The other shards wait for the last ruling.
         if relay.update(&mut self.status, self.log) {
             self.tick(true).await;

@@ -74,6 +74,7 @@ impl Assembly<'_> {
             if let Some(processes) = processes {
                 processes.configure(&mut settings);
             }
+
             let start =
                 async |launch: PortalLaunch| EmbeddedPortal::start(launch.setup, settings).await;
             let (portal, ready) = self.start_worker(number, launch, start).await?;
@@ -82,6 +83,7 @@ impl Assembly<'_> {
                 "to clear its faults: mock-portal fault clear --lab-url {}",
                 ready.lab_url
             ));
+
             let mut rosters = Vec::new();
             for (population, agents) in self.scenario.populations.iter().zip(self.ranges(number)) {
                 let mut request = MakeTokens::of(population, agents);
@@ -107,6 +109,7 @@ impl Assembly<'_> {
                     tokens,
                 });
             }
+
             // The agents add the dialect's base path themselves.
             let root = ready.base_url.strip_suffix(dialect.base_path());
             let address = TargetAddress {
@@ -120,6 +123,7 @@ impl Assembly<'_> {
             let mut shard = self
                 .build_shard(number, address, rosters, None, target)
                 .await?;
+
             if *dialect != Dialect::default() {
                 let command = UseDialect(dialect.clone());
                 shard.agents.send(command).await.map_err(preflight_failed)?;

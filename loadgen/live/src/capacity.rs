@@ -109,6 +109,7 @@ impl Plan {
             }),
             duration => Ok(whole_seconds(duration)),
         };
+
         let outage = match settings.outage {
             None => None,
             Some(duration) => {
@@ -124,6 +125,7 @@ impl Plan {
                 Some(scenario.outage(duration, interval.mul_f64(backoff + 1.0)))
             }
         };
+
         let plan = Self {
             search: Search {
                 start: settings.start,
@@ -135,6 +137,7 @@ impl Plan {
             settle_seconds: seconds("--settle", settings.settle, Duration::ZERO, 2 * interval)?,
             measure_seconds: seconds("--measure", settings.measure, 2 * interval, 3 * interval)?,
         };
+
         let (scenario, mut lines) = scenario.for_capacity(outage.is_some())?;
         lines.extend(
             scenario

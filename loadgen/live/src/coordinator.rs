@@ -201,6 +201,7 @@ impl Coordinator {
         let mut agenda = Agenda::new(&self.scenario);
         let mut steps = StepQueue::default();
         let mut second = 1;
+
         while self.lost_shards == 0 && self.stop_reason.is_none() && !self.is_interrupted() {
             self.start_next_step(&mut steps);
             let next_step = agenda.next_at().unwrap_or(duration);
@@ -226,6 +227,7 @@ impl Coordinator {
                     continue;
                 }
             }
+
             if next >= duration {
                 break;
             }
@@ -233,6 +235,7 @@ impl Coordinator {
                 steps.push(agenda.take_due(next), self.now());
                 continue;
             }
+
             steps.beside(self.publish_snapshot(second, snapshot)).await;
             second += 1;
             let satisfied = match self.membership.as_ref().and_then(Membership::peers) {

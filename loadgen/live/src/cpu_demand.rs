@@ -320,6 +320,7 @@ impl Changes {
         let Some(largest) = populations.iter().max_by_key(|population| population.count) else {
             return;
         };
+
         let starts =
             |population: &Population| population.count as f64 * machine.costs(population).start;
         let whole_fleet: f64 = populations.iter().map(starts).sum();
@@ -330,6 +331,7 @@ impl Changes {
         };
         let of_share = |share: &Share| selected_share(*share) * of_population(share.population());
         let interval = sync_interval(largest).as_secs_f64();
+
         for step in &scenario.timeline {
             let at = step.at.as_secs_f64();
             let work = match &step.action {

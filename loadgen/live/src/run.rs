@@ -98,6 +98,7 @@ pub(super) fn prepare_part(
         },
         ..Requirements::for_ranges(&scenario.populations, &ranges)
     };
+
     let available = preflight::available_resources();
     let mut resources = fit_scenario(&scenario, requirements, available);
     if !resources.missing.is_empty() {
@@ -105,6 +106,7 @@ pub(super) fn prepare_part(
     }
     let cpu_forecast = forecast_cpu(&scenario, requirements, available);
     resources.told.extend_from_slice(&cpu_forecast);
+
     check_thread_capacity(runtime_threads()).map_err(preflight_failed)?;
     let panics = PanicLog::default();
     let _attachment = panics.attach_temporarily();
@@ -114,6 +116,7 @@ pub(super) fn prepare_part(
         .enable_all()
         .build()
         .map_err(preflight_failed)?;
+
     let mut messages = resources.told.clone();
     // A run against a Manager has its own message about addresses.
     let is_manager = target.as_ref().is_some_and(|it| it.address.is_manager);
@@ -122,6 +125,7 @@ pub(super) fn prepare_part(
                     them together";
         messages.push(note.to_owned());
     }
+
     let scenario = Arc::new(scenario);
     let assembly = Assembly {
         part,
@@ -159,6 +163,7 @@ pub(super) fn prepare_part(
             )
         }
     };
+
     let (interrupt, interrupted) = watch::channel(Interrupt::No);
     let is_external = options.portal.is_some();
     let portal = if is_external {
@@ -168,6 +173,7 @@ pub(super) fn prepare_part(
     };
     let obstacles = scenario.obstacles(portal, &unavailable);
     messages.splice(..0, obstacles.announcement());
+
     let mut coordinator = Coordinator::new(
         Arc::clone(&scenario),
         options,
@@ -185,6 +191,7 @@ pub(super) fn prepare_part(
     {
         return Err(preflight_failed(error));
     }
+
     Ok(PreparedRun {
         scenario,
         search: None,
@@ -353,6 +360,7 @@ impl PreparedRun {
             client,
             ..
         } = self;
+
         let (fault_sender, fault_requests) = mpsc::unbounded_channel();
         let fault_control = if coordinator.membership.is_some() {
             Err(FixedFaults::Shard)
@@ -361,11 +369,13 @@ impl PreparedRun {
         } else {
             Err(FixedFaults::Processes)
         };
+
         let metrics = coordinator.metrics.clone();
         let dashboard = coordinator.dashboard.clone();
         let progress_period = coordinator.progress_period.clone();
         let panics = coordinator.panics.clone();
         let observer_link = ObserverLink::new(client, coordinator.started_clock.subscribe());
+
         let thread = std::thread::Builder::new()
             .name(ThreadGroup::Agents.thread_name().to_owned())
             .spawn(move || {
@@ -383,6 +393,7 @@ impl PreparedRun {
                 }
             })
             .map_err(preflight_failed)?;
+
         Ok(Run {
             scenario,
             metrics,

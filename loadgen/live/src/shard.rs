@@ -166,6 +166,7 @@ impl Shard {
             .as_deref()
             .map(Identities::open)
             .transpose()?;
+
         let mut shard = Self {
             rosters: setup.rosters.iter().map(Roster::range).collect(),
             transport: setup.portal.default_transport()?,
@@ -217,6 +218,7 @@ impl Shard {
                 shard.collectors.extend((0..workers).map(new_collector));
                 shard.collectors.len() - workers
             });
+
             let limits = Arc::new(Limits::REAL.scaled(population.tempo));
             let mut slots = Vec::new();
             let mut clusters = Vec::new();
@@ -229,6 +231,7 @@ impl Shard {
                     Protocol::CheckIn => AgentSpec::on_site(scenario.seed, population, index, site)
                         .map_err(SetupError::Name)?,
                 };
+
                 // All agents of a cluster share a collector, so that the invariant checkers see the
                 // whole cluster.
                 let number = collector_by_cluster.len();
@@ -251,9 +254,11 @@ impl Shard {
                     slot,
                 });
             }
+
             shard.slots.push(slots);
             shard.clusters.push(clusters);
         }
+
         shard.start_recording(&Dialect::default());
         let ready = shard.clusters.clone();
         Ok((shard, ready))

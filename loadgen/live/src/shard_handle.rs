@@ -134,6 +134,7 @@ impl ShardHandle {
             at,
             content: agents.send(CollectContent).await?,
         };
+
         let wait_for_replicas = async |deadline: Micros| {
             let now = clock.now().monotonic;
             let has_time = !is_interrupted && Micros::from_ms(now.as_ms()) < deadline;
@@ -142,6 +143,7 @@ impl ShardHandle {
             }
             has_time
         };
+
         let mut late_errors = Vec::new();
         if let Target::External(portal) = target {
             portal
@@ -156,6 +158,7 @@ impl ShardHandle {
                     .map(|it| (Capability::Release, it)),
             );
         }
+
         let OperationSummary {
             fleet: mut operations,
             finals,
@@ -196,6 +199,7 @@ impl ShardHandle {
         if matches!(target, Target::External(_)) && !interpreter.has_queued_operations() {
             operations = agents.send(CountOperations(at)).await?;
         }
+
         let mut report = PartReport {
             shard: agents.send(Report { at, finals }).await?,
             operations: agents.send(AttachHistories(operations)).await?,
@@ -213,6 +217,7 @@ impl ShardHandle {
                 ..agents.send(CollectDetails).await?
             },
         };
+
         if let Target::Embedded(portal) = target {
             let counters = stable_counters(portal, clock).await?;
             // A rule that the user added during the run can be of any kind.
@@ -226,6 +231,7 @@ impl ShardHandle {
             report.portal = Some(counters);
             report.portal_cpu_us = Some(portal.send(CpuTime).await?);
         }
+
         let request = CollectExchanges {
             offences: std::mem::take(&mut content.offences),
             agents: named_agents(&mut report),
@@ -235,6 +241,7 @@ impl ShardHandle {
         report
             .notes
             .extend(header_error.map(|it| format!("{it}; the previous headers were kept")));
+
         // Agents store a document as they received it, so they cannot be blamed for a secret that it has in clear.
         if content.has_clear_secret {
             for leaks in report

@@ -77,6 +77,7 @@ pub(super) fn check(options: Options) -> Result<Exit, Usage> {
     let mut cases = agent_cases(protocol);
     let json = options.output.json;
     let has_command = options.build.has_command();
+
     let declarations = options.declarations.as_deref().map(load_declarations);
     let declarations = declarations.transpose()?.unwrap_or_default();
     let unknown = |option: &str, id: &str| {
@@ -88,6 +89,7 @@ pub(super) fn check(options: Options) -> Result<Exit, Usage> {
     if let Some(id) = declared.find(|id| cases.iter().all(|it| it.id != *id)) {
         return Err(unknown("--declarations", id));
     }
+
     let mut ids = Vec::new();
     for pattern in &options.case {
         let matches = |id: &&str| {
@@ -107,6 +109,7 @@ pub(super) fn check(options: Options) -> Result<Exit, Usage> {
             return Err(unknown("--case", pattern));
         }
     }
+
     let mut not_covered = not_covered(protocol).to_owned();
     if !has_command && ids.is_empty() && !options.output.list {
         cases.retain(|it| !it.is_generated);
@@ -121,6 +124,7 @@ pub(super) fn check(options: Options) -> Result<Exit, Usage> {
         return Ok(Exit::Held);
     };
     let mut table = table.with_declarations(declarations);
+
     if has_command && cases.len() > 1 && listen.port() != 0 {
         return Err(Usage(
             "--listen: with --command, each case has a port of its own; omit the port".to_owned(),
@@ -139,6 +143,7 @@ pub(super) fn check(options: Options) -> Result<Exit, Usage> {
             .unwrap_or_default(),
         jobs: options.jobs.unwrap_or(u16::MAX).into(),
     };
+
     let (mut interrupts, runtime) = match create_listener() {
         Ok(listener) => listener,
         Err(error) => return Ok(not_started(vec![error], json)),
@@ -148,6 +153,7 @@ pub(super) fn check(options: Options) -> Result<Exit, Usage> {
         Err(NotStarted::Usage(errors)) => return Err(Usage(errors.join("\n"))),
         Err(NotStarted::Preflight(errors)) => return Ok(not_started(errors, json)),
     };
+
     let is_limited = has_command && settings.jobs < cases.len();
     let order = if is_limited {
         format!("{} at a time", settings.jobs)
@@ -169,6 +175,7 @@ pub(super) fn check(options: Options) -> Result<Exit, Usage> {
         "running {} {order}{estimate}",
         pluralize(cases.len() as u64, "case")
     ));
+
     let is_complete = runtime.block_on(async {
         tokio::select! {
             biased;
@@ -176,6 +183,7 @@ pub(super) fn check(options: Options) -> Result<Exit, Usage> {
             () = follow(&mut suite, &mut table, cases.iter().map(|it| it.id).collect()) => true,
         }
     });
+
     let panics = suite.panics();
     drop(suite);
     if is_complete && !panics.is_empty() {

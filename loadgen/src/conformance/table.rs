@@ -168,6 +168,7 @@ impl Table {
                 counted.push(entry.outcome.check.clone());
             }
         }
+
         let mut decision = decide(&counted);
         if counted.is_empty() && !self.entries.is_empty() {
             decision.exit = Exit::Held;
@@ -181,6 +182,7 @@ impl Table {
             decision.exit = Exit::NothingToJudge;
             decision.reason += ", no agent enrolled";
         }
+
         let is_used = |name: &String| {
             self.entries
                 .iter()
@@ -202,6 +204,7 @@ impl Table {
         if let Some(coverage) = &self.coverage {
             decision.reason += &format!("; {coverage}");
         }
+
         if self.is_interrupted {
             decision.exit = Exit::Interrupted;
             decision
@@ -217,6 +220,7 @@ impl Table {
         assert_eq!(self.cases.len(), self.entries.len(), "a case has panicked");
         let mut decision = self.decide();
         let results = || self.cases.iter().zip(&self.entries);
+
         if let Some(path) = &self.options.junit {
             let tests = results().map(|(case, entry)| {
                 (
@@ -230,6 +234,7 @@ impl Table {
                 decision = report_write_failure("JUnit report", path, &error, decision);
             }
         }
+
         let report = self.write_report(&decision, not_covered);
         if self.options.json {
             let mut output = decision_json(&decision, None);
@@ -409,10 +414,12 @@ impl Entry {
             Err(Finding::Untested { reason }) => return vec![reason.clone()],
             Err(Finding::Failed { expected, received }) => (expected, received),
         };
+
         let mut lines = Vec::new();
         if let Some(reason) = &self.declared {
             lines.push(format!("declared: {reason}"));
         }
+
         let reproduction = self.outcome.reproduction.as_ref();
         let steps = reproduction.map_or(&[][..], |it| &it.descriptions);
         // Most steps of a sequence that was not shrunk are unrelated.
@@ -424,10 +431,12 @@ impl Entry {
             let heading = if index == first { "steps:" } else { "" };
             lines.push(format!("{heading:<10}{}. {step}", index + 1));
         }
+
         lines.extend([
             format!("expected: {expected}"),
             format!("received: {received}"),
         ]);
+
         if let (Some(path), Some(last)) = (&self.har, self.outcome.exchanges.last()) {
             let mut ids = String::new();
             if let Some(id) = &last.request_id {
@@ -442,10 +451,12 @@ impl Entry {
                 last.sender
             ));
         }
+
         if let Some(note) = reproduction.and_then(|it| it.note) {
             lines.push(format!("note:     {note}"));
         }
         lines.push(format!("repeat:   {}", self.repeat_command(case)));
+
         for (other, number) in self.others.iter().zip(2..) {
             lines.push(format!("difference {number} of {}:", self.others.len() + 1));
             lines.extend(other.details(case));

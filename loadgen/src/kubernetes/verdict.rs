@@ -43,10 +43,12 @@ impl Verdict {
                 Self::Aborted(problems)
             };
         };
+
         let out = match create_result_directory(out, &directory_name(&first.run.scenario)) {
             Ok(out) => out,
             Err(error) => return Self::Aborted(vec![error]),
         };
+
         for result in &mut results {
             if is_interrupted {
                 result.interrupted = true;
@@ -59,6 +61,7 @@ impl Verdict {
                 ));
             }
         }
+
         match merge_shards(results) {
             Ok((mut result, decision)) => {
                 result.notes.extend(problems);

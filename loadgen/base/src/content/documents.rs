@@ -190,6 +190,7 @@ impl DocumentHistory {
     ) {
         let name = context.name;
         let generation = document.generation;
+
         let backwards = || {
             format!(
                 "{name}: received generation {generation} after {}",
@@ -201,6 +202,7 @@ impl DocumentHistory {
             (generation < self.highest).then(|| (ContentKind::DecreasingGeneration, backwards())),
         );
         self.highest = self.highest.max(generation);
+
         let new = LastDocument {
             secrets_hash: hash(&document.secrets),
             raw: document.raw.clone(),
@@ -224,6 +226,7 @@ impl DocumentHistory {
             .map(|text| (ContentKind::ForeignSecret, text))
             .or_else(|| Some((ContentKind::InconsistentDocument, inconsistency()?)));
         self.last = Some(new);
+
         if let Some((kind, violation)) = violation {
             let text = format!("{name}: generation {generation}: {violation}");
             return findings.check(Invariant::DocumentContent, Some((kind, text)));
@@ -232,6 +235,7 @@ impl DocumentHistory {
             // The portal only re-sealed or reformatted the document.
             return;
         }
+
         self.check_pending(name, context.templates, findings);
         if context.expects_documents && self.set.last().is_none_or(|(set, _)| *set < generation) {
             self.pending = Some(Box::new(Pending {

@@ -173,12 +173,14 @@ impl OperationHistory {
         if operation.as_str().starts_with(INJECTED_OPERATION) {
             return;
         }
+
         let index = operations.receipt(agent, operation);
         let last = body.events().iter().map(|it| it.sequence).max();
         operations.reporting = Some(EventsRequest {
             index,
             last_sent: last.unwrap_or(0),
         });
+
         let receipt = &mut operations.receipts[index];
         for event in body.events() {
             receipt.ended_at = receipt.ended_at.or(event.is_final().then_some(now));
@@ -193,6 +195,7 @@ impl OperationHistory {
             let result = event.result.as_ref().filter(|_| event.is_final());
             let result = result.and_then(|raw| serde_json::from_str(raw.get()).ok());
             let result = result.map(|result| condense(result).to_string());
+
             match receipt
                 .events
                 .iter_mut()

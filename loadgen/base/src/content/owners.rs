@@ -118,12 +118,14 @@ impl Owners {
             if !is_exclusive(field) && is_placeholder(secret, secrets) {
                 continue;
             }
+
             let secret = join_password(secret);
             let declared = registry.declarations.shared_secret(field);
             findings
                 .shared_secrets
                 .extend(declared.map(|it| it.name.clone()));
             let is_declared = declared.is_some();
+
             match registry.owners.get(&fingerprint(secret.as_bytes())) {
                 None => {
                     let owner = if is_exclusive(field) && !is_declared {
@@ -147,6 +149,7 @@ impl Owners {
                 }
             }
         }
+
         violation
     }
 

@@ -99,6 +99,7 @@ impl Queues {
         let Some(cluster) = self.0.get_mut(operation.cluster) else {
             return;
         };
+
         cluster.count += 1;
         let name = format!(
             "operation {} (`{}`, number {} in the queue)",
@@ -109,6 +110,7 @@ impl Queues {
                 .iter()
                 .filter(|it| it.agent.cluster == *operation.cluster)
         };
+
         let is_open = operation.end == Some(OperationEnd::Unfinished);
         let offers = receipts().filter_map(|it| Some((it.offered_at?, it)));
         if let Some((offered_at, receipt)) = offers.min_by_key(|(at, _)| *at) {
@@ -146,6 +148,7 @@ impl Queues {
             );
             cluster.is_blocked = true;
         }
+
         // A portal may also cancel or forget an operation, at a time that agents cannot see.
         let reported = receipts().filter_map(|it| it.ended_at).min();
         let ended_at = reported.or(is_open.then_some(Micros(u64::MAX)));

@@ -24,10 +24,12 @@ pub fn build_pool(
 ) -> ExchangePool {
     captures.sort_by_key(|it| (it.number, Arc::as_ptr(&it.spec)));
     captures.dedup_by_key(|it| (it.number, Arc::as_ptr(&it.spec)));
+
     let record = |stored: &StoredCapture, problem: Option<String>| RecordedExchange {
         problem,
         ..redact(&stored.capture, &stored.agent().to_string())
     };
+
     let of_agent = |agent: &AgentName, offence: Option<(u64, &str)>| {
         let until = offence.map_or(u64::MAX, |(number, _)| number);
         let own = captures
@@ -44,6 +46,7 @@ pub fn build_pool(
             .map(|it| record(it, problem(it.number)));
         records.collect::<Vec<_>>()
     };
+
     let mut groups = Vec::new();
     for offences in &offences.0 {
         let severity = offences.kind.map_or(0, |kind| kind as u64);
@@ -60,6 +63,7 @@ pub fn build_pool(
             });
         }
     }
+
     groups.extend((0..).zip(agents).map(|(position, agent)| ExchangeGroup {
         topic: Topic::Agent(agent.clone()),
         rank: (position, String::new()),
@@ -74,6 +78,7 @@ pub fn build_pool(
         };
         samples.entry(topic).or_default().push(stored);
     }
+
     groups.extend(over_limit.iter().map(|(excess, stored)| {
         let problem = format!("the {} request had {excess}", stored.endpoint);
         ExchangeGroup {
@@ -118,6 +123,7 @@ pub fn build_pool(
                 }),
         );
     }
+
     groups.retain(|it| !it.exchanges.is_empty());
     ExchangePool::new(groups)
 }

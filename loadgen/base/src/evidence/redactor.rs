@@ -66,6 +66,7 @@ impl Redactor {
         let received =
             response.map(|it| Values::of(response_kind, &self.dialect, &self.checked, &it.body));
         let received = received.unwrap_or_default();
+
         let mut known = SecretSet::default();
         // An unknown field may repeat a public value, such as the node's name.
         let is_public = |text: &String| {
@@ -75,12 +76,14 @@ impl Redactor {
         };
         let private = sent.private.iter().chain(&received.private);
         known.extend(private.filter(|it| !is_public(it)).map(String::as_str));
+
         let rejection = self.rejection_mask(capture);
         let mut response_mask = Mask(known.clone());
         if let Some(rejection) = &rejection {
             response_mask.0.merge(rejection.quoted.0.clone());
         }
         let mask = Mask(known);
+
         let (base, shared) = if capture.is_control {
             (CONTROL_URL.to_owned(), Default::default())
         } else {

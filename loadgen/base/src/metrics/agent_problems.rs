@@ -186,6 +186,7 @@ impl AgentProblems {
         };
         let bad_signature = cause(None, ProblemCode::BadSignature);
         let no_manifest = cause(Some(Endpoint::Manifest), ProblemCode::NotFound);
+
         self.0.iter().map(move |(problem, (count, first))| {
             let agents = |one, many| counted_agents(*count, one, many);
             let summary = match problem {
@@ -226,6 +227,7 @@ impl AgentProblems {
                     )
                 }
             };
+
             match first {
                 Some(first) => format!("{summary}; the first: {first}"),
                 None => summary,

@@ -333,6 +333,7 @@ impl MetricsCollector {
         Arc::make_mut(&mut self.histories).register();
         self.gauges[Gauge::Waiting] += 1;
         self.fleet.agents += 1;
+
         let windows = 1 + self.recorder.windows_mut().len();
         self.agents.push(AgentState {
             cluster,

@@ -348,14 +348,17 @@ pub fn read_release_keys(path: &Path) -> Result<Vec<SigningPublicKey>, Credentia
         origin: path.display().to_string(),
         reason,
     };
+
     #[derive(Deserialize)]
     struct KeyList {
         release_keys: Vec<Key>,
     }
+
     #[derive(Deserialize)]
     struct Key {
         public: String,
     }
+
     let content = File::open(path)
         .and_then(|file| read_at_most(file, KEYS_BYTES_MAX))
         .map_err(|error| to_error(error.to_string()))?;
@@ -364,6 +367,7 @@ pub fn read_release_keys(path: &Path) -> Result<Vec<SigningPublicKey>, Credentia
     let mut text = key_file_text(&content)
         .map_err(|error| to_error(error.to_string()))?
         .to_string();
+
     if let Ok(key_list) = serde_json::from_str::<KeyList>(&text) {
         let keys = key_list.release_keys.into_iter().map(|key| key.public);
         text = keys.collect::<Vec<_>>().join("\n");
@@ -371,6 +375,7 @@ pub fn read_release_keys(path: &Path) -> Result<Vec<SigningPublicKey>, Credentia
         let key = PemKey::parse(&text).map_err(|error| to_error(error.to_string()))?;
         text = key.public().to_string();
     }
+
     let lines = text
         .lines()
         .enumerate()
@@ -387,6 +392,7 @@ pub fn read_release_keys(path: &Path) -> Result<Vec<SigningPublicKey>, Credentia
         })?;
         keys.push(key);
     }
+
     if keys.is_empty() {
         return Err(to_error(
             "no key found: expected one or two public keys in base64".to_owned(),

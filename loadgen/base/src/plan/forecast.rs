@@ -77,6 +77,7 @@ impl Forecast {
                 second.syncs += syncs;
             }
         }
+
         let manifest = match scenario.portal.document {
             Some(_) => MANIFEST_CALLS,
             None => 0.0,
@@ -97,6 +98,7 @@ impl Forecast {
             arrival_calls_per_second = f64::max(arrival_calls_per_second, syncing + first);
             syncing += second.syncs;
         }
+
         Forecast {
             agents: scenario.agents(),
             clusters: scenario.populations.iter().map(Population::clusters).sum(),

@@ -120,6 +120,7 @@ impl Identities {
                 error.column()
             ))
         })?;
+
         if contents.schema > SCHEMA {
             return Err(to_error(format!(
                 "it has schema {}, but this version reads up to {SCHEMA}; use the version that wrote it",
@@ -132,6 +133,7 @@ impl Identities {
             // The agent never enrolled and its token is useless, so it starts over.
             return Ok(None);
         }
+
         let stored = StoredAgent {
             file: file.clone(),
             bootstrap: Mutex::new(contents.bootstrap.clone()),
@@ -144,6 +146,7 @@ impl Identities {
         stored
             .replay_tasks(&mut contents.scratch_node(), Monotonic::from_ms(0))
             .map_err(|error| to_error(error.to_string()))?;
+
         Ok(Some(AgentSpec {
             lineage: AgentSeed::new(seed, &population.name, index),
             index,

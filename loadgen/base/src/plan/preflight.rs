@@ -201,6 +201,7 @@ impl ResourcePlan {
             0 => unsplit_files,
             _ => requirements.files(largest, false),
         };
+
         self.shards = shards;
         self.told.push(match shards {
             0 => format!("open files: {files} needed, {} allowed", available.files),
@@ -210,6 +211,7 @@ impl ResourcePlan {
                 available.files
             ),
         });
+
         if shards > requirements.clusters {
             self.missing.push(format!(
                 "{shards} shards for {} clusters: a cluster is never split; use fewer shards (`--shards {}`)",

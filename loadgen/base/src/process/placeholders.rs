@@ -58,11 +58,13 @@ pub(super) fn expand(
     let mut parts = command.split('{');
     let mut previous = parts.next().unwrap_or_default();
     let mut script = previous.to_owned();
+
     for part in parts {
         let text = part.trim_start_matches(' ');
         let (name, rest) = text.split_at(text.find(|it| !is_name_char(it)).unwrap_or(text.len()));
         let is_known = names.contains(&name);
         let tail = rest.strip_prefix('}').filter(|_| text.len() == part.len());
+
         let is_variable = previous.ends_with('$');
         let is_misspelt = is_known
             && match (is_variable, tail) {
@@ -72,6 +74,7 @@ pub(super) fn expand(
                 (false, None) if text.len() < part.len() => rest.trim_start().starts_with('}'),
                 (false, None) => !rest.starts_with([',', ':']),
             };
+
         match tail.filter(|_| !is_variable && name.starts_with(char::is_alphabetic)) {
             // A variable of `curl --write-out`, which also has `%{url}`.
             _ if previous.ends_with('%') => script.extend(["{", part]),

@@ -63,6 +63,7 @@ impl Tap {
         let mut capture = Capture::of_request(&exchange, at);
         let started = Instant::now();
         capture.request_id = request_id;
+
         let response = connection.exchange(exchange, observer).await;
         if let (Err(failure), Some(_)) = (&response, endpoint)
             && connection.suspects_idle_timeout(failure)
@@ -74,6 +75,7 @@ impl Tap {
         let Some(endpoint) = endpoint else {
             return response;
         };
+
         let copy = response.clone().map_err(|it| it.reason);
         let capture = capture
             .finish(started.elapsed().into(), copy)
@@ -96,6 +98,7 @@ impl Tap {
             }
             _ => Vec::new(),
         };
+
         let trace = capture.request_id.clone().map(|request_id| RequestTrace {
             at,
             request_id,

@@ -126,6 +126,7 @@ impl<'a> Partition<'a> {
         portal.faults = faults;
         portal.seal = boxes::seal;
         let portal = Portal::new(portal);
+
         let settings = Settings {
             wire: options.wire,
             // All partitions use the same seed, so that the nodes that a rule affects do not depend
@@ -133,6 +134,7 @@ impl<'a> Partition<'a> {
             node_faults: NodeFaults::new(scenario.seed),
             ..Settings::new(setup.seed)
         };
+
         let release_keys = Arc::new(release_keys(&portal));
         let context = Context {
             release_keys: Arc::clone(&release_keys),
@@ -154,6 +156,7 @@ impl<'a> Partition<'a> {
             notes: Vec::new(),
             looping: None,
         };
+
         partition.clusters = partition.add_agents(&context)?;
         partition.interpreter =
             Interpreter::new(Selection::new(ranges, partition.clusters.clone()), number);
@@ -180,6 +183,7 @@ impl<'a> Partition<'a> {
                 &context.release_keys,
                 faults,
             ));
+
             let scope = self.scenario.metrics_scope(population);
             let collectors = &mut self.simulation.observer_mut().collectors;
             let collector = collectors
@@ -193,11 +197,13 @@ impl<'a> Partition<'a> {
                     ));
                     collectors.len() - 1
                 });
+
             let tokens = match (range.count, population.protocol) {
                 (0, _) | (_, Protocol::CheckIn) => Vec::new(),
                 _ => MakeTokens::of(population, range).apply(self.simulation.control())?,
             };
             let mut tokens = tokens.into_iter();
+
             let slowest_start = population.node.boot_time.at(1.0).mul_f64(population.tempo);
             let modelled_ms = config.costs.longest_ms(&config.limits) + ms(slowest_start);
             let mut servers = Vec::new();
@@ -226,6 +232,7 @@ impl<'a> Partition<'a> {
                     crash_remnants: crash_remnants(&spec),
                 });
             }
+
             cluster_offset += servers.len();
             clusters.push(servers);
         }

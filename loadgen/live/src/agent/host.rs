@@ -67,6 +67,7 @@ pub(super) async fn run_check_ins(
     }));
     let facts = host_facts(site);
     let key = context.kind.api_key(spec.index, context.api_key.as_deref());
+
     let source = external
         .and_then(|external| external.host_addresses.as_ref())
         .and_then(|addresses| addresses.of_host(site));
@@ -74,6 +75,7 @@ pub(super) async fn run_check_ins(
         Some(source) => context.transport.with_fixed_source(source),
         None => context.transport.clone(),
     };
+
     let mut outages = context.outages.clone();
     outages.mark_unchanged();
     let mut due = arrived_at + context.kind.boot_time(&spec.lineage, 0);
@@ -91,23 +93,26 @@ pub(super) async fn run_check_ins(
             duration = Outage::wait_for_next(&mut outages, spec.index) => duration,
         }
     };
+
     for run in 0.. {
         let started_at = loop {
             tokio::select! {
-                            biased;
-                            is_alive = presence.sleep_unless_stopped(due) => if is_alive {
-            break context.since_start();
-            } else {
-            return;
-            },
-                            duration = power_cut() => {
-                                recorder.set_state(Gauge::Down);
-                                let outage_end = context.since_start() + duration;
+                biased;
+                is_alive = presence.sleep_unless_stopped(due) => {
+                    if !is_alive {
+                        return;
+                    }
+                    break context.since_start();
+                }
+                duration = power_cut() => {
+                    recorder.set_state(Gauge::Down);
+                    let outage_end = context.since_start() + duration;
                     power_restored_at = power_restored_at.max(outage_end);
                     due = power_restored_at + context.kind.boot_time(&spec.lineage, run);
-                            }
-                        }
+                }
+            }
         };
+
         let recorder = recorder.with_start_delay(context.delay_since(due));
         let portal = HttpManager::new(&transport, key, recorder.clone());
         let world = World {
@@ -125,6 +130,7 @@ pub(super) async fn run_check_ins(
         let span = tracing::error_span!(target: "agent_drive", "agent", node = %spec.node);
         let stop = presence.unless_draining(Box::pin(presence.end())).map(drop);
         let running = Box::pin(driver.run(stop).instrument(span));
+
         // Dropping the `running` future simulates the power cut.
         tokio::select! {
             biased;

@@ -59,11 +59,13 @@ impl ProcessAgent {
             recorder,
             ..
         } = &self;
+
         let planned = context.kind.start_of(spec.index);
         if context.wait_for_arrival(planned).await.is_none() {
             return;
         }
         recorder.agent_started();
+
         let mut boots =
             (0..).map(|boot| Instant::now() + context.kind.boot_time(&spec.lineage, boot));
         let mut booted_at = || boots.next().expect("the range has no end");
@@ -74,6 +76,7 @@ impl ProcessAgent {
         let mut ticks = interval(TICK.mul_f64(agent.node.spec.tempo).clamp(TICK_MIN, TICK));
         ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
         let needs_ticks = self.uses_api || agent.node.clock.is_some();
+
         loop {
             if agent.node.has_command()
                 && let Err(error) = self.update_node(&mut agent, host.as_mut())
@@ -94,9 +97,11 @@ impl ProcessAgent {
                     continue;
                 }
             };
+
             agent.kill(booted_at() + outage);
             recorder.set_state(Gauge::Down);
         }
+
         agent.stop();
         while let Ok(event) = timeout(DRAIN, agent.next()).await {
             self.record(&mut agent, event);

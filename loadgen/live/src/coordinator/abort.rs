@@ -95,6 +95,7 @@ impl Coordinator {
         let Some(membership) = &self.membership else {
             return;
         };
+
         let id = membership.id;
         let exchange = membership.exchange.clone();
         let at = self.now();
@@ -106,10 +107,12 @@ impl Coordinator {
             self.stop_reason = Some(error.to_string());
             false
         });
+
         // A single shard has no reports to wait for.
         if !is_due && (!is_complete || id.count == 1) {
             return;
         }
+
         let totals = self.totals(at).await;
         let Details {
             cohorts, reactions, ..
@@ -122,6 +125,7 @@ impl Coordinator {
         if self.lost_shards > 0 {
             return;
         }
+
         let own = Interim {
             at,
             totals,

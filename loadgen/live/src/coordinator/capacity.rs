@@ -78,6 +78,7 @@ impl Coordinator {
         self.broadcast(async |shard| shard.agents.send(paused).await)
             .await;
         let started_at = self.begin().await;
+
         let notify = {
             let exchange = self.membership.as_ref().map(|it| it.exchange.clone());
             move |event: Event<'_>| match &exchange {
@@ -95,6 +96,7 @@ impl Coordinator {
             running: 0,
             enrolled: 0,
         };
+
         let mut steps: Vec<Measurement> = Vec::new();
         let mut evaluations = Vec::new();
         while let Some((agents, purpose)) = searcher.run.scenario.next_size(&plan.search, &steps) {
@@ -117,11 +119,13 @@ impl Coordinator {
             steps.push(step);
             evaluations.push(evaluated);
         }
+
         let mut capacity = plan.search.conclude(steps);
         capacity.outage = plan.outage.map(|it| it.lasts.into());
         let deciding = scenario::capacity::deciding_step(&capacity)
             .and_then(|it| evaluations.into_iter().nth(it));
         let evaluations = deciding.unwrap_or_default();
+
         self.end().await;
         let scenario = Arc::clone(&self.scenario);
         let mut result = self.result(started_at).await;

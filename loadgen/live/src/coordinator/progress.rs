@@ -82,6 +82,7 @@ impl Coordinator {
             }
             self.metrics.send_replace(total);
         }
+
         let should_evaluate =
             second.is_multiple_of(evaluation_interval_seconds(self.scenario.agents()));
         let generator = self.sample_generator(should_evaluate).await;
@@ -92,6 +93,7 @@ impl Coordinator {
             (self.is_searching || at > self.window.from) && self.generator.lateness.is_some(),
         );
         self.generator.pressure = self.pressure.recent();
+
         // Expectations are about the whole fleet, which neither one shard nor a capacity search runs.
         let runs_whole_fleet = self.membership.is_none() && !self.is_searching;
         let is_needed = self.aborts_on_failure
@@ -110,12 +112,14 @@ impl Coordinator {
                 (before.judged_at, previous)
             }
         };
+
         if self.aborts_on_failure {
             self.abort_if_fleet_failed(second, should_evaluate).await;
         }
         if should_evaluate {
             self.stop_if_manager_is_unusable().await;
         }
+
         let agents_shown = self.agent_rows(at).await;
         if self.lost_shards > 0 {
             return;
@@ -360,6 +364,7 @@ impl Coordinator {
         if self.lost_shards > 0 {
             return None;
         }
+
         let has_dashboard = self.dashboard.receiver_count() > 0;
         let mut details = self.details(has_dashboard).await;
         let evidence = self.evidence(&totals, at, self.scenario.agents());
@@ -381,6 +386,7 @@ impl Coordinator {
             evaluation
         };
         let evaluations: Vec<_> = scenario.expect.iter().enumerate().map(evaluate).collect();
+
         if has_dashboard {
             scenario.word_reactions(&mut details, &evaluations);
             let latest = Dashboard::new(&totals.recorded.samples, &details);
@@ -392,6 +398,7 @@ impl Coordinator {
                 dashboard.sentences = details.sentences();
             });
         }
+
         if self.generator.overload.is_none() {
             self.generator.overload = self.certain_overload(&totals, at);
         }

@@ -70,6 +70,7 @@ impl Coordinator {
         let until = elapsed.min(self.window.until);
         let scenario = Arc::clone(&self.scenario);
         let is_interrupted = self.is_interrupted();
+
         let sites = SiteCounts::total(&self.count_sites().await);
         let reports = self
             .broadcast(async |shard| shard.report(&scenario, until, clock, is_interrupted).await)
@@ -78,6 +79,7 @@ impl Coordinator {
         for capability in [Capability::Operation, Capability::Release] {
             self.note_late_errors(capability, &errors.concat());
         }
+
         let mut result = RunResult::new(
             self.run_info(started_at, ended_at),
             self.empty_populations(),
@@ -94,6 +96,7 @@ impl Coordinator {
                 files_peak: usage::open_files(),
             };
         }
+
         let portal_us = parts.iter().filter_map(|part| part.portal_cpu_us);
         if let Some(cpu_us) = portal_us
             .reduce(|sum, cpu_us| sum + cpu_us)
@@ -115,8 +118,10 @@ impl Coordinator {
             let warning = "this is a debug build; --release uses less CPU time";
             result.add_routine_note(warning.to_owned());
         }
+
         self.clean_up().await;
         join_all(self.shards.drain(..).map(ShardHandle::end)).await;
+
         let shard = self.membership.as_ref().map(|membership| ShardInfo {
             id: membership.id,
             identities: parts
@@ -129,6 +134,7 @@ impl Coordinator {
             merged.add(part);
         }
         let mut result = merged.finish();
+
         self.add_manager_notes(sites, &mut result);
         if let Some(lateness) = result.samples.lateness.quantile(0.99) {
             self.headroom.lateness.observe(Some(lateness));
@@ -147,6 +153,7 @@ impl Coordinator {
             result.notes.extend(pressure.usage.throttling());
             result.details.cpu_pressure.push(pressure);
         }
+
         result.shard = shard;
         result.details.declarations = scenario.declarations.clone();
         result

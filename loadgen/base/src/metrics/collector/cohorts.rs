@@ -199,6 +199,7 @@ impl MetricsCollector {
                 .iter()
                 .map(|rule| rule.state(at, self.window))
                 .collect();
+
             let mut counts = record::label::ByLabel::<Gauge, u64>::default();
             for (index, agent) in self.agents.iter().enumerate() {
                 let is_member = cohort.has(index);
@@ -211,6 +212,7 @@ impl MetricsCollector {
                         gauge == Gauge::Waiting
                     }
                 };
+
                 for gauge in Gauge::all() {
                     counts[*gauge] += u64::from(matches(*gauge));
                 }
@@ -225,6 +227,7 @@ impl MetricsCollector {
                     }
                 }
             }
+
             for (gauge, count) in counts.counted() {
                 cohort.recorder.gauge(gauge, at, count);
             }

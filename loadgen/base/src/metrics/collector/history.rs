@@ -131,6 +131,7 @@ impl MetricsCollector {
         if self.merge_into_failure(index, logged) {
             return;
         }
+
         let mut kind = kind_of(logged.severity());
         let (text, wait_ms) = match logged {
             LogEvent::BackedOff { why, wait_ms, .. } => (format!("backing off: {why}"), *wait_ms),
@@ -175,6 +176,7 @@ impl MetricsCollector {
             }
             _ => (logged.to_string(), 0),
         };
+
         let described = Event {
             duration: Micros::from_ms(wait_ms),
             is_common: !matches!(

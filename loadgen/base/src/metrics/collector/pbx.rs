@@ -88,6 +88,7 @@ impl MetricsCollector {
     pub(super) fn handle_request(&mut self, index: usize, request: &Request, now: Monotonic) {
         self.content.now = run_time(now);
         self.content.request(index, request);
+
         match request {
             Request::Enroll(request) => {
                 self.note_version(index, &request.agent_version, run_time(now));
@@ -104,6 +105,7 @@ impl MetricsCollector {
             _ => {}
         }
         self.watch_request(index, request);
+
         let agent = &mut self.agents[index];
         if agent
             .must_wait_until
@@ -116,6 +118,7 @@ impl MetricsCollector {
             Request::Enroll(request) => Some(request.token.clone()),
             _ => None,
         };
+
         if let Request::Sync(report) = request {
             if report.document.result == DocumentResult::Applied {
                 agent.reported_generation = report.document.applied_generation;
@@ -182,6 +185,7 @@ impl MetricsCollector {
     pub(super) fn handle_log_event(&mut self, index: usize, event: &LogEvent, at: Micros) {
         self.remember_log_event(index, event, at);
         self.export_event(event);
+
         match event {
             LogEvent::UpdateBegun {
                 wanted: target_version,

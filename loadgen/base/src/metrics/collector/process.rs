@@ -88,6 +88,7 @@ impl MetricsCollector {
         if self.agents[index].last_call.is_none() {
             self.waive_recoveries(index, started);
         }
+
         if let Some(report) = exchange.report() {
             self.process_reported(index, report, outcome, started);
         }
@@ -108,6 +109,7 @@ impl MetricsCollector {
             self.traffic
                 .record(endpoint, exchange.messages.body.len(), response.body.len());
         }
+
         let intended = started.since(lateness.before.into());
         let started = (started + lateness.during.into()).min(at);
         self.recorder.planned(endpoint, intended);
@@ -124,6 +126,7 @@ impl MetricsCollector {
                 connect: None,
             },
         );
+
         match (&exchange.reply, &exchange.manager_reply) {
             (Some(reply @ (Reply::Refused(_) | Reply::Broken { .. })), _) => {
                 self.list_portal_error(index, &Ok(reply.clone()));
@@ -131,6 +134,7 @@ impl MetricsCollector {
             (_, Some(reply)) => self.list_manager_error(index, &Ok(reply.clone())),
             _ => self.list_error(index, None, None, None),
         }
+
         if let Some(reason) = idle {
             return self.set_idle(index, reason, at);
         }
@@ -150,6 +154,7 @@ impl MetricsCollector {
             }
             _ => self.set_state(index, Gauge::BackingOff, at),
         }
+
         if let Some(version) = update.filter(|_| !self.agents[index].updating) {
             self.fleet.update_attempts += 1;
             self.remember_milestone(

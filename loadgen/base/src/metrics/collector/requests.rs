@@ -40,6 +40,7 @@ impl MetricsCollector {
             call.outcome
         };
         self.record_sent(index, &Sample { outcome, ..*call });
+
         let agent = &mut self.agents[index];
         // Moving the start by the injected delay keeps it out of the target's latency.
         let delay = agent.interference.delay;
@@ -49,6 +50,7 @@ impl MetricsCollector {
             started: call.started + delay,
             ..*call
         };
+
         let is_injected = agent.interference.caused(outcome);
         let is_dropped = outcome.class() != Class::Answered
             && !self.is_external
@@ -67,6 +69,7 @@ impl MetricsCollector {
             }
         };
         record(&mut self.recorder, call);
+
         agent.unlisted_error = !outcome.is_success() && outcome != Outcome::Aborted;
         agent.rejection_expected |=
             (is_injected || !self.is_external) && self.intent.stops(outcome);
@@ -75,11 +78,13 @@ impl MetricsCollector {
         if agent.last_call == Some(NO_MANIFEST) {
             agent.miss_manifest();
         }
+
         let measure = |condition: &ViolationRule| {
             let duration = condition.check_request(call, self.window)?;
             Some((call.ended, duration))
         };
         agent.violations.check(&self.fleet.unwanted, measure);
+
         let trace = self.traces.remove(&index);
         if !is_injected && outcome != Outcome::Aborted {
             if let Some(trace) = trace {
@@ -97,6 +102,7 @@ impl MetricsCollector {
                 self.check_latest(index, |it| it.request_ended(index, call));
             }
         }
+
         self.end_exchange(index, call, !is_injected && !is_dropped);
         self.record_in_cohorts(index, call, record);
         self.export_request(call, is_injected);

@@ -38,6 +38,7 @@ impl MetricsCollector {
                 .requests_mut()
                 .record_failing_agent(first, last, Some(call.ended));
         }
+
         let mut duration = call.ended.since(call.started);
         let lateness = call.started.since(call.intended);
         let origin = if agent.interference.caused(call.outcome)
@@ -51,6 +52,7 @@ impl MetricsCollector {
             duration = duration.since(agent.interference.delay);
             Origin::Target
         };
+
         let ending = Ending {
             endpoint: call.endpoint,
             outcome: call.outcome,

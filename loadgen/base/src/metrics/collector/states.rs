@@ -20,6 +20,7 @@ impl MetricsCollector {
             to => to,
         };
         let from = std::mem::replace(&mut agent.state, to);
+
         let is_exempt = agent.is_exempt();
         if is_exempt {
             self.end_gap(index, at, None);
@@ -28,6 +29,7 @@ impl MetricsCollector {
             agent.gap_started_at.get_or_insert(at);
         }
         self.update_converged(index);
+
         if goes_down {
             self.fleet.crashes += u64::from(!exits);
             self.set_connected(index, false);
@@ -41,6 +43,7 @@ impl MetricsCollector {
         if to != Gauge::Idle {
             self.agents[index].idle = None;
         }
+
         if from == to {
             return;
         }
@@ -48,6 +51,7 @@ impl MetricsCollector {
         self.watch_state(index, to, at);
         self.gauges[from] -= 1;
         self.gauges[to] += 1;
+
         match to {
             _ if is_exempt => self.stop_expecting_syncs(index, at),
             // An enrolled agent that obeys an injected `Retry-After` misses nothing.

@@ -97,11 +97,13 @@ impl MetricsCollector {
         }
         agent.last_sync = Some(at);
         self.end_gap(index, at, Some(at));
+
         let agent = &mut self.agents[index];
         for recovery_index in std::mem::take(&mut agent.pending_recoveries) {
             let recovery = &mut self.fleet.recoveries[recovery_index];
             recovery.record(|| agent.name(), at.since(recovery.after));
         }
+
         let applied = agent.reported_generation;
         let applied_documents = agent.documents.iter().filter(|it| it.is_applied(applied));
         let newest_applied = applied_documents.map(|it| it.generation).max();

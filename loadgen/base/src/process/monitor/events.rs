@@ -68,6 +68,7 @@ impl Operation {
         let mut ensure = |holds, expected: &str, received: String| {
             checks.ensure(Invariant::ResultsDelivered, holds, expected, received);
         };
+
         let sequence = event.sequence;
         let content = EventContent {
             step: event.step,
@@ -75,6 +76,7 @@ impl Operation {
             at: event.at,
         };
         let first = *self.first_content.entry(sequence).get_or_insert(content);
+
         let once = "an operation runs once, and a repeated event is unchanged (OPS-7, OPS-8)";
         ensure(
             sequence > self.acknowledged || first == content,
@@ -94,12 +96,14 @@ impl Operation {
                 self.highest.saturating_add(1)
             ),
         );
+
         self.highest = self.highest.max(sequence);
         self.steps
             .extend(event.step.filter(|step| !self.steps.contains(step)));
         if !event.is_final() {
             return;
         }
+
         self.final_sequence.get_or_insert(sequence);
         if let Some(kind) = &self.kind
             && event.state == EventState::Succeeded

@@ -160,6 +160,7 @@ impl Pacing {
     fn check_retry(&self, failure: &Failure, exchange: &Exchange, checks: &mut Checks) -> Waits {
         let name = exchange.name();
         let waited = exchange.began.saturating_sub(failure.at);
+
         match failure.duty {
             Duty::BackOff if failure.digest.is_none_or(|it| it == exchange.digest) => {
                 let waits = failure.backoff.with(waited);
@@ -173,6 +174,7 @@ impl Pacing {
                 } else {
                     all
                 };
+
                 checks.ensure(
                     Invariant::Pacing,
                     is_enough(&decisive),

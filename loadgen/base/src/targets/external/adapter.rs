@@ -256,6 +256,7 @@ impl HttpAdapter {
             exchange.headers.insert(CONTENT_TYPE, json);
             exchange.body = call.body.to_string().into();
         }
+
         let idle = self.idle.lock().await.pop();
         let mut connection = idle.unwrap_or_else(|| self.transport.connection());
         // Not every call can be repeated, so none may cross the close of an idle connection.
@@ -264,6 +265,7 @@ impl HttpAdapter {
         }
         let response = connection.exchange(exchange, &mut ()).await;
         self.idle.lock().await.push(connection);
+
         let response = response.map_err(|failure| match failure {
             Failure::AnswerTooLarge => AttemptError::Final(CallFailure::TooLarge),
             Failure::ConnectRefused => AttemptError::Transient(CallFailure::Transport(failure)),
@@ -274,6 +276,7 @@ impl HttpAdapter {
             }
             _ => AttemptError::Final(CallFailure::Transport(failure)),
         })?;
+
         let status = response.status;
         if let (401 | 403, Some(file_error)) = (status, self.transport.header_file_error()) {
             return Err(CallFailure::StaleHeaders { status, file_error }.into());

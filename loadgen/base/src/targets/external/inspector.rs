@@ -112,6 +112,7 @@ impl Inspector {
             Endpoint::Manifest => &["payload", "payloadType", "signatures"],
             Endpoint::RotateKey => &["active_key_id"],
         };
+
         let is_sync = route.endpoint == Endpoint::Sync;
         let is_translated = invalid.document.is_none();
         if is_sync {
@@ -121,6 +122,7 @@ impl Inspector {
                 return Vec::new();
             }
         }
+
         // Anything but a JSON object, such as a proxy's page, is counted as a failed request.
         let Ok(fields) =
             serde_json::from_slice::<BTreeMap<String, Option<&RawValue>>>(&response.body)
@@ -131,6 +133,7 @@ impl Inspector {
         let mut findings: Vec<Finding> = unknown
             .map(|name| Finding::UnknownField(format!("{}.{name}", route.endpoint)))
             .collect();
+
         let field = |name: &str| fields.get(name).copied().flatten();
         match route.endpoint {
             Endpoint::Enroll => findings.extend(enrollment(&response.body)),
@@ -145,6 +148,7 @@ impl Inspector {
             Endpoint::Manifest => findings.extend(manifest(route, &response.body, keys)),
             _ => {}
         }
+
         let has_new_document = findings.iter().any(|it| matches!(it, Finding::Document(_)));
         let is_searched = |name: &str| match name {
             "desired" => has_new_document,
@@ -160,6 +164,7 @@ impl Inspector {
         if !parts.is_empty() {
             findings.push(Finding::Text(json!({route.endpoint.label(): parts})));
         }
+
         if is_sync && is_translated && findings.is_empty() {
             self.routine_sync =
                 field("portal_time").and_then(|time| Fingerprint::new(&response.body, time));

@@ -353,6 +353,7 @@ impl<S: Signer> AgentInterceptor<S> {
             .request_ids
             .as_ref()
             .map(|ids| ids.add(&mut exchange.headers, self.spec.cluster.as_str()));
+
         let endpoint = route.as_ref().ok().map(|it| it.endpoint);
         let started = Instant::now();
         let response = self
@@ -362,6 +363,7 @@ impl<S: Signer> AgentInterceptor<S> {
         if let Some(endpoint) = endpoint {
             self.record_source(endpoint, connection, &response, started.elapsed().into());
         }
+
         let dialect = self.shared.dialect_headers.dialect();
         let findings = route.iter().flat_map(|route| {
             // A response that cannot be translated is counted as a failed request.
@@ -371,6 +373,7 @@ impl<S: Signer> AgentInterceptor<S> {
                     .inspect(route, &response, &invalid, &self.shared.release_keys)
             })
         });
+
         for finding in findings {
             self.recorder.record(|collector, index, at| match finding {
                 Finding::Document(generation) => collector.document_received(index, generation, at),

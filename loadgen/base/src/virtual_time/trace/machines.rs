@@ -58,6 +58,7 @@ impl Traced for internal::pbx::Agent {
             ),
             Request::RotateKey(_) => (String::new(), json!({})),
         };
+
         let endpoint = request.endpoint().label();
         fields["endpoint"] = endpoint.into();
         (format!("{endpoint}{details}"), fields)
