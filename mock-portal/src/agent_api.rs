@@ -190,6 +190,7 @@ impl AgentApi {
             flight.refuse();
             return Err(Aborted::Broken);
         }
+
         // A dialect may give one of the portal's endpoints the Manager's path.
         if endpoint.is_none_or(|it| it == Endpoint::CheckIn)
             && let Some(route) = ManagerRoute::of(head.method.as_str(), target)
@@ -202,6 +203,7 @@ impl AgentApi {
         {
             return self.last_access(service, head, body).await;
         }
+
         // Declared before the guard, so that a reset also waits for the guard to count.
         let mut flight = self.arrive(&head, target, endpoint).await;
         if self.profile.is_strict()
@@ -210,6 +212,7 @@ impl AgentApi {
             let rejection = self.reject_http(flight, endpoint, explanation);
             return Ok(close_after(rejection, &head, body));
         }
+
         let guard = UnansweredGuard {
             portal: &self.portal,
             endpoint,
@@ -237,6 +240,7 @@ impl AgentApi {
             }
         }
         guard.disarm();
+
         let now = flight.now();
         let handle_request = |now| self.portal.respond(&raw, now);
         let (decision, changes) = match &mut triggered {
@@ -247,11 +251,13 @@ impl AgentApi {
             // The changes stand even if the client does not wait for the disk.
             flight.record_decision(Outcome::of(&decision, &self.dialect));
         }
+
         // Persist the changes before the response reveals them.
         let decision = match self.persist(&changes).await {
             Ok(()) => decision,
             Err(error) => persist_error_response(decision, error),
         };
+
         let now = flight.now();
         let mut encoded = decision.encode(&self.dialect);
         flight.rewrite(&mut encoded);
@@ -259,6 +265,7 @@ impl AgentApi {
             triggered.corrupt(&self.portal, &mut encoded, now);
         }
         encoded.date(&self.portal, now);
+
         if let Some(endpoint) = decision.endpoint {
             self.latencies.record(endpoint, flight.elapsed());
         }

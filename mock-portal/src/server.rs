@@ -144,6 +144,7 @@ impl Server {
         if !config.lab.ip().is_loopback() && config.lab_token.is_none() {
             return Err(StartError::OpenLab(config.lab));
         }
+
         let tls = config
             .certificate
             .as_ref()
@@ -164,6 +165,7 @@ impl Server {
         if config.profile == Profile::Faithful {
             config.patience.idle = NODEJS_IDLE_TIMEOUT;
         }
+
         let dialect = config.settings.dialect.clone();
         let behaviour = ManagerSettings {
             trusts_own_machine: !config.check_in_keys,
@@ -173,6 +175,7 @@ impl Server {
         let (portal, store) = open_portal(config.settings, config.data.as_ref())?;
         let manager = Manager::new(behaviour, seed, Arc::clone(portal.known_secrets()));
         let manager = Arc::new(manager.with_tls(tls.is_some()));
+
         let clock = Clock::start();
         let clock = clock.resume_from(portal.latest_monotonic_ms(clock.now().wall));
         let journal = Journal::new(config.journal).with_redaction(portal.known_secrets());
@@ -180,6 +183,7 @@ impl Server {
         let latencies = Arc::new(Latencies::default());
         let check_ins = Arc::new(CheckIns::default());
         let connections = Arc::new(Connections::default());
+
         let api = Arc::new(AgentApi::new(Wiring {
             portal: Arc::clone(&portal),
             manager: Arc::clone(&manager),
@@ -237,6 +241,7 @@ impl Server {
             timeouts: config.patience,
             connections,
         };
+
         Ok(RunningServer {
             agents_url: connection.agents_url,
             manager_url,

@@ -144,6 +144,7 @@ where
             // Boxed, because it is rare and an input is large.
             let mut deferred_result: Option<Box<Input<M>>> = None;
             let mut now = self.world.clock.now();
+
             loop {
                 while let Some(action) = self.machine.poll_action() {
                     self.world.watch.action(now, &action);
@@ -166,6 +167,7 @@ where
                         Action::Note(event) => log_event(&event),
                     }
                 }
+
                 let wake = self.machine.poll_wake();
                 self.world.watch.machine_settled(&self.machine);
                 self.world.watch.wake(now, wake);
@@ -211,6 +213,7 @@ where
                     input.map(Some)
                 })
                 .await;
+
                 let Some(input) = next else {
                     break;
                 };
@@ -219,12 +222,14 @@ where
                 self.machine.handle(input, now);
             }
 
+            // The agent is stopping. Only the call in flight and the writes to disk still finish.
             loop {
                 while let Some(action) = self.machine.poll_action() {
                     if let Action::Store(ticket, durable) = action {
                         writes.push((ticket, durable));
                     }
                 }
+
                 if !calls.is_busy() && writes.is_idle() {
                     return ExitReason::Stopped;
                 }

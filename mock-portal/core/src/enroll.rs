@@ -83,6 +83,7 @@ pub(crate) fn enroll(
             "another",
         ));
     };
+
     let binding = &token.bound;
     if (&request.cluster_id, &request.node_name) != (&binding.cluster, &binding.node_name) {
         let expected = format!(
@@ -100,6 +101,7 @@ pub(crate) fn enroll(
             actual,
         ));
     }
+
     if let Some(agent_id) = token
         .used_by
         .as_ref()
@@ -107,6 +109,7 @@ pub(crate) fn enroll(
     {
         return repeat_enrollment(tx, agent_id, request, now);
     }
+
     if let Some(expires_at) = binding
         .expires_at
         .filter(|expires_at| now.time >= *expires_at)
@@ -131,6 +134,7 @@ pub(crate) fn enroll(
             format!("server {}", request.server_id),
         ));
     }
+
     if let Some(owner) = registry.owner_of_signing(&request.signing_key) {
         let actual = format!("the signing key of agent {owner}");
         return Err(Rejection::new(
@@ -169,6 +173,7 @@ pub(crate) fn enroll(
             ));
         }
     }
+
     if let Some(image) = binding
         .boot_image_sha256
         .filter(|image| *image != request.boot_image_sha256 && !mutant!("takes-any-image"))
@@ -192,6 +197,7 @@ pub(crate) fn enroll(
             "no cluster with that ID",
         ));
     };
+
     let keys = KeyPair {
         signing,
         sealing,
@@ -205,6 +211,7 @@ pub(crate) fn enroll(
     let agent_id = first
         .cloned()
         .unwrap_or_else(|| sealer.mint_agent(tx.state()));
+
     let response = enroll_response(
         cluster,
         &binding.cluster,
@@ -214,6 +221,7 @@ pub(crate) fn enroll(
         sealer,
         now,
     );
+
     let enrollment = Enrollment {
         at: now.time,
         server_id: request.server_id,

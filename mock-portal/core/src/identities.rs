@@ -243,6 +243,7 @@ pub(crate) fn rotate(
         Some(pair) => pair.replaces,
         None => Some(verified_by.signing.public()),
     };
+
     let Some(replaced) = replaced else {
         return Err(invalid_key(
             "new keys",
@@ -258,6 +259,7 @@ pub(crate) fn rotate(
             "a proof that does not verify",
         ));
     }
+
     if existing.is_some() || mutant!("registers-no-keys") {
         return Ok(response);
     }
@@ -267,6 +269,7 @@ pub(crate) fn rotate(
             "a key that is registered",
         ));
     }
+
     let keys = KeyPair {
         signing,
         sealing,
