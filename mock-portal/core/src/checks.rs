@@ -164,7 +164,7 @@ pub(crate) fn parse_signature_headers<'a>(
             .ok_or_else(|| malformed(header.name(), header.template(), "another form".to_owned())),
     };
     let agent = field(HeaderField::AgentId)?;
-    let at = field(HeaderField::Timestamp)?;
+    let timestamp = field(HeaderField::Timestamp)?;
     let signature = field(HeaderField::Signature)?;
     let extras = SignatureExtras {
         nonce: field(HeaderField::Nonce)?.to_owned(),
@@ -179,31 +179,9 @@ pub(crate) fn parse_signature_headers<'a>(
             quote_truncated(agent),
         )
     })?;
-
-    let timestamp = at;
-    let at = dialect.parse_timestamp(at).ok_or_else(|| {
-        let format = dialect.header_time_format();
-        if format != "unix_seconds" {
-            return malformed(
-                dialect.header_timestamp(),
-                &format!("a time in {format}"),
-                quote_truncated(at),
-            );
-        }
-        let looks_like_ms = at.len() == UNIX_MS_DIGITS && at.bytes().all(|b| b.is_ascii_digit());
-        let hint = if looks_like_ms {
-            ", which looks like milliseconds"
-        } else {
-            ""
-        };
-        let actual = format!("{}{hint}", quote_truncated(at));
-        malformed(
-            dialect.header_timestamp(),
-            "Unix seconds in 1 to 10 digits, no sign, no leading zero",
-            actual,
-        )
-    })?;
-
+    let at = dialect
+        .parse_timestamp(timestamp)
+        .ok_or_else(|| malformed_timestamp(dialect, timestamp))?;
     let signature = dialect.parse_signature(signature).ok_or_else(|| {
         let actual = format!("{} characters in another format", signature.len());
         malformed(
@@ -224,6 +202,30 @@ pub(crate) fn parse_signature_headers<'a>(
         signature,
         extras,
     })
+}
+
+fn malformed_timestamp(dialect: &Dialect, text: &str) -> Box<Rejection> {
+    let format = dialect.header_time_format();
+    if format != "unix_seconds" {
+        return malformed(
+            dialect.header_timestamp(),
+            &format!("a time in {format}"),
+            quote_truncated(text),
+        );
+    }
+
+    let looks_like_ms = text.len() == UNIX_MS_DIGITS && text.bytes().all(|b| b.is_ascii_digit());
+    let hint = if looks_like_ms {
+        ", which looks like milliseconds"
+    } else {
+        ""
+    };
+    let actual = format!("{}{hint}", quote_truncated(text));
+    malformed(
+        dialect.header_timestamp(),
+        "Unix seconds in 1 to 10 digits, no sign, no leading zero",
+        actual,
+    )
 }
 
 /// Checks the key ID and the digest that a dialect's headers state.

@@ -62,6 +62,40 @@ fn is_full(state: &ShardState, now: PortalInstant) -> bool {
     mutant!("closes-after-two-minutes") && now.monotonic_ms > 120_000
 }
 
+/// Compares the Hetzner API's record of the server with the token's cluster and node name.
+fn check_server(
+    hetzner: &Hetzner,
+    request: &EnrollRequest,
+    binding: &TokenBinding,
+) -> Result<(), Box<Rejection>> {
+    match hetzner.check_server(request.server_id, &binding.cluster, &binding.node_name) {
+        ServerCheck::Match => Ok(()),
+        ServerCheck::Mismatch(metadata) => {
+            let expected = format!(
+                "server {} with label {:?} and name {:?} at the Hetzner API",
+                request.server_id,
+                binding.cluster.as_str(),
+                binding.node_name.as_str()
+            );
+            Err(Rejection::new(
+                ProblemCode::ServerMismatch,
+                "ENR-4",
+                expected,
+                format!("one with {metadata}"),
+            ))
+        }
+        ServerCheck::Unreachable => {
+            let expected = format!("the Hetzner API's record of server {}", request.server_id);
+            Err(Rejection::new(
+                ProblemCode::Internal,
+                "ENR-4",
+                expected,
+                "no response; try again later",
+            ))
+        }
+    }
+}
+
 /// Runs the enrollment checks in the order of SIGN-6. State changes only after all of them pass.
 pub(crate) fn enroll(
     tx: &mut Transaction<'_>,
@@ -144,36 +178,7 @@ pub(crate) fn enroll(
             actual,
         ));
     }
-    match context
-        .hetzner
-        .check_server(request.server_id, &binding.cluster, &binding.node_name)
-    {
-        ServerCheck::Match => {}
-        ServerCheck::Mismatch(metadata) => {
-            let expected = format!(
-                "server {} with label {:?} and name {:?} at the Hetzner API",
-                request.server_id,
-                binding.cluster.as_str(),
-                binding.node_name.as_str()
-            );
-            return Err(Rejection::new(
-                ProblemCode::ServerMismatch,
-                "ENR-4",
-                expected,
-                format!("one with {metadata}"),
-            ));
-        }
-        ServerCheck::Unreachable => {
-            let expected = format!("the Hetzner API's record of server {}", request.server_id);
-            return Err(Rejection::new(
-                ProblemCode::Internal,
-                "ENR-4",
-                expected,
-                "no response; try again later",
-            ));
-        }
-    }
-
+    check_server(context.hetzner, request, binding)?;
     if let Some(image) = binding
         .boot_image_sha256
         .filter(|image| *image != request.boot_image_sha256 && !mutant!("takes-any-image"))
