@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use agent_drive::{Connection, Exchange, TimeoutMode, Transport};
 use bytes::Bytes;
+use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Request, Response};
 use http_body_util::Full;
 use hyper::body::Incoming;
@@ -77,6 +78,27 @@ impl Proxy {
             upstream: Mutex::new(self.upstream.connection()),
         })
     }
+
+    /// Records a request in the journal.
+    async fn arrive(&self, head: &Parts, path: &str, endpoint: Option<Endpoint>) -> Flight<'_> {
+        let arrival = Arrival {
+            head,
+            target: match endpoint {
+                Some(Endpoint::CheckIn) => head.uri.path(),
+                _ => path,
+            },
+            endpoint,
+            dialect: &self.relay.rules().settings().dialect,
+        };
+        let node_of = |agent: &AgentId| {
+            let (cluster, name) = self.relay.node_of(agent)?;
+            Some(Node {
+                cluster: cluster.parse().ok()?,
+                name: name.parse().ok()?,
+            })
+        };
+        self.journal.arrive(arrival, self.clock, node_of).await
+    }
 }
 
 impl ProxiedConnection {
@@ -84,39 +106,20 @@ impl ProxiedConnection {
         &self,
         request: Request<Incoming>,
     ) -> Result<Response<Full<Bytes>>, Aborted> {
-        let Proxy {
-            relay,
-            journal,
-            clock,
-            ..
-        } = &*self.proxy;
+        let Proxy { relay, clock, .. } = &*self.proxy;
         let dialect = &relay.rules().settings().dialect;
         let (head, mut incoming) = request.into_parts();
         let path = head.uri.path_and_query().map_or("/", |it| it.as_str());
         let route = endpoint::route(dialect, head.method.as_str(), path).ok();
         let endpoint = route.map(|route| route.endpoint);
-        let arrival = Arrival {
-            head: &head,
-            target: match endpoint {
-                Some(Endpoint::CheckIn) => head.uri.path(),
-                _ => path,
-            },
-            endpoint,
-            dialect,
-        };
-        let node_of = |agent: &AgentId| {
-            let (cluster, name) = relay.node_of(agent)?;
-            Some(Node {
-                cluster: cluster.parse().ok()?,
-                name: name.parse().ok()?,
-            })
-        };
-        let mut flight = journal.arrive(arrival, *clock, node_of).await;
+
+        let mut flight = self.proxy.arrive(&head, path, endpoint).await;
         let Some(body) = flight.read_body(&mut incoming, dialect).await? else {
             let expected = "a body within the size limit";
             let response = fail(flight, 413, expected, "the request body is too large");
             return Ok(close_after(response, &head, incoming));
         };
+
         let request = Outgoing {
             method: &head.method,
             path,
@@ -127,6 +130,7 @@ impl ProxiedConnection {
         let mut relayed = relay.begin(request, clock.now());
         flight.record_faults(relayed.names());
         let has_faults = relayed.applied_faults().next().is_some();
+
         let started_at = Instant::now();
         let delay = async {
             while let Some(wait) = relayed.next_wait(started_at.elapsed(), clock.now()) {
@@ -134,6 +138,7 @@ impl ProxiedConnection {
             }
         };
         flight.unless_reset(delay).await?;
+
         let mut outcome = Outcome::default();
         let (mut encoded, other_headers) = match relayed.local_response(&body, clock.now()) {
             Some(injected) => {
@@ -154,35 +159,35 @@ impl ProxiedConnection {
                 let result = flight
                     .unless_reset(upstream.exchange(exchange, &mut ()))
                     .await?;
-                match result {
-                    Ok(mut raw) => {
-                        outcome.proven = endpoint.is_some_and(|it| {
-                            dialect.success_statuses(it).contains(&raw.status)
-                                || (it == Endpoint::CheckIn && raw.status == 304)
-                        });
-                        outcome.agent = match endpoint {
-                            _ if !outcome.proven => None,
-                            Some(Endpoint::Enroll) => {
-                                field(dialect, Message::EnrollResponse, &raw.body, "agent_id")
-                            }
-                            _ => flight.claimed_agent().cloned(),
-                        };
-                        // It describes the upstream connection, not the agent's.
-                        raw.headers.remove("keep-alive");
-                        (
-                            relayed.rewrite(raw.status, &mut raw.headers, &raw.body, clock.now()),
-                            raw.headers,
-                        )
-                    }
+                let mut raw = match result {
+                    Ok(raw) => raw,
                     Err(failure) => {
                         let failure = upstream.describe(failure).reason;
                         tracing::warn!(%failure, "upstream request failed");
                         let text = format!("upstream request failed: {failure}");
                         return Ok(fail(flight, 502, "a response from the upstream", &text));
                     }
+                };
+
+                if let Some(endpoint) = endpoint
+                    && is_accepted(dialect, endpoint, raw.status)
+                {
+                    outcome.proven = true;
+                    outcome.agent = match endpoint {
+                        Endpoint::Enroll => {
+                            field(dialect, Message::EnrollResponse, &raw.body, "agent_id")
+                        }
+                        _ => flight.claimed_agent().cloned(),
+                    };
                 }
+
+                // It describes the upstream connection, not the agent's.
+                raw.headers.remove("keep-alive");
+                let encoded = relayed.rewrite(raw.status, &mut raw.headers, &raw.body, clock.now());
+                (encoded, raw.headers)
             }
         };
+
         if encoded.status >= 400 {
             outcome.code = field(dialect, Message::Error, &encoded.body, "code");
         }
@@ -192,6 +197,7 @@ impl ProxiedConnection {
         outcome.faults = has_faults.then(|| relayed.names().map(str::to_owned).collect());
         flight.flag(&mut outcome, &body, dialect);
         flight.finish(outcome);
+
         let mut response = to_http_response(encoded);
         response.headers_mut().extend(other_headers);
         if let Some(script) = script {
@@ -211,6 +217,11 @@ fn forwarded_headers(mut headers: HeaderMap, peer: Option<&Peer>) -> HeaderMap {
         headers.insert("x-real-ip", address);
     }
     headers
+}
+
+fn is_accepted(dialect: &Dialect, endpoint: Endpoint, status: u16) -> bool {
+    dialect.success_statuses(endpoint).contains(&status)
+        || (endpoint == Endpoint::CheckIn && status == 304)
 }
 
 /// Parses a text field of a response body, given its canonical name.
