@@ -1,7 +1,7 @@
 //! The OpenAPI document of a control adapter: the calls that `loadgen --control` makes, and the fields that it reads.
 
 use portal_core::control::OperationStatus;
-use schemars::{Schema, json_schema};
+use schemars::{Schema, SchemaGenerator, json_schema};
 use serde_json::{Map, Value, json};
 
 use super::{content, document_header, generator, path_parameter};
@@ -21,12 +21,30 @@ struct AdapterCall {
 
 pub fn document() -> Map<String, Value> {
     let mut generator = generator();
+    let mut paths = json!({});
+    for call in calls(&mut generator) {
+        paths[call.path][call.verb.to_ascii_lowercase()] = call.operation(&mut generator);
+    }
+
+    let mut document = document_header(
+        "Control adapter",
+        DESCRIPTION,
+        "http://127.0.0.1:8471/_lab/v1",
+    );
+    document.insert("paths".to_owned(), paths);
+    document.insert(
+        "components".to_owned(),
+        json!({"schemas": schemas(&mut generator)}),
+    );
+    document
+}
+
+fn calls(generator: &mut SchemaGenerator) -> Vec<AdapterCall> {
     let text = json!({"type": "string"});
     let any = || json_schema!({});
     let list = |items: Schema| json!({"type": "array", "items": items});
-    let mut node = json!({"cluster_id": text, "node_name": text, "boot_image_sha256": text});
-    let mut token = node.clone();
-    node["expires_in_seconds"] = json!({"type": "integer", "description": "The time within which the token must be used. Only sent with the `expiry` capability."});
+
+    let mut token = node_fields();
     token["token"] = text.clone();
     let token = object(&token, &["token", "cluster_id", "node_name"]);
     let event = json!({
@@ -49,7 +67,8 @@ pub fn document() -> Map<String, Value> {
         "expiry",
     ];
     let report = json!({"type": ["object", "null"], "description": "The stored fields of the last sync request."});
-    let calls = [
+
+    vec![
         AdapterCall {
             verb: "GET",
             path: "/capabilities",
@@ -127,48 +146,58 @@ pub fn document() -> Map<String, Value> {
             summary: "deletes a cluster that POST /tokens returned",
             response: any(),
         },
-    ];
-    let mut paths = json!({});
-    for call in calls {
-        let AdapterCall {
-            verb,
-            path,
-            capability,
-            summary,
-            response,
-        } = call;
-        let operation = &mut paths[path][verb.to_ascii_lowercase()];
-        *operation = json!({
-            "summary": summary, "tags": [capability],
-            "responses": {"200": {"description": "Done.", "content": content("application/json", &response)}},
+    ]
+}
+
+impl AdapterCall {
+    fn operation(&self, generator: &mut SchemaGenerator) -> Value {
+        let mut operation = json!({
+            "summary": self.summary, "tags": [self.capability],
+            "responses": {"200": {"description": "Done.", "content": content("application/json", &self.response)}},
         });
-        if path.contains("{id}") {
+        if self.path.contains("{id}") {
             operation["parameters"] = json!([path_parameter(
                 "id",
                 "The resource's ID.",
                 &json_schema!({"type": "string"})
             )]);
         }
+        if let Some(body) = self.request_body(generator) {
+            operation["requestBody"] =
+                json!({"required": true, "content": content("application/json", &body)});
+        }
+        operation
+    }
+
+    fn request_body(&self, generator: &mut SchemaGenerator) -> Option<Schema> {
         let of_mock = CALLS
             .iter()
-            .find(|it| it.verb.as_str() == verb && it.path == path);
-        let body = match (path, of_mock.map(|it| &it.body)) {
-            ("/tokens", _) => object(&node, &["cluster_id", "node_name", "boot_image_sha256"]),
-            ("/sites/{id}", _) => {
-                json_schema!({"type": "object", "description": "As in the mock portal's control API."})
+            .find(|it| it.verb.as_str() == self.verb && it.path == self.path);
+        match (self.path, of_mock.map(|it| &it.body)) {
+            ("/tokens", _) => {
+                let mut node = node_fields();
+                node["expires_in_seconds"] = json!({"type": "integer", "description": "The time within which the token must be used. Only sent with the `expiry` capability."});
+                Some(object(
+                    &node,
+                    &["cluster_id", "node_name", "boot_image_sha256"],
+                ))
             }
-            (_, Some(Body::Json { schema, .. })) => schema(&mut generator),
-            _ => continue,
-        };
-        operation["requestBody"] =
-            json!({"required": true, "content": content("application/json", &body)});
+            ("/sites/{id}", _) => Some(
+                json_schema!({"type": "object", "description": "As in the mock portal's control API."}),
+            ),
+            (_, Some(Body::Json { schema, .. })) => Some(schema(generator)),
+            _ => None,
+        }
     }
-    let mut document = document_header(
-        "Control adapter",
-        DESCRIPTION,
-        "http://127.0.0.1:8471/_lab/v1",
-    );
-    document.insert("paths".to_owned(), paths);
+}
+
+/// The fields of both a token and the request for one.
+fn node_fields() -> Value {
+    let text = json!({"type": "string"});
+    json!({"cluster_id": text, "node_name": text, "boot_image_sha256": text})
+}
+
+fn schemas(generator: &mut SchemaGenerator) -> Value {
     // Servers from openapi-generator reject a string where the schema is a union.
     let mut schemas = Value::Object(generator.take_definitions(true));
     let states = schemas["OperationStatus"]["oneOf"]
@@ -179,8 +208,7 @@ pub fn document() -> Map<String, Value> {
     schemas["OperationStatus"] =
         json!({"type": "string", "enum": states, "description": "An operation's state."});
     schemas["ClearOrSealed"] = json!({"type": "string", "description": "A plaintext secret, which is sealed for each agent."});
-    document.insert("components".to_owned(), json!({"schemas": schemas}));
-    document
+    schemas
 }
 
 fn object(properties: &Value, required: &[&str]) -> Schema {
