@@ -354,6 +354,7 @@ StandardOutput=append:{}
         units
             .install(&self.0.path(UNITS), &reset.unit, &text)
             .await?;
+
         crash_point!("restore.begun");
         let result = if self.0.is_system_root() {
             units.start(&reset.unit).await.map_err(DatastoreError::from)
@@ -379,6 +380,7 @@ StandardOutput=append:{}
                 Err(DatastoreError::ResetFailed(reset.last_line()))
             }
         };
+
         let log = child::read_log(&reset.log).unwrap_or_default();
         log.lines().for_each(log_line);
         if fs::metadata(&reset.log).is_ok_and(|it| it.len() > OPERATION_LOG_BYTES_MAX as u64) {
@@ -395,6 +397,7 @@ StandardOutput=append:{}
                 Durability::PowerLoss,
             );
         }
+
         // systemd knows only that the unit failed.
         if matches!(result, Err(DatastoreError::Unit(UnitError::Job { .. })))
             && !log.trim().is_empty()
@@ -402,6 +405,7 @@ StandardOutput=append:{}
             return Err(DatastoreError::ResetFailed(reset.last_line()));
         }
         result?;
+
         crash_point!("restore.ended");
         if !reset.is_complete() {
             return Err(DatastoreError::ResetFailed(reset.last_line()));

@@ -47,6 +47,7 @@ impl Node<'_> {
         } = &*self.0;
         let is_enrolling = matches!(task.record().work, Work::Enrollment { .. });
         let attempt = task.record().attempt;
+
         if let Ok(operation) = operation(task)
             && !matches!(
                 **task,
@@ -55,6 +56,7 @@ impl Node<'_> {
         {
             self.checkpoints().ensure_not_failed(operation)?;
         }
+
         match &**task {
             Task::CheckK3s => return self.verification().check_k3s(operation(task)?).await,
             Task::StartK3sAgain => return self.verification().start_k3s_again(log_line).await,
@@ -69,6 +71,7 @@ impl Node<'_> {
             Task::UndoDatastore { cause } => {
                 return self.undo().run(operation(task)?, cause, log_line).await;
             }
+
             Task::MakeKeys(slot) => return self.0.credentials.make_keys(*slot),
             Task::PromoteKeys {
                 new,
@@ -89,17 +92,10 @@ impl Node<'_> {
                 self.0.credentials.store_bootstrap(response)?;
             }
             Task::DropToken => {
-                let path = self.0.root.path(config::PATH);
-                // Resolve symlinks, or the token would remain in the link's target.
-                let path = fs::canonicalize(&path).unwrap_or(path);
-                let text = fs::read_to_string(&path).map_err(|error| file_error(&path, &error))?;
-                let stripped = config::without_token(&text)?;
-                if stripped != text {
-                    replace(&path, 0o600, stripped.as_bytes(), Durability::PowerLoss)
-                        .map_err(|error| file_error(&path, &error))?;
-                }
+                self.drop_token()?;
                 crash_point!("enroll.token.dropped");
             }
+
             Task::WriteK3sConfig => self.setup().configure_k3s().await?,
             Task::StartK3s => {
                 if self.0.datastore.is_fenced() {
@@ -136,13 +132,8 @@ impl Node<'_> {
             Task::WriteSecrets(Secrets::Document(secrets)) => {
                 self.write_secrets(secrets, is_enrolling).await?;
                 // Outside an enrollment, this task also does the leader's maintenance.
-                // A failure is reported, but must not block the add-ons.
                 if !is_enrolling {
-                    let result = Box::pin(self.cleanup().reconcile_editors()).await;
-                    problems.record(HostDuty::EditRole, result);
-                    let result = cluster.supervise_helm_jobs().await;
-                    let result = result.map_err(|error| TaskError(error.summary()));
-                    problems.record(HostDuty::HelmJobs, result);
+                    self.maintain_cluster().await;
                 }
             }
             Task::WriteDropIns(drop_ins) => {
@@ -163,6 +154,7 @@ impl Node<'_> {
                     rescanned.store(true, Ordering::Relaxed);
                 }
             }
+
             Task::FetchProgram(binary) => {
                 let fetch = &self.0.background_fetch;
                 return fetch.poll(&self.0.root, binary, &self.0.downloads).await;
@@ -182,6 +174,7 @@ impl Node<'_> {
             }
             Task::SwapPrograms(sha256) => binaries.swap(*sha256)?,
             Task::CommitProgram => binaries.commit(state_dir, units).await?,
+
             Task::LookAtAddons(query) => return Ok(cluster.inspect_addons(query).await?),
             Task::CheckCharts { charts, query } => {
                 let (addons, supervision) = cluster.check_charts(charts, query).await?;
@@ -201,6 +194,7 @@ impl Node<'_> {
                 ));
             }
             Task::DeleteAddon { addon, objects } => cluster.delete_addon(addon, objects).await?,
+
             Task::EnsureAccount(account) => Box::pin(self.cleanup().issue(account)).await?,
             Task::RequestToken {
                 account,
@@ -227,11 +221,13 @@ impl Node<'_> {
             Task::DeleteAccounts(names) => {
                 Box::pin(self.cleanup().delete_accounts(operation(task).ok(), names)).await?;
             }
+
             Task::CollectDiagnostics => {
                 return Ok(TaskOutput::Collected(
                     self.diagnostics().collect(&self.k3s_log().redactor()).await,
                 ));
             }
+
             Task::Cordon(node) => return self.drain().cordon(task, node).await,
             Task::Evict(node) => {
                 let remaining = self
@@ -282,6 +278,7 @@ impl Node<'_> {
                 .await?;
                 return Ok(TaskOutput::NodesForgotten(deleted));
             }
+
             Task::StopK3s(StopReason::Restore {
                 snapshot,
                 source,
@@ -319,6 +316,7 @@ impl Node<'_> {
                     .clear_datastore(operation(task)?, params, log_line)
                     .await?;
             }
+
             Task::InspectNode => return self.upgrade().inspect().await,
             Task::FetchImage(image) => slots.fetch(image, &self.0.downloads).await?,
             Task::StageSlot { image, keep } => self.upgrade().stage(image, keep).await?,
@@ -342,6 +340,30 @@ impl Node<'_> {
         self.service()
             .restart_k3s(|| self.checkpoints().stays_out())
             .await
+    }
+
+    /// Removes the enrollment token from the configuration file.
+    fn drop_token(&self) -> Result<(), TaskError> {
+        let path = self.0.root.path(config::PATH);
+        // Resolve symlinks, or the token would remain in the link's target.
+        let path = fs::canonicalize(&path).unwrap_or(path);
+        let text = fs::read_to_string(&path).map_err(|error| file_error(&path, &error))?;
+        let stripped = config::without_token(&text)?;
+        if stripped != text {
+            replace(&path, 0o600, stripped.as_bytes(), Durability::PowerLoss)
+                .map_err(|error| file_error(&path, &error))?;
+        }
+        Ok(())
+    }
+
+    /// A failure is reported, but must not block the add-ons.
+    async fn maintain_cluster(&self) {
+        let result = Box::pin(self.cleanup().reconcile_editors()).await;
+        self.0.problems.record(HostDuty::EditRole, result);
+
+        let result = self.0.cluster.supervise_helm_jobs().await;
+        let result = result.map_err(|error| TaskError(error.summary()));
+        self.0.problems.record(HostDuty::HelmJobs, result);
     }
 
     async fn write_secrets(
@@ -378,6 +400,7 @@ impl Node<'_> {
         if let Err(TaskError(cause)) = self.checkpoints().ensure_not_failed(operation) {
             return Evidence::Unclear(cause);
         }
+
         match &**task {
             Task::ResetRestore { .. } => {
                 self.0

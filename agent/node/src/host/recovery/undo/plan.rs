@@ -39,6 +39,7 @@ impl Undo<'_> {
             let first = lines.lines().count().saturating_sub(LOG_LINES);
             lines.lines().skip(first).for_each(&mut *log);
         }
+
         let mut situation = self.situation(checkpoint).await?;
         let mut remarks = Vec::new();
         let mut has_left = false;
@@ -52,6 +53,7 @@ impl Undo<'_> {
             };
             remarks.extend(obstacle);
         }
+
         let PreviousCluster { server, is_member } = if checkpoint.left_etcd {
             self.find_previous_cluster(checkpoint).await?
         } else {
@@ -107,6 +109,7 @@ impl Undo<'_> {
                 plan.remarks.extend(reason.map(str::to_owned));
             }
         }
+
         if is_replaced
             && !matches!(resolution, Resolution::Revert | Resolution::JoinAgain)
             && let Ok(Some(previous)) = datastore.locate(checkpoint.data)
