@@ -32,7 +32,8 @@ use agent_core::checkin;
 use agent_core::checkin::durable::{Durable, Work};
 use agent_core::checkin::facts::{BootFacts, Observation};
 use agent_core::internal::checkin::{
-    Activity, Agent, HostState, MANAGED, ManagedService, Task, TaskOutput, dovecot_escape,
+    Activity, Agent, HostState, InspectRequest, MANAGED, ManagedService, Task, TaskOutput,
+    dovecot_escape,
 };
 use agent_core::internal::{TaskRunner, perform_released, probe_released};
 use agent_core::journal::Recorded;
@@ -269,32 +270,7 @@ impl<'a> Host<'a> {
 
     async fn run_task(&self, task: &Task) -> Result<TaskOutput, TaskError> {
         match task {
-            Task::Look(query) => {
-                let mut udp_drops_error = None;
-                let mut nginx_missing_workers = None;
-                if query.nginx {
-                    nginx_missing_workers = self.tend_workers(None).await;
-                    self.cache_nginx_build().await;
-                    udp_drops_error = udp_drops::collect(&self.0.root).err().map(|error| {
-                        format!("cannot check whether UDP sessions are at their limit: {error}")
-                    });
-                }
-                if query.units.iter().any(|unit| is_switched(unit)) {
-                    self.create_marker_directory()?;
-                }
-                let host_state = HostState {
-                    udp_drops_error,
-                    nginx_missing_workers,
-                    ..self.inspect_state(query).await?
-                };
-                // A run may have ended between starting a unit and removing its marker.
-                for (unit, status) in &host_state.units {
-                    if status.activity == Activity::Running && status.awaits_agent {
-                        self.unmark(unit, Marker::Paused)?;
-                    }
-                }
-                return Ok(TaskOutput::Seen(Box::new(host_state)));
-            }
+            Task::Look(query) => return self.inspect_and_repair(query).await,
             Task::MakeFolders(directories) => self.create_directories(directories)?,
             Task::Stage(files) => self.stage(files)?,
             Task::Run(command) => drop(self.run(command).await?),
@@ -336,6 +312,36 @@ impl<'a> Host<'a> {
             Task::MakeDirectory(directory) => volumes::create(&self.0.root, directory)?,
         }
         Ok(TaskOutput::Plain)
+    }
+
+    /// Inspects the host. Also makes room for nginx's workers, and removes markers that an earlier run left.
+    async fn inspect_and_repair(&self, query: &InspectRequest) -> Result<TaskOutput, TaskError> {
+        let mut udp_drops_error = None;
+        let mut nginx_missing_workers = None;
+        if query.nginx {
+            nginx_missing_workers = self.tend_workers(None).await;
+            self.cache_nginx_build().await;
+            udp_drops_error = udp_drops::collect(&self.0.root).err().map(|error| {
+                format!("cannot check whether UDP sessions are at their limit: {error}")
+            });
+        }
+        if query.units.iter().any(|unit| is_switched(unit)) {
+            self.create_marker_directory()?;
+        }
+
+        let host_state = HostState {
+            udp_drops_error,
+            nginx_missing_workers,
+            ..self.inspect_state(query).await?
+        };
+
+        // A run may have ended between starting a unit and removing its marker.
+        for (unit, status) in &host_state.units {
+            if status.activity == Activity::Running && status.awaits_agent {
+                self.unmark(unit, Marker::Paused)?;
+            }
+        }
+        Ok(TaskOutput::Seen(Box::new(host_state)))
     }
 
     fn units(&self, unit: &str) -> Result<&Units, TaskError> {

@@ -206,6 +206,7 @@ impl Status {
             };
             self.services.insert(service, status);
         }
+
         let mut restart_counts = BTreeMap::new();
         let mut active = BTreeSet::new();
         if let Ok(units) = Units::of(root).await {
@@ -217,34 +218,11 @@ impl Status {
                 }
             }
         }
+
         for service in facts.services() {
-            let status = &self.services[&service];
-            let findings = run.services.get(&service).cloned().unwrap_or_default();
-            let is_broken = status.state.is_some_and(is_down)
-                || status.state == Some(UnitState::Deactivating)
-                || health_probe(service, facts, true)
-                    .is_some_and(|probe| run.failed_probes.contains(&probe))
-                || findings.lacks_workers;
-            let outage = findings.problems_while_waiting.filter(|_| is_broken);
-            let kind = match status.last_apply {
-                LastApply::Success => &kinds::NOTICE,
-                LastApply::Failure if is_broken && outage.is_none() => &kinds::SERVICE_DOWN,
-                LastApply::Failure if findings.is_otherwise_applied => continue,
-                LastApply::Failure => &kinds::CHANGE_NOT_APPLIED,
-                LastApply::Unknown => &kinds::NOT_APPLIED_YET,
-            };
-            let detail = durable
-                .services
-                .get(&service)
-                .and_then(|it| it.detail.as_deref());
-            let detail = detail.or((!status.ok).then_some("not applied yet"));
-            if let Some(outage) = outage {
-                self.add(kinds::SERVICE_DOWN.about(service, format!("{service}: {outage}")));
-            }
-            if let Some(detail) = detail {
-                self.add(kind.about(service, format!("{service}: {detail}")));
-            }
+            self.add_service_conditions(service, facts, durable, run);
         }
+
         let expired: BTreeMap<_, _> = run
             .services
             .values()
@@ -256,6 +234,7 @@ impl Status {
         for message in run.services.values().flat_map(|it| &it.udp_limit) {
             self.add(kinds::UDP_LIMIT_REACHED.with(message));
         }
+
         self.add_revivals(&Sample {
             restart_counts: vec![&run.initial_restart_counts, &restart_counts],
             revived: &run.revived_units,
@@ -264,6 +243,7 @@ impl Status {
         for (duty, result) in &run.duties {
             self.history.duty_failures.record(*duty, result);
         }
+
         for (id, volume) in durable
             .volumes
             .iter()
@@ -278,6 +258,42 @@ impl Status {
             && status != MailStatus::Holder
         {
             self.add(kinds::NOTICE.with(LogEvent::NoMail { status }.to_string()));
+        }
+    }
+
+    fn add_service_conditions(
+        &mut self,
+        service: Service,
+        facts: &BootFacts,
+        durable: &Durable,
+        run: &RunFindings,
+    ) {
+        let status = &self.services[&service];
+        let findings = run.services.get(&service).cloned().unwrap_or_default();
+        let is_broken = status.state.is_some_and(is_down)
+            || status.state == Some(UnitState::Deactivating)
+            || health_probe(service, facts, true)
+                .is_some_and(|probe| run.failed_probes.contains(&probe))
+            || findings.lacks_workers;
+        let outage = findings.problems_while_waiting.filter(|_| is_broken);
+        let kind = match status.last_apply {
+            LastApply::Success => &kinds::NOTICE,
+            LastApply::Failure if is_broken && outage.is_none() => &kinds::SERVICE_DOWN,
+            LastApply::Failure if findings.is_otherwise_applied => return,
+            LastApply::Failure => &kinds::CHANGE_NOT_APPLIED,
+            LastApply::Unknown => &kinds::NOT_APPLIED_YET,
+        };
+
+        let detail = durable
+            .services
+            .get(&service)
+            .and_then(|it| it.detail.as_deref());
+        let detail = detail.or((!status.ok).then_some("not applied yet"));
+        if let Some(outage) = outage {
+            self.add(kinds::SERVICE_DOWN.about(service, format!("{service}: {outage}")));
+        }
+        if let Some(detail) = detail {
+            self.add(kind.about(service, format!("{service}: {detail}")));
         }
     }
 

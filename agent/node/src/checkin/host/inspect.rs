@@ -32,6 +32,7 @@ impl Host<'_> {
             owner_aliases: owners.aliases(),
             ..HostState::default()
         };
+
         for path in &query.files {
             let stored_file = if LocalSettings::ALL.iter().any(|it| it.path() == path) {
                 self.read_local_settings(path)?
@@ -45,6 +46,7 @@ impl Host<'_> {
                 host_state.left_over.push(path.clone());
             }
         }
+
         host_state.probes = self.run_probes(&query.probes).await;
         for unit in &query.units {
             // Without a status, a task that needs the unit reports the error.
@@ -52,55 +54,14 @@ impl Host<'_> {
                 host_state.units.insert(*unit, status);
             }
         }
+
         let mut doubts = BTreeMap::new();
         for domain in &query.certificates {
-            if let Some(spelling) = self.certificate_spelling(domain) {
-                host_state
-                    .certificate_names
-                    .insert(domain.clone(), spelling);
+            if let Some(doubt) = self.inspect_certificate(domain, query, &mut host_state) {
+                doubts.insert(domain.clone(), doubt);
             }
-            let (certificate, key) = host_state.certificate_files(domain);
-            let paths = [certificate.clone(), key.clone()];
-            let reason = match (
-                read_regular_file(&self.path(&certificate)),
-                read_regular_file(&self.path(&key)),
-            ) {
-                (Ok(certificate), Ok(key)) => match check_key_pair(&certificate, &key) {
-                    Some(reason) if !query.nginx => reason.message().to_owned(),
-                    // nginx reads more formats, so it decides below.
-                    problem => {
-                        if let Some(problem) = problem {
-                            doubts.insert(domain.clone(), Doubt::new(problem, &certificate, &key));
-                        }
-                        if let Some(details) = certificates::details(&certificate) {
-                            host_state
-                                .certificate_details
-                                .insert(domain.clone(), details);
-                        }
-                        // Postfix needs a reordered copy.
-                        if !query.nginx && certificates::is_combined(&certificate, &key) {
-                            let states = [&certificate, &key].map(|content| FileState {
-                                content: Some(content.clone()),
-                                mode: 0o600,
-                                owner: String::new(),
-                            });
-                            host_state.files.extend(paths.into_iter().zip(states));
-                        }
-                        let fingerprint = Sha256Hex::of(&[certificate, key].concat()).to_string();
-                        let fingerprint = fingerprint[..FINGERPRINT_CHARS].to_owned();
-                        host_state.certificates.insert(domain.clone(), fingerprint);
-                        continue;
-                    }
-                },
-                (Err(error), _) if !paths.iter().any(|it| entry_exists(&self.path(it))) => {
-                    host_state.absent_certificates.insert(domain.clone());
-                    format!("{certificate}: {error}")
-                }
-                (Err(error), _) => format!("{certificate}: {error}"),
-                (_, Err(error)) => format!("{key}: {error}"),
-            };
-            host_state.no_certificate.insert(domain.clone(), reason);
         }
+
         if query.nginx {
             let nginx = ManagedService::of(Service::Nginx);
             host_state.nginx_runs = match &self.0.units {
@@ -119,6 +80,65 @@ impl Host<'_> {
             self.inspect_nginx(query, &doubts, &mut host_state).await;
         }
         Ok(host_state)
+    }
+
+    /// Records a domain's certificate and key, or why they are unusable. Returns a problem that nginx must confirm.
+    fn inspect_certificate(
+        &self,
+        domain: &str,
+        query: &InspectRequest,
+        host_state: &mut HostState,
+    ) -> Option<Doubt> {
+        if let Some(spelling) = self.certificate_spelling(domain) {
+            host_state
+                .certificate_names
+                .insert(domain.to_owned(), spelling);
+        }
+
+        let (certificate, key) = host_state.certificate_files(domain);
+        let paths = [certificate.clone(), key.clone()];
+        let reason = match (
+            read_regular_file(&self.path(&certificate)),
+            read_regular_file(&self.path(&key)),
+        ) {
+            (Ok(certificate), Ok(key)) => match check_key_pair(&certificate, &key) {
+                Some(reason) if !query.nginx => reason.message().to_owned(),
+                // nginx reads more formats, so it decides later.
+                problem => {
+                    let doubt = problem.map(|problem| Doubt::new(problem, &certificate, &key));
+                    if let Some(details) = certificates::details(&certificate) {
+                        host_state
+                            .certificate_details
+                            .insert(domain.to_owned(), details);
+                    }
+
+                    // Postfix needs a reordered copy.
+                    if !query.nginx && certificates::is_combined(&certificate, &key) {
+                        let states = [&certificate, &key].map(|content| FileState {
+                            content: Some(content.clone()),
+                            mode: 0o600,
+                            owner: String::new(),
+                        });
+                        host_state.files.extend(paths.into_iter().zip(states));
+                    }
+
+                    let fingerprint = Sha256Hex::of(&[certificate, key].concat()).to_string();
+                    let fingerprint = fingerprint[..FINGERPRINT_CHARS].to_owned();
+                    host_state
+                        .certificates
+                        .insert(domain.to_owned(), fingerprint);
+                    return doubt;
+                }
+            },
+            (Err(error), _) if !paths.iter().any(|it| entry_exists(&self.path(it))) => {
+                host_state.absent_certificates.insert(domain.to_owned());
+                format!("{certificate}: {error}")
+            }
+            (Err(error), _) => format!("{certificate}: {error}"),
+            (_, Err(error)) => format!("{key}: {error}"),
+        };
+        host_state.no_certificate.insert(domain.to_owned(), reason);
+        None
     }
 
     /// The name of a certificate file that differs from the lowercase domain only in case, if there is no exact match.
