@@ -208,6 +208,7 @@ impl Health {
             .ok()
             .and_then(|text| serde_json::from_slice(&text).ok());
         let report = last_sync.as_ref().map(|last_sync| &*last_sync.report);
+
         let config_problem = match &config {
             Ok(config) => {
                 CaFile::of(root, config).and_then(|file| Some(file.read().err()?.to_string()))
@@ -215,6 +216,7 @@ impl Health {
             Err(error) => Some(error.clone()),
         };
         let config = config.ok();
+
         let identity = durable.identity.as_ref();
         let has_token = config.as_ref().is_none_or(|it| it.agent.token.is_some());
         let has_no_identity = identity.is_none() && state_problems.is_empty();
@@ -227,6 +229,7 @@ impl Health {
             .map(|reason| ("cloned_disk", reason))
             .or(idle_reason)
             .unzip();
+
         let is_stopped = StateDir::is_locked(root) == Some(false);
         let overdue = heartbeat::overdue(root).filter(|_| !is_stopped);
         // A stopped agent keeps the conditions that it last had.
@@ -236,24 +239,13 @@ impl Health {
             process_file::read(root, PROGRESS)
         };
         let progress = progress.unwrap_or_default();
+
         let document = progress
             .document(&durable)
             .or_else(|| document(&durable, report.map(|report| &report.document)));
         let running = report.map_or(&version, |it| &it.agent_version);
-        let wanted = durable
-            .document
-            .as_ref()
-            .and_then(|it| DesiredState::of(&it.raw).ok())
-            .map(|it| it.agent_version);
-        let missing_version = wanted.as_ref().filter(|wanted| *wanted != running);
-        let update_failure = progress.update_failure.clone();
-        let update_failure = update_failure.or_else(|| describe_ban(&durable, missing_version?));
-        let preparation = describe_preparation(&durable);
-        let trial = binaries::describe_trial(root, |version| {
-            is_rollback_current(&durable, version, missing_version)
-        });
-        // The trial is recorded before its timer is armed, which can fail.
-        let trial = trial.filter(|_| preparation.is_none());
+        let update = UpdateStatus::of(root, &durable, &progress, running);
+
         let conditions = Evidence {
             durable: &durable,
             state_problems,
@@ -268,10 +260,11 @@ impl Health {
             progress: &progress,
             host: process_file::read_last(root, kinds::HOST_CONDITIONS),
             document: document.as_ref(),
-            is_updated: wanted.as_ref() == Some(running) && durable.update.is_none(),
-            update_failure: update_failure.as_deref(),
+            is_updated: update.is_complete,
+            update_failure: update.failure.as_deref(),
         }
         .conditions();
+
         let problems = conditions.iter().filter(|condition| condition.is_problem);
         let status = Status {
             version,
@@ -289,9 +282,7 @@ impl Health {
             last_sync: last_sync.as_ref().map(|last_sync| last_sync.portal_time),
             document,
             operation: durable.operation_report(),
-            update: trial
-                .or_else(|| update_failure.as_deref().map(mask_urls))
-                .or(preparation),
+            update: update.description,
             clock_offset_ms: report.map(|report| report.clock_offset_ms),
             keys_created_at: identity.map(|identity| identity.active.created_at),
             undelivered_events: durable
@@ -311,6 +302,42 @@ impl Health {
             conditions,
             phase,
         })
+    }
+}
+
+/// The state of the agent's self-update.
+struct UpdateStatus {
+    /// The version that the document requires runs and is committed.
+    is_complete: bool,
+    failure: Option<String>,
+    description: Option<String>,
+}
+
+impl UpdateStatus {
+    fn of(root: &Root, durable: &Durable, progress: &Progress, running: &AgentVersion) -> Self {
+        let wanted = durable
+            .document
+            .as_ref()
+            .and_then(|it| DesiredState::of(&it.raw).ok())
+            .map(|it| it.agent_version);
+        let missing_version = wanted.as_ref().filter(|wanted| *wanted != running);
+        let failure = progress.update_failure.clone();
+        let failure = failure.or_else(|| describe_ban(durable, missing_version?));
+
+        let preparation = describe_preparation(durable);
+        let trial = binaries::describe_trial(root, |version| {
+            is_rollback_current(durable, version, missing_version)
+        });
+        // The trial is recorded before its timer is armed, which can fail.
+        let trial = trial.filter(|_| preparation.is_none());
+
+        Self {
+            is_complete: wanted.as_ref() == Some(running) && durable.update.is_none(),
+            description: trial
+                .or_else(|| failure.as_deref().map(mask_urls))
+                .or(preparation),
+            failure,
+        }
     }
 }
 

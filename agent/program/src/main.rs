@@ -158,35 +158,11 @@ fn run_command(command: AgentCommand, root: &Root) -> Result<(), Failure> {
         AgentCommand::Version { json: true } => print_line(&build::version_json()?.to_string()),
         AgentCommand::Rollback => {
             require_root("rollback", root)?;
-            let was_rolled_back = runtime()?.block_on(async {
-                let units = Units::of(root).await.map_err(anyhow::Error::from)?;
-                let rolled_back = AgentBinaries::of(root).roll_back(root, &units).await;
-                rolled_back.map_err(anyhow::Error::from)
-            })?;
-            if was_rolled_back {
-                tracing::warn!(
-                    "the new pbx-agent did not sync in time; restored the previous version"
-                );
-            } else {
-                tracing::info!("no update is on trial; keeping the installed binary");
-            }
-            Ok(())
+            roll_back(root)
         }
         AgentCommand::Return => {
             require_root("return", root)?;
-            let is_rebooting = runtime()?.block_on(async {
-                // Before connecting to D-Bus, which does not run in emergency mode.
-                if slots::reboot_if_uncommitted(root).await? {
-                    return Ok(true);
-                }
-                let units = Units::of(root).await.map_err(anyhow::Error::from)?;
-                let is_rebooting = slots::handle_trial_deadline(root, &units).await;
-                is_rebooting.map_err(anyhow::Error::from)
-            })?;
-            if !is_rebooting {
-                tracing::info!("no upgrade is pending; keeping the running image");
-            }
-            Ok(())
+            return_to_previous_image(root)
         }
         AgentCommand::Completions { shell } => {
             let script = command_line::completions(shell, Cli::command());
@@ -211,6 +187,36 @@ fn read_config(root: &Root, dialect: &Dialect) -> anyhow::Result<NodeConfig> {
     anyhow::ensure!(metadata.is_file(), "{}: not a regular file", display_path());
     let text = fs::read_to_string(&path).with_context(display_path)?;
     NodeConfig::parse(&text, dialect).with_context(display_path)
+}
+
+fn roll_back(root: &Root) -> Result<(), Failure> {
+    let was_rolled_back = runtime()?.block_on(async {
+        let units = Units::of(root).await.map_err(anyhow::Error::from)?;
+        let rolled_back = AgentBinaries::of(root).roll_back(root, &units).await;
+        rolled_back.map_err(anyhow::Error::from)
+    })?;
+    if was_rolled_back {
+        tracing::warn!("the new pbx-agent did not sync in time; restored the previous version");
+    } else {
+        tracing::info!("no update is on trial; keeping the installed binary");
+    }
+    Ok(())
+}
+
+fn return_to_previous_image(root: &Root) -> Result<(), Failure> {
+    let is_rebooting = runtime()?.block_on(async {
+        // Before connecting to D-Bus, which does not run in emergency mode.
+        if slots::reboot_if_uncommitted(root).await? {
+            return Ok(true);
+        }
+        let units = Units::of(root).await.map_err(anyhow::Error::from)?;
+        let is_rebooting = slots::handle_trial_deadline(root, &units).await;
+        is_rebooting.map_err(anyhow::Error::from)
+    })?;
+    if !is_rebooting {
+        tracing::info!("no upgrade is pending; keeping the running image");
+    }
+    Ok(())
 }
 
 fn uninstall(root: &Root, yes: bool) -> Result<(), Failure> {
