@@ -165,6 +165,7 @@ impl AddonsApi<'_> {
         } = self;
         let obstacles = *obstacles;
         addons.advance(now, costs, obstacles);
+
         let objects = addons
             .objects
             .iter()
@@ -178,6 +179,7 @@ impl AddonsApi<'_> {
             is_deleting: object.deleting_since.is_some(),
             status: status(object, now, costs, obstacles),
         };
+
         let has_chart = |release: &Release| {
             addons.objects.values().any(|object| match &object.body {
                 Body::Chart {
@@ -194,6 +196,7 @@ impl AddonsApi<'_> {
             };
             is_listed && !has_chart(release)
         });
+
         let is_down = |it: &&DeploymentRef| !addons.is_available(it, now, costs, obstacles);
         ObservedAddons {
             objects: objects.map(to_observed).collect(),

@@ -308,6 +308,7 @@ impl Tap {
             revocations,
             is_after_loss: _,
         } = durable;
+
         let rarely_changed = (identity, idle, bans, tried, undeliverable, revocations);
         let last = &mut self.last_stored;
         let changed = [
@@ -319,6 +320,7 @@ impl Tap {
             if_changed(&mut last.outbox, outbox),
         ];
         let mut texts: Vec<String> = changed.into_iter().flatten().collect();
+
         let previous = std::mem::replace(&mut last.document, document.clone());
         if let Some(current) = document
             && !previous.is_some_and(|previous| Arc::ptr_eq(&previous, current))

@@ -267,6 +267,7 @@ impl SimHost {
     ) -> Result<Reversal, TaskError> {
         effects.next()?;
         self.stop_k3s();
+
         effects.next()?;
         let reversal = match self.decide(checkpoint) {
             Resolution::Revert => {
@@ -302,6 +303,7 @@ impl SimHost {
             Resolution::KeepVoting => Reversal::VotesOnly,
             Resolution::KeepBoth | Resolution::Commit | Resolution::Leave => Reversal::KeptNew,
         };
+
         if reversal == Reversal::KeptNew && checkpoint.data.is_some() {
             self.cluster().begin_restore_cleanup(&self.server.node);
         }

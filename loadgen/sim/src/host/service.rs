@@ -201,10 +201,12 @@ impl SimHost {
         if self.k3s_fault.is_some() {
             self.advance_fault(now);
         }
+
         let starting_state = self.starting_state(now);
         let is_api_down = self
             .trigger_fault(FaultSite::Api, Activity::default(), now)
             .is_some();
+
         let mut cluster = self.cluster.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(StoppedServer::Requested(rule)) = cluster.stopped.get_mut(&self.server.node) {
             let rule = std::mem::take(rule);
@@ -212,10 +214,12 @@ impl SimHost {
             self.follow_operator(rule);
             cluster = self.cluster.lock().unwrap_or_else(PoisonError::into_inner);
         }
+
         cluster.advance(now);
         if is_api_down {
             cluster.pause(now.plus_ms(1));
         }
+
         match self.k3s {
             K3s::Up { api_at } if api_at <= now => {
                 cluster.serve(&self.server.node, now);
@@ -242,6 +246,7 @@ impl SimHost {
             }
             K3s::Up { .. } | K3s::Joining | K3s::Replaced | K3s::Exited { .. } | K3s::Stopped => {}
         }
+
         if cluster.is_up() {
             ApiState::Up
         } else {

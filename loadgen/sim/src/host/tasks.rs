@@ -260,6 +260,7 @@ impl SimHost {
         if !belongs_to_undo && let Some(cause) = self.failure_of(record) {
             return Err(cause.into());
         }
+
         match task {
             Task::CheckK3s => Ok(self.check_k3s(record, now)),
             Task::StartK3sAgain => self.start_k3s_again(now, effects),

@@ -87,44 +87,7 @@ impl DiskChecker {
                     self.verify_and_remember(keys, signed, release);
                 }
             }
-            Event::Began(task) => {
-                recorder.record(Invariant::StepsRecorded, self.check_recorded(task));
-                if let Work::Operation { operation, step } = &task.record.work
-                    && step.is_destructive()
-                    && !self.is_undo
-                {
-                    recorder.record(
-                        Invariant::DestructiveOnce,
-                        self.check_destructive_repeat(operation, *step),
-                    );
-                }
-                match &task.record.work {
-                    Work::Document { .. } => recorder.record(
-                        Invariant::VerifiedManifests,
-                        self.check_document_manifest(keys),
-                    ),
-                    Work::Update { .. } => {
-                        // Called for its side effect: records the hashes in the stored document's
-                        // manifest.
-                        self.check_document_manifest(keys);
-                        let binary = self.durable.as_deref().and_then(binary_hash);
-                        recorder.record(
-                            Invariant::VerifiedManifests,
-                            self.check_artifact("program", binary),
-                        );
-                    }
-                    // There is no image until the manifest has been fetched.
-                    Work::Operation { .. } => {
-                        if let Some(image) = self.durable.as_deref().and_then(image_hash) {
-                            recorder.record(
-                                Invariant::VerifiedManifests,
-                                self.check_artifact("image", Some(image)),
-                            );
-                        }
-                    }
-                    Work::Enrollment { .. } => {}
-                }
-            }
+            Event::Began(task) => self.on_task_start(task, keys, recorder),
             Event::Probed {
                 record,
                 not_started: true,
@@ -137,6 +100,52 @@ impl DiskChecker {
                 }
             }
             _ => {}
+        }
+    }
+
+    fn on_task_start(
+        &mut self,
+        task: &StartedTask,
+        keys: &ReleaseKeys,
+        recorder: &mut CheckRecorder<'_>,
+    ) {
+        recorder.record(Invariant::StepsRecorded, self.check_recorded(task));
+
+        if let Work::Operation { operation, step } = &task.record.work
+            && step.is_destructive()
+            && !self.is_undo
+        {
+            recorder.record(
+                Invariant::DestructiveOnce,
+                self.check_destructive_repeat(operation, *step),
+            );
+        }
+
+        match &task.record.work {
+            Work::Document { .. } => recorder.record(
+                Invariant::VerifiedManifests,
+                self.check_document_manifest(keys),
+            ),
+            Work::Update { .. } => {
+                // Called for its side effect: records the hashes in the stored document's
+                // manifest.
+                self.check_document_manifest(keys);
+                let binary = self.durable.as_deref().and_then(binary_hash);
+                recorder.record(
+                    Invariant::VerifiedManifests,
+                    self.check_artifact("program", binary),
+                );
+            }
+            // There is no image until the manifest has been fetched.
+            Work::Operation { .. } => {
+                if let Some(image) = self.durable.as_deref().and_then(image_hash) {
+                    recorder.record(
+                        Invariant::VerifiedManifests,
+                        self.check_artifact("image", Some(image)),
+                    );
+                }
+            }
+            Work::Enrollment { .. } => {}
         }
     }
 

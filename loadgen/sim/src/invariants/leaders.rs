@@ -61,6 +61,7 @@ impl LeaderChecker {
                     Some(since) => self.started_under.insert(agent, since),
                     None => self.started_under.remove(&agent),
                 };
+
                 let violation = self
                     .check_lease(cluster, agent, own_since, limits, now)
                     .or_else(|| {

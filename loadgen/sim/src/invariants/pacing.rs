@@ -89,6 +89,32 @@ struct WaitBounds {
     high_ms: u64,
 }
 
+impl WaitBounds {
+    /// The wait after consecutive failures (ANS-8): uniform in [max(5 s, b/2), b], with
+    /// b = min(300 s, 10 s · 2ⁿ) and n counted from 0.
+    fn backoff(from: Monotonic, failures: u32, limits: &Limits) -> Self {
+        let mut base = limits.backoff_first_ms;
+        for _ in 1..failures.min(64) {
+            base = base.saturating_mul(2).min(limits.backoff_ms_max);
+        }
+        let base = base.min(limits.backoff_ms_max);
+
+        Self {
+            from,
+            low_ms: limits.backoff_ms_min.max(base / 2),
+            high_ms: base,
+        }
+    }
+
+    fn earliest(&self) -> Monotonic {
+        self.from.plus_ms(self.low_ms)
+    }
+
+    fn latest(&self) -> Monotonic {
+        self.from.plus_ms(self.high_ms)
+    }
+}
+
 /// Identifies a signature within a boot by its second, its key prefix and its request. It is a
 /// hash, because every request is compared with all remembered ones.
 fn signature(stamp: &Stamp, request_key: RequestKey) -> u64 {
@@ -197,9 +223,23 @@ impl PacingChecker {
     }
 
     fn on_request(&mut self, call: &Call<Request>, recorder: &mut CheckRecorder<'_>) {
-        let now = recorder.now.monotonic;
-        let endpoint = call.request.endpoint();
         let request_key = key_of(&call.request);
+        self.check_rejections(call, request_key, recorder);
+        self.sent_this_boot = true;
+        self.check_wait(request_key.endpoint, recorder);
+        if let Some(stamp) = &call.stamp {
+            self.check_signature(stamp, request_key, recorder);
+        }
+    }
+
+    /// Checks that earlier rejections of the request, the agent or its token do not forbid this call.
+    fn check_rejections(
+        &self,
+        call: &Call<Request>,
+        request_key: RequestKey,
+        recorder: &mut CheckRecorder<'_>,
+    ) {
+        let endpoint = request_key.endpoint;
         if let Some((_, times)) = self
             .rejected
             .iter()
@@ -213,6 +253,7 @@ impl PacingChecker {
                 }),
             );
         }
+
         if self.revoked {
             let is_violation = self.sent_this_boot || call.stamp.is_none();
             recorder.record(
@@ -222,6 +263,7 @@ impl PacingChecker {
                 }),
             );
         }
+
         if endpoint == Endpoint::Enroll && self.token_rejections > 0 {
             let is_violation = self.token_rejections >= self.token_rejections_max;
             recorder.record(
@@ -230,7 +272,11 @@ impl PacingChecker {
                     .then(|| "a token that was refused three times is sent again".to_owned()),
             );
         }
-        self.sent_this_boot = true;
+    }
+
+    /// Checks that a request is not sent before the end of a backoff or of the sync interval.
+    fn check_wait(&self, endpoint: Endpoint, recorder: &mut CheckRecorder<'_>) {
+        let now = recorder.now.monotonic;
         if let Some(failure) = &self.failed {
             let early = failure.not_before.as_ms().saturating_sub(now.as_ms());
             recorder.record(
@@ -243,6 +289,7 @@ impl PacingChecker {
                 }),
             );
         }
+
         if endpoint == Endpoint::Sync
             && self.failed.is_none()
             && let Some(last) = self.last_sync
@@ -264,21 +311,30 @@ impl PacingChecker {
                 }),
             );
         }
-        if let Some(stamp) = &call.stamp {
-            let signature_hash = signature(stamp, request_key);
-            let is_reused = self.signatures.contains(&signature_hash);
-            recorder.record(
-                Invariant::UniqueSignatures,
-                is_reused.then(|| {
-                    format!(
-                        "{endpoint} carries a signature of {} a second time",
-                        stamp.at.0
-                    )
-                }),
-            );
-            self.signatures[self.next_signature] = signature_hash;
-            self.next_signature = (self.next_signature + 1) % SIGNATURES_MAX;
-        }
+    }
+
+    /// Checks that a signature is new, and remembers it.
+    fn check_signature(
+        &mut self,
+        stamp: &Stamp,
+        request_key: RequestKey,
+        recorder: &mut CheckRecorder<'_>,
+    ) {
+        let endpoint = request_key.endpoint;
+        let signature_hash = signature(stamp, request_key);
+        let is_reused = self.signatures.contains(&signature_hash);
+        recorder.record(
+            Invariant::UniqueSignatures,
+            is_reused.then(|| {
+                format!(
+                    "{endpoint} carries a signature of {} a second time",
+                    stamp.at.0
+                )
+            }),
+        );
+
+        self.signatures[self.next_signature] = signature_hash;
+        self.next_signature = (self.next_signature + 1) % SIGNATURES_MAX;
     }
 
     fn on_success(&mut self, call: &Call<Request>) {
@@ -309,6 +365,7 @@ impl PacingChecker {
         if let Some(release) = &error.release {
             self.forget_manifests(Some(release));
         }
+
         match error.status {
             400 => {
                 let request_key = key_of(&call.request);
@@ -395,6 +452,7 @@ impl PacingChecker {
         let Some(Wake { at, why: reason }) = wake else {
             return;
         };
+
         if let WakeReason::Backoff { failures } = reason {
             let shrunk = failures < self.failure_streak;
             recorder.record(
@@ -408,8 +466,28 @@ impl PacingChecker {
             );
             self.failure_streak = self.failure_streak.max(failures);
         }
+
+        let now = recorder.now.monotonic;
+        let Some(bounds) = self.wait_bounds(reason, at, now) else {
+            return;
+        };
+        // A slow cycle delays the next one, so an overdue wake-up is due immediately (SYNC-9).
+        let fits = at >= bounds.earliest() && (at <= bounds.latest() || at <= now);
+        recorder.record(
+            Invariant::Pacing,
+            (!fits).then(|| {
+                let wait = record::Micros::from_ms(at.as_ms().saturating_sub(bounds.from.as_ms()));
+                let low = record::Micros::from_ms(bounds.low_ms);
+                let high = record::Micros::from_ms(bounds.high_ms);
+                format!("waits {wait} for {reason:?}, which is not {low} to {high}")
+            }),
+        );
+    }
+
+    /// The range that the rules allow for a wake-up that is set for `at`, if it can be checked.
+    fn wait_bounds(&self, reason: WakeReason, at: Monotonic, now: Monotonic) -> Option<WaitBounds> {
         let limits = &self.limits;
-        let bounds = match reason {
+        match reason {
             WakeReason::SyncDue => self.last_sync.map(|last| {
                 let interval = limits.sync_interval_ms;
                 let jitter = limits.sync_jitter_ms;
@@ -433,51 +511,39 @@ impl PacingChecker {
                     high_ms: ms + limits.retry_after_spread_ms_max,
                 })
             }),
-            WakeReason::Backoff { failures } => self.failed.map(|failure| {
-                let (low_ms, high_ms) = backoff_ms(limits, failures);
-                WaitBounds {
-                    from: failure.at,
-                    low_ms,
-                    high_ms,
-                }
-            }),
+            WakeReason::Backoff { failures } => self
+                .failed
+                .map(|failure| WaitBounds::backoff(failure.at, failures, limits)),
             WakeReason::TaskRetry { failures } => {
-                let (low_ms, high_ms) = backoff_ms(limits, failures);
+                let backoff = |failed| WaitBounds::backoff(failed, failures, limits);
                 let matches_backoff = |failed: &Monotonic| {
-                    at >= failed.plus_ms(low_ms) && at <= failed.plus_ms(high_ms)
+                    let bounds = backoff(*failed);
+                    at >= bounds.earliest() && at <= bounds.latest()
                 };
+                // The wake-up does not say which work it retries, and their backoffs can overlap.
                 let failed = self
                     .update_failed
                     .filter(matches_backoff)
                     .or(self.enrollment_failed.filter(matches_backoff))
                     .or(self.host_failed)
                     .or(self.enrollment_failed);
-                failed.map(|failed| WaitBounds {
-                    from: failed,
-                    low_ms,
-                    high_ms,
-                })
+                failed.map(backoff)
             }
-            WakeReason::StoreRetry { failures } => self.store_failed.map(|failed| {
-                let (low_ms, high_ms) = backoff_ms(limits, failures);
-                WaitBounds {
-                    from: failed,
-                    low_ms,
-                    high_ms,
-                }
-            }),
+            WakeReason::StoreRetry { failures } => self
+                .store_failed
+                .map(|failed| WaitBounds::backoff(failed, failures, limits)),
             WakeReason::LooksAgain => Some(WaitBounds {
-                from: recorder.now.monotonic,
+                from: now,
                 low_ms: 0,
                 high_ms: limits.health_look_ms,
             }),
             WakeReason::SignAgain => Some(WaitBounds {
-                from: recorder.now.monotonic,
+                from: now,
                 low_ms: 0,
                 high_ms: SIGN_AGAIN_MS,
             }),
             WakeReason::Lease => {
-                let latest = recorder.now.monotonic.plus_ms(limits.lease_alone_ms);
+                let latest = now.plus_ms(limits.lease_alone_ms);
                 Some(WaitBounds {
                     from: Monotonic::default(),
                     low_ms: 0,
@@ -485,40 +551,8 @@ impl PacingChecker {
                 })
             }
             WakeReason::Reapply | WakeReason::WindowOpens | WakeReason::TaskDeadline => None,
-        };
-        let Some(WaitBounds {
-            from,
-            low_ms,
-            high_ms,
-        }) = bounds
-        else {
-            return;
-        };
-        let earliest = from.plus_ms(low_ms);
-        let latest = from.plus_ms(high_ms);
-        // A slow cycle delays the next one, so an overdue wake-up is due immediately (SYNC-9).
-        let fits = at >= earliest && (at <= latest || at <= recorder.now.monotonic);
-        recorder.record(
-            Invariant::Pacing,
-            (!fits).then(|| {
-                let wait = record::Micros::from_ms(at.as_ms().saturating_sub(from.as_ms()));
-                let low = record::Micros::from_ms(low_ms);
-                let high = record::Micros::from_ms(high_ms);
-                format!("waits {wait} for {reason:?}, which is not {low} to {high}")
-            }),
-        );
+        }
     }
-}
-
-/// The shortest and longest wait after consecutive failures (ANS-8): uniform in [max(5 s, b/2), b],
-/// with b = min(300 s, 10 s · 2ⁿ) and n counted from 0.
-fn backoff_ms(limits: &Limits, failures: u32) -> (u64, u64) {
-    let mut base = limits.backoff_first_ms;
-    for _ in 1..failures.min(64) {
-        base = base.saturating_mul(2).min(limits.backoff_ms_max);
-    }
-    let base = base.min(limits.backoff_ms_max);
-    (limits.backoff_ms_min.max(base / 2), base)
 }
 
 fn has_two_keys(durable: &Durable) -> bool {

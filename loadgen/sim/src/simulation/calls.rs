@@ -83,6 +83,16 @@ pub(super) enum ResponseFate {
     CrashAs(Interruption),
 }
 
+/// A response that injected faults kept from the agent.
+struct FailedDelivery {
+    outcome: Outcome,
+    faults: Box<RequestFaults>,
+    /// The one-way latency of the response.
+    latency_ms: u64,
+    /// The latency and the delay that the faults add.
+    response_ms: u64,
+}
+
 /// The result of a call as it reaches the agent.
 #[derive(Debug)]
 pub(super) enum CallResult {
@@ -111,6 +121,7 @@ impl<O: Observer> Simulation<O> {
         let request_hash = RequestHash::of(&call.request);
         self.digest.call(agent, now, ticket, &call, request_hash);
         self.nodes[agent].link.pending_call = Some(ticket);
+
         let endpoint = call.request.endpoint();
         let intended = call.intended;
         let wire = self.settings.wire;
@@ -123,8 +134,10 @@ impl<O: Observer> Simulation<O> {
                 return self.schedule_result(agent, ticket, 0, CallResult::Unsigned(error));
             }
         };
+
         let now = self.clock.now();
         self.observer.call_sent(agent, now, endpoint, intended);
+
         let fault = self.draw_fault(agent, Site::Call);
         let planned = match endpoint {
             Endpoint::Sync => None,
@@ -133,6 +146,7 @@ impl<O: Observer> Simulation<O> {
         if let Some(interruption) = planned.filter(|it| it.effects == 0) {
             return self.crash_outside_task(agent, interruption);
         }
+
         let latency = self.draw_latency(agent);
         let Latency {
             request_ms,
@@ -149,6 +163,7 @@ impl<O: Observer> Simulation<O> {
         let Some(connected) = self.connect(agent, ticket, latency) else {
             return;
         };
+
         let dialect = &self.portal.settings().dialect;
         let time = self.wall();
         let node = &mut self.nodes[agent];
@@ -182,10 +197,12 @@ impl<O: Observer> Simulation<O> {
             Some(RandomFault::Crash(_, CrashTiming::After)) => ResponseFate::CrashAfter,
             _ => planned.map_or(ResponseFate::Delivered, ResponseFate::CrashAs),
         };
+
         if let Some(RandomFault::Crash(_, CrashTiming::Inside)) = fault {
             let crash_ms = node.fault_rng.below(request_ms + response_ms);
             self.schedule_after(agent, crash_ms, EventKind::Crash);
         }
+
         self.send(
             agent,
             connected,
@@ -262,6 +279,7 @@ impl<O: Observer> Simulation<O> {
         let mut request = self.pools.requests.take(request);
         let now = self.clock.now();
         let portal_now = self.portal_now();
+
         if request.faults.is_none() {
             let faults = match &request.payload {
                 Payload::Pbx(request) => request.faults(&self.portal, portal_now),
@@ -272,6 +290,7 @@ impl<O: Observer> Simulation<O> {
             }
             request.faults = faults.map(Box::new);
         }
+
         let mut wait_ms = 0;
         if let Some(faults) = &request.faults {
             self.mark_faulted(agent);
@@ -286,6 +305,7 @@ impl<O: Observer> Simulation<O> {
         if wait_ms == 0 {
             return self.respond(agent, boot, request);
         }
+
         // After its request timeout, the agent no longer receives the response.
         let remaining_ms = REQUEST_TIMEOUT_MS.saturating_sub(request.waited_ms);
         request.waited_ms += wait_ms;
@@ -297,12 +317,14 @@ impl<O: Observer> Simulation<O> {
             request.response_fate = ResponseFate::Abandoned;
             self.fail_call(agent, request.ticket, remaining_ms, Outcome::TimedOutAnswer);
         }
+
         if is_alive && request.response_fate != ResponseFate::Abandoned {
             self.link(agent).held = Some(HeldRequest {
                 ticket: request.ticket,
                 hang_faults: None,
             });
         }
+
         let kind = EventKind::Arrives(self.pools.requests.wrap(request));
         self.clock
             .schedule(now.plus_ms(wait_ms), Scheduled { agent, boot, kind });
@@ -323,12 +345,14 @@ impl<O: Observer> Simulation<O> {
         } = request;
         let held = &mut self.link(agent).held;
         held.take_if(|held| is_alive && held.ticket == ticket);
+
         if portal_restarts != self.portal_restarts {
             if is_alive {
                 self.fail_call(agent, ticket, response_ms, Outcome::Reset);
             }
             return;
         }
+
         let now = self.portal_now();
         let response = match faults {
             None => match payload {
@@ -344,49 +368,82 @@ impl<O: Observer> Simulation<O> {
                     }
                     Payload::CheckIn(request) => self.deliver_check_in(&request, Some(&mut faults)),
                 };
+
                 let latency_ms = response_ms;
                 let delivery = Delivery::of(faults.script(), encoded, reused);
                 response_ms = response_ms.saturating_add(millis(delivery.later));
                 match delivery.heard {
                     Ok(bytes) => WireResponse::Bytes(bytes),
                     Err(_) if !is_alive => return,
-                    // The rule was cleared while the request was delayed.
-                    Err(Outcome::TimedOutAnswer)
-                        if faults.removal_flags().any(ClearedFlag::is_set) =>
-                    {
-                        let outcome = Outcome::ClosedEarly;
-                        return self.fail_call(agent, ticket, latency_ms, outcome);
+                    Err(outcome) => {
+                        let failure = FailedDelivery {
+                            outcome,
+                            faults,
+                            latency_ms,
+                            response_ms,
+                        };
+                        return self.fail_delivery(agent, ticket, failure);
                     }
-                    Err(outcome)
-                        if outcome == Outcome::TimedOutAnswer
-                            || response_ms > REQUEST_TIMEOUT_MS =>
-                    {
-                        self.link(agent).held = Some(HeldRequest {
-                            ticket,
-                            hang_faults: Some(faults),
-                        });
-                        return self.fail_call(
-                            agent,
-                            ticket,
-                            REQUEST_TIMEOUT_MS,
-                            Outcome::TimedOutAnswer,
-                        );
-                    }
-                    Err(outcome) => return self.fail_call(agent, ticket, response_ms, outcome),
                 }
             }
         };
+
         if !is_alive || response_fate == ResponseFate::Abandoned {
             return;
         }
         if response_ms > REQUEST_TIMEOUT_MS {
             return self.fail_call(agent, ticket, REQUEST_TIMEOUT_MS, Outcome::TimedOutAnswer);
         }
+        self.send_response(
+            agent,
+            ticket,
+            endpoint,
+            response,
+            response_fate,
+            response_ms,
+        );
+    }
+
+    /// Ends a call whose response an injected fault has cut off or withheld.
+    fn fail_delivery(&mut self, agent: usize, ticket: Ticket, failure: FailedDelivery) {
+        let FailedDelivery {
+            outcome,
+            faults,
+            latency_ms,
+            response_ms,
+        } = failure;
+        let hangs = outcome == Outcome::TimedOutAnswer;
+
+        if hangs && faults.removal_flags().any(ClearedFlag::is_set) {
+            // The rule was cleared while the request was delayed.
+            self.fail_call(agent, ticket, latency_ms, Outcome::ClosedEarly);
+        } else if hangs || response_ms > REQUEST_TIMEOUT_MS {
+            self.link(agent).held = Some(HeldRequest {
+                ticket,
+                hang_faults: Some(faults),
+            });
+            self.fail_call(agent, ticket, REQUEST_TIMEOUT_MS, Outcome::TimedOutAnswer);
+        } else {
+            self.fail_call(agent, ticket, response_ms, outcome);
+        }
+    }
+
+    /// Schedules the result that the agent gets from a response after `response_ms`.
+    fn send_response(
+        &mut self,
+        agent: usize,
+        ticket: Ticket,
+        endpoint: Endpoint,
+        response: WireResponse,
+        response_fate: ResponseFate,
+        response_ms: u64,
+    ) {
         let dialect = &self.portal.settings().dialect;
         if self.is_host(agent) {
             let result = read_response(response.into_bytes(dialect));
             return self.schedule_result(agent, ticket, response_ms, result);
         }
+
         let node = &mut self.nodes[agent];
         let call_result = match response_fate {
             ResponseFate::Lost { after_ms } => {

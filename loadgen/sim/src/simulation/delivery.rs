@@ -75,6 +75,7 @@ fn parse_response(
         Ok(Status::Partial) => return Ok(None),
         Err(_) => return Err(Outcome::BrokenAnswer),
     };
+
     let values = |name: &str| -> Vec<String> {
         let lines = head
             .headers
@@ -84,6 +85,7 @@ fn parse_response(
             .map(|line| String::from_utf8_lossy(line.value).into_owned())
             .collect()
     };
+
     let status = head.code.unwrap_or_default();
     let body = match status {
         204 | 304 => Some(Vec::new()),
@@ -103,6 +105,7 @@ fn parse_response(
             sent.get(length..length + declared).map(<[u8]>::to_vec)
         }
     };
+
     let mut names: Vec<&'static str> = original.headers.iter().map(|(name, _)| *name).collect();
     names.dedup();
     let headers = names

@@ -98,6 +98,7 @@ impl<O: Observer> Simulation<O> {
             };
             self.observer.on_action(agent, now, &action);
             self.digest.action(agent, now, &action);
+
             let immediate = match action {
                 Action::Observe(ticket) => {
                     Some(Input::Observed(ticket, node.host.observe(now.monotonic)))
@@ -134,14 +135,17 @@ impl<O: Observer> Simulation<O> {
             };
             self.immediate_inputs.extend(immediate);
         }
+
         // An agent with immediate inputs pending is not waiting yet.
         if !self.immediate_inputs.is_empty() {
             return;
         }
+
         let node = &mut self.nodes[agent];
         if let Some(machine) = &node.machine {
             self.observer.on_settled(agent, machine);
         }
+
         let wake = node.machine.as_ref().and_then(Agent::poll_wake);
         self.observer.wake(agent, now, wake);
         self.digest.wake(agent, now, wake);

@@ -50,8 +50,10 @@ impl<O: Observer> Simulation<O> {
         if self.is_host(scheduled.agent) {
             return self.dispatch_to_host(scheduled);
         }
+
         let Scheduled { agent, boot, kind } = scheduled;
         let is_alive = self.nodes[agent].boot == boot;
+
         // A request in flight arrives even if its sender has crashed.
         if let EventKind::Arrives(request) = kind {
             self.arrive(agent, boot, request);
@@ -71,6 +73,7 @@ impl<O: Observer> Simulation<O> {
             self.cut_power(agent, *cut);
             return Ok(());
         }
+
         if !is_alive {
             return Ok(());
         }
@@ -78,6 +81,7 @@ impl<O: Observer> Simulation<O> {
             self.clock.schedule(until, Scheduled { agent, boot, kind });
             return Ok(());
         }
+
         match kind {
             EventKind::PowerOn => {
                 let delay_ms = self.nodes[agent].host.boot_delay_ms(self.clock.now());
@@ -95,25 +99,7 @@ impl<O: Observer> Simulation<O> {
                     return self.feed_input(agent, input);
                 }
             }
-            EventKind::Stored(ticket, result) => {
-                let node = &mut self.nodes[agent];
-                match *result {
-                    WriteResult::Durable => {
-                        node.disk.finish();
-                        return self.feed_input(agent, Input::Stored(ticket, Ok(())));
-                    }
-                    WriteResult::Failed(message) => {
-                        node.fail_store();
-                        let message = format!("state.json: {message}");
-                        let failed = Err(StoreFailure { message });
-                        return self.feed_input(agent, Input::Stored(ticket, failed));
-                    }
-                    WriteResult::CrashAfter => {
-                        node.disk.finish();
-                        self.crash(agent);
-                    }
-                }
-            }
+            EventKind::Stored(ticket, result) => return self.finish_store(agent, ticket, *result),
             EventKind::Performed(ticket, task_end) => {
                 return self.finish_task(agent, ticket, task_end);
             }
@@ -137,6 +123,32 @@ impl<O: Observer> Simulation<O> {
             | EventKind::PowerCut(_) => {}
         }
         Ok(())
+    }
+
+    fn finish_store(
+        &mut self,
+        agent: usize,
+        ticket: Ticket,
+        result: WriteResult,
+    ) -> Result<(), TightLoop> {
+        let node = &mut self.nodes[agent];
+        match result {
+            WriteResult::Durable => {
+                node.disk.finish();
+                self.feed_input(agent, Input::Stored(ticket, Ok(())))
+            }
+            WriteResult::Failed(message) => {
+                node.fail_store();
+                let message = format!("state.json: {message}");
+                let failed = Err(StoreFailure { message });
+                self.feed_input(agent, Input::Stored(ticket, failed))
+            }
+            WriteResult::CrashAfter => {
+                node.disk.finish();
+                self.crash(agent);
+                Ok(())
+            }
+        }
     }
 
     pub(super) fn schedule_after(&mut self, agent: usize, ms: u64, kind: EventKind) {

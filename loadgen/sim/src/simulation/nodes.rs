@@ -112,6 +112,7 @@ impl Nodes {
         };
         let offset_ms = signed_within(self.clock_offset_ms_max);
         let drift_ppm = signed_within(self.clock_drift_ppm_max);
+
         let agent_version = AgentVersion::new("1.4.0").expect("the version is valid");
         let server = Server {
             node: config.node_name.clone(),
@@ -128,6 +129,7 @@ impl Nodes {
             agent_version: agent_version.clone(),
             quirks: Arc::clone(&self.quirks),
         };
+
         NodeSpec {
             facts: BootFacts {
                 config,

@@ -37,6 +37,7 @@ impl<O: Observer> Simulation<O> {
         if let Some(RandomFault::Crash(_, CrashTiming::Before)) = fault {
             return self.crash(agent);
         }
+
         let now = self.clock.now();
         let node = &mut self.nodes[agent];
         let chosen = self.observer.choose_task_fault(agent, &task);
@@ -67,6 +68,7 @@ impl<O: Observer> Simulation<O> {
                 EventKind::Performed(ticket, TaskEnd::Failed),
             );
         }
+
         let cost_ms = node.host.begin_task(task.record(), &task, now);
         node.running = Some(RunningTask {
             task,
@@ -76,6 +78,7 @@ impl<O: Observer> Simulation<O> {
         if let Some(interruption) = planned {
             return self.crash_as(agent, interruption);
         }
+
         let remaining_ms = deadline.0.as_ms().saturating_sub(now.as_ms());
         let task_end = match fault {
             _ if cost_ms > remaining_ms => TaskEnd::TimedOut,
@@ -104,11 +107,13 @@ impl<O: Observer> Simulation<O> {
         let Some(RunningTask { task, .. }) = node.running.take() else {
             return Ok(());
         };
+
         // An agent that was frozen during the task can miss its deadline.
         let task_end = match task_end {
             TaskEnd::Completed if now > node.task_deadline => TaskEnd::TimedOut,
             task_end => task_end,
         };
+
         let failed = |message: &str| TaskFailure {
             message: message.to_owned(),
             log_tail: vec![LogLine::new(message)],
@@ -144,6 +149,7 @@ impl<O: Observer> Simulation<O> {
                 return Ok(());
             }
         };
+
         self.feed_input(agent, Input::Performed(ticket, result))
     }
 }

@@ -6,7 +6,7 @@
 use std::hash::BuildHasher as _;
 use std::sync::Arc;
 
-use agent_core::machine::{Call, Unreachable};
+use agent_core::machine::{Call, Stamp, Unreachable};
 use foldhash::fast::FixedState;
 use portal_core::{
     Body, EncodedResponse, Portal, PortalNow, PortalResponse, RawRequest, RequestFaults, TypedCall,
@@ -81,63 +81,12 @@ impl Wire {
         time: Timestamp,
     ) -> Result<WireRequest, Unreachable> {
         let Call { request, stamp, .. } = call;
-        let SimNode {
-            host,
-            requests,
-            facts,
-            ..
-        } = node;
-        let missing_key = || Unreachable {
-            why: "the signing key is missing on this node".into(),
-        };
         if self == Self::Signed {
-            let method = request.method();
-            let values = RequestValues {
-                cluster_id: Some(facts.config.cluster_id.as_str()),
-                node_name: Some(facts.config.node_name.as_str()),
-                agent_id: stamp.as_ref().map(|it| it.agent.as_str()),
-                time: Some(time),
-            };
-            let path = dialect.request_target(&request.route(), &values);
-            let body = dialect.request_body(request.endpoint(), requests.body(&request), &values);
-            let mut headers = vec![("Accept".to_owned(), "application/json".to_owned())];
-            if method == "POST" {
-                headers.push(("Content-Type".to_owned(), "application/json".to_owned()));
-            }
-            if let Some(stamp) = stamp {
-                let timestamp = dialect.format_timestamp(stamp.at);
-                let parts = SignedRequest {
-                    method,
-                    path: &path,
-                    agent_id: stamp.agent.as_str(),
-                    timestamp: &timestamp,
-                    body: &body,
-                };
-                let extras = &dialect.signature_extras(&parts, &stamp.key.signing);
-                let signed = dialect.signed_bytes_with(&parts, extras);
-                let signature = host.sign(&stamp.key, &signed).ok_or_else(missing_key)?;
-                let values = HeaderValues {
-                    agent_id: parts.agent_id,
-                    timestamp: &timestamp,
-                    signature: &dialect.format_signature(&signature),
-                    extras,
-                };
-                headers.extend(
-                    dialect
-                        .signature_headers()
-                        .iter()
-                        .map(|it| (it.name().to_owned(), it.write(values).into_owned())),
-                );
-            }
-            return Ok(WireRequest::Signed {
-                method,
-                path,
-                headers,
-                body,
-            });
+            return encode_signed(dialect, node, &request, stamp, time);
         }
+
         let claim = match stamp {
-            Some(stamp) if host.holds(&stamp.key) => ClaimedIdentity {
+            Some(stamp) if node.host.holds(&stamp.key) => ClaimedIdentity {
                 agent: Some(stamp.agent),
                 key: stamp.key.signing,
                 at: stamp.at,
@@ -153,13 +102,83 @@ impl Wire {
                 request,
             },
         };
+
         Ok(match self {
             Self::Json => WireRequest::Json {
-                body: requests.body(&claim.request),
+                body: node.requests.body(&claim.request),
                 claim,
             },
             Self::Typed | Self::Signed => WireRequest::Typed(typed(claim)),
         })
+    }
+}
+
+/// Builds the HTTP request, with a signature if it has a stamp.
+fn encode_signed(
+    dialect: &Dialect,
+    node: &mut SimNode,
+    request: &Request,
+    stamp: Option<Stamp>,
+    time: Timestamp,
+) -> Result<WireRequest, Unreachable> {
+    let SimNode {
+        host,
+        requests,
+        facts,
+        ..
+    } = node;
+    let method = request.method();
+    let values = RequestValues {
+        cluster_id: Some(facts.config.cluster_id.as_str()),
+        node_name: Some(facts.config.node_name.as_str()),
+        agent_id: stamp.as_ref().map(|it| it.agent.as_str()),
+        time: Some(time),
+    };
+    let path = dialect.request_target(&request.route(), &values);
+    let body = dialect.request_body(request.endpoint(), requests.body(request), &values);
+    let mut headers = vec![("Accept".to_owned(), "application/json".to_owned())];
+    if method == "POST" {
+        headers.push(("Content-Type".to_owned(), "application/json".to_owned()));
+    }
+
+    if let Some(stamp) = stamp {
+        let timestamp = dialect.format_timestamp(stamp.at);
+        let parts = SignedRequest {
+            method,
+            path: &path,
+            agent_id: stamp.agent.as_str(),
+            timestamp: &timestamp,
+            body: &body,
+        };
+        let extras = &dialect.signature_extras(&parts, &stamp.key.signing);
+        let signed = dialect.signed_bytes_with(&parts, extras);
+        let signature = host.sign(&stamp.key, &signed).ok_or_else(missing_key)?;
+
+        let values = HeaderValues {
+            agent_id: parts.agent_id,
+            timestamp: &timestamp,
+            signature: &dialect.format_signature(&signature),
+            extras,
+        };
+        headers.extend(
+            dialect
+                .signature_headers()
+                .iter()
+                .map(|it| (it.name().to_owned(), it.write(values).into_owned())),
+        );
+    }
+
+    Ok(WireRequest::Signed {
+        method,
+        path,
+        headers,
+        body,
+    })
+}
+
+fn missing_key() -> Unreachable {
+    Unreachable {
+        why: "the signing key is missing on this node".into(),
     }
 }
 

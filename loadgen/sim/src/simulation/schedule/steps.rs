@@ -207,6 +207,7 @@ impl Builder {
                     self.publish(at, release, None);
                 }
                 self.documents += 1;
+
                 // A new retention changes a drop-in, for which k3s must restart.
                 let mut document = self.document_for(release);
                 document["host"] = json!({
@@ -290,10 +291,12 @@ impl Builder {
             self.faults.push(fault);
             return self.add(at, json!({"crash": crash}));
         }
+
         let Some(mut rule) = self.rule_for(fault) else {
             return;
         };
         self.faults.push(fault);
+
         let is_burst = match fault {
             RandomFault::ClockJumps | RandomFault::ApiPaused => true,
             RandomFault::Crash(..) | RandomFault::TaskFails => false,
@@ -305,6 +308,7 @@ impl Builder {
             rule["when"]["probability"] = probability.into();
             (0, FAULT_SECONDS)
         };
+
         // Operations must also end after their events were dropped (OPS-8).
         if let RandomFault::Refused(code @ (ProblemCode::InvalidRequest | ProblemCode::NotFound)) =
             fault
