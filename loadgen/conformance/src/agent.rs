@@ -175,6 +175,7 @@ impl AgentSuite {
     ) -> Result<Self, NotStarted> {
         check_omissions(&options.dialect)?;
         let build = Arc::new(build.load(options.protocol)?);
+
         let files = fleet_base::usage::raise_files_limit();
         let panics = PanicLog::default();
         let _attachment = panics.attach_temporarily();
@@ -183,6 +184,7 @@ impl AgentSuite {
             .enable_all()
             .build()
             .map_err(preflight_failed)?;
+
         let (sender, events) = unbounded_channel();
         let mut cases: Vec<_> = cases.iter().copied().enumerate().collect();
         cases.sort_by_key(|(_, case)| case.id == responses::LAST);
@@ -198,6 +200,7 @@ impl AgentSuite {
                 "the limit of {files} open files allows only {jobs_max} at a time; raise it with `ulimit -n`"
             )));
         }
+
         let runner = Arc::new(Runner::new(build, options.clone(), sender));
         // The first benches show a wrong option before any agent starts. The others open no files before their turn.
         let benches = cases.chunks(per_agent).enumerate().map(|(index, cases)| {
@@ -209,6 +212,7 @@ impl AgentSuite {
             Ok((bench.transpose()?, cases.to_vec()))
         });
         let benches = benches.collect::<Result<Vec<_>, NotStarted>>()?;
+
         runtime.spawn(Arc::clone(&runner).run_all(benches));
         runner.measure_delays(&runtime);
         Ok(Self {

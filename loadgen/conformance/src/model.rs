@@ -195,6 +195,7 @@ fn search(portal: &mut Session) {
         has_reports: Cell::new(None),
         has_operations: Cell::new(false),
     };
+
     let limits = Limits {
         focus: None,
         allows_full_lag: true,
@@ -211,6 +212,7 @@ fn search(portal: &mut Session) {
         let (results, coverage) = cover_plan(&context, limits);
         (results, Some(coverage))
     };
+
     let omissions: Vec<_> = results.iter().flat_map(|it| &it.omissions).collect();
     if let Some(first) = omissions.first() {
         let first = portal.redact(first);
@@ -219,6 +221,7 @@ fn search(portal: &mut Session) {
             omissions.len()
         ));
     }
+
     let mut selected = portal.model.selected.clone();
     selected.retain(|it| is_testable(portal, *it).is_ok());
     let differing: BTreeSet<_> = context
@@ -233,12 +236,14 @@ fn search(portal: &mut Session) {
             topic.case_id()
         ));
     }
+
     let progress = Progress::default();
     let found = portal.block_on(with_progress(
         findings::collect(&context, &selected, limits, &progress),
         || progress.to_string(),
         print,
     ));
+
     let outcome = |topic: Topic| {
         let own = failures(topic, &found)?;
         if own.is_empty() {
@@ -250,6 +255,7 @@ fn search(portal: &mut Session) {
         Ok(own)
     };
     let outcomes = selected.iter().map(|it| (*it, outcome(*it))).collect();
+
     portal.trials = context.trials.get();
     portal.model.outcomes = outcomes;
     portal.model.coverage = coverage;
@@ -272,6 +278,7 @@ fn cover_plan(context: &Context<'_>, limits: Limits<'_>) -> (Vec<Results>, Cover
     if let Some(groups) = &context.token_groups {
         sequences.truncate(groups.borrow().len().div_ceil(2));
     }
+
     let warning = if available.contains(&Action::Restart) {
         "; they restart the portal, unless you pass --no-restart"
     } else {
@@ -283,6 +290,7 @@ fn cover_plan(context: &Context<'_>, limits: Limits<'_>) -> (Vec<Results>, Cover
         sequences.len(),
         options.seed
     ));
+
     let progress = || {
         let covered = context.covered.get();
         let steps = context.steps.get();
@@ -300,6 +308,7 @@ fn cover_plan(context: &Context<'_>, limits: Limits<'_>) -> (Vec<Results>, Cover
         progress(),
         started.elapsed().as_secs()
     ));
+
     let optional = [
         (Action::Expire, "token expiry"),
         (Action::Restart, "restarts"),

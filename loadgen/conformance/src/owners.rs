@@ -53,6 +53,7 @@ fn secret_owners(portal: &mut Session) -> Check {
         ));
     }
     let second = precondition("enrollment", portal.enroll(second))?;
+
     let secret = ClearText::new(format!("canary-acme-key-of-{}", first.id));
     let documents = [
         put_edited_document(portal, &first, 7, |document| {
@@ -63,6 +64,7 @@ fn secret_owners(portal: &mut Session) -> Check {
         })?,
         put_edited_document(portal, &second, 7, |it| it.addons.clear())?,
     ];
+
     let owners = Owners::default();
     let mut messages = Vec::new();
     let mut first_owners = BTreeMap::new();
@@ -80,6 +82,7 @@ fn secret_owners(portal: &mut Session) -> Check {
                 .unwrap_or_default();
             let mut secrets = agent.node.keys.unseal(&mut document);
             secrets.extend(agent.node.keys.unseal(&mut message));
+
             let declared = |field: &str| portal.declarations.shared_secret(field);
             let is_exclusive = |field: &str| {
                 (endpoint == "sync" || is_join_token(field)) && declared(field).is_none()
@@ -91,6 +94,7 @@ fn secret_owners(portal: &mut Session) -> Check {
                         .extend(declared(field).map(|it| it.name.clone()));
                 }
             }
+
             ensure_none(
                 EXPECTED,
                 foreign_canary(&secrets, cluster)
@@ -102,6 +106,7 @@ fn secret_owners(portal: &mut Session) -> Check {
             )?;
         }
     }
+
     ensure_none(
         EXPECTED,
         messages.iter().find_map(|it| owners.find_in_clear(it)),

@@ -86,6 +86,7 @@ impl Probe {
                 Ok(document) => [Ok(()), document, self.manifest(&agent)],
             },
         };
+
         let steps = ["enroll", "sync", "manifest"]
             .into_iter()
             .zip(outcomes)
@@ -109,6 +110,7 @@ impl Probe {
                     detail,
                 }
             });
+
         let detected = Settings::of(&self.session.dialect);
         let differences = detected.differences(&configured);
         let dialect_lines = self
@@ -287,6 +289,13 @@ impl Probe {
         request: &Request,
     ) -> Check<RawResponse> {
         self.requests += 1;
+        self.print_request(endpoint, changes, request);
+        let raw = self.session.transmit(request)?;
+        self.print_response(request, &raw);
+        Ok(raw)
+    }
+
+    fn print_request(&self, endpoint: Endpoint, changes: &str, request: &Request) {
         let dialect = &self.session.dialect;
         let with = if changes.is_empty() { "" } else { " with " };
         let mut lines = vec![
@@ -298,6 +307,7 @@ impl Probe {
                 .iter()
                 .map(|(name, value)| format!("  > {name}: {value}")),
         );
+
         let mut redacted = request.clone();
         if let Ok(mut body) = serde_json::from_str::<Value>(&request.body) {
             if let Some(token) = body.get_mut("token") {
@@ -309,6 +319,7 @@ impl Probe {
                 String::from_utf8_lossy(&wire::body(dialect, &redacted))
             ));
         }
+
         if let (Some(id), Some(at)) = (
             &request.agent_id,
             request.timestamp.as_deref().and_then(UnixSeconds::parse),
@@ -319,10 +330,13 @@ impl Probe {
                 String::from_utf8_lossy(&signed)
             ));
         }
+
         for line in lines {
             (self.print)(&self.mask.own(&line));
         }
-        let raw = self.session.transmit(request)?;
+    }
+
+    fn print_response(&mut self, request: &Request, raw: &RawResponse) {
         let rejection = self.mask.rejection(request, raw.status, &raw.body);
         let body = rejection.unwrap_or_else(|| {
             match fleet_base::evidence::error_text(raw.status, &raw.body) {
@@ -335,6 +349,7 @@ impl Probe {
                 .get(name)
                 .map(|it| self.mask.text(&String::from_utf8_lossy(it.as_bytes())))
         };
+
         (self.print)(
             format!(
                 "  < HTTP {} {}",
@@ -347,6 +362,5 @@ impl Probe {
             (self.print)(&format!("  < Content-Encoding: {encoding}"));
         }
         (self.print)(&format!("  < {body}"));
-        Ok(raw)
     }
 }

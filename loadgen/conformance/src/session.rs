@@ -181,6 +181,7 @@ impl Session {
         if let Some(agents) = agents {
             scenario.populations[0].count = agents;
         }
+
         let portal = options
             .portal
             .as_ref()
@@ -195,12 +196,14 @@ impl Session {
         let dialect = target.client.dialect().with_labels(&BTreeMap::new());
         let dialect =
             dialect.map_err(|error| NotStarted::Usage(vec![format!("--dialect: {error}")]))?;
+
         let runtime = Builder::new_current_thread()
             .enable_all()
             .build()
             .map_err(preflight_failed)?;
         let (control, unavailable) =
             runtime.block_on(target.probe(&scenario, options.reach_within))?;
+
         let run_id = run_id();
         Ok(Self {
             dialect,

@@ -48,6 +48,30 @@ struct Form {
     is_boundary: bool,
 }
 
+impl Form {
+    /// `None` for a fault that a portal cannot inject.
+    fn into_sample(self, key: &str) -> Option<Sample> {
+        let Self {
+            name,
+            written,
+            is_boundary,
+        } = self;
+        let fault = parse(&written, None).filter(|it| !it.site().is_at_node())?;
+        let (demand, basis, rule) = requirement(&fault);
+        Some(Sample {
+            name: format!("{key}-{name}")
+                .trim_end_matches('-')
+                .replace('_', "-"),
+            written,
+            fault,
+            demand,
+            is_boundary,
+            basis: if is_boundary { Project } else { basis },
+            rule,
+        })
+    }
+}
+
 /// The parameters of a fault whose schema has no keywords for them, each with a name.
 fn parameters(key: &str) -> Option<Vec<(String, Value)>> {
     let named = |name: &str, value: Value| (name.to_owned(), value);
@@ -92,6 +116,7 @@ fn boundaries(key: &str, schema: &Value) -> Vec<(String, Value)> {
         (first..=last)
             .filter(|it| matches!(it % 100, 0 | 99) || matches!(it, 204 | 301 | 308 | 429))
     };
+
     match key {
         "reset" | "close" | "hang" => vec![
             named("first-byte", json!({"byte": 1})),
@@ -159,62 +184,40 @@ fn entries() -> Vec<(String, Vec<Sample>)> {
     let schema = FaultRule::schema();
     let alternatives = schema["properties"]["fault"]["oneOf"].as_array();
     let entry = |schema: &Value| {
-        let (key, forms) = match (schema["const"].as_str(), schema["required"][0].as_str()) {
-            (Some(word), _) => (
-                word,
-                vec![Form {
-                    name: String::new(),
-                    written: json!(word),
-                    is_boundary: false,
-                }],
-            ),
-            (None, key) => {
-                let key = key?;
-                let schema = &schema["properties"][key];
-                let usual = parameters(key).unwrap_or_else(|| keywords(schema));
-                let mut edges = boundaries(key, schema);
-                edges.retain(|it| !usual.contains(it));
-                let forms = usual
-                    .iter()
-                    .chain(&edges)
-                    .map(|entry @ (name, value)| Form {
-                        name: name.clone(),
-                        written: json!({key: value}),
-                        is_boundary: edges.contains(entry),
-                    });
-                (key, forms.collect())
-            }
-        };
-        let sample = |form: Form| {
-            let Form {
-                name,
-                written,
-                is_boundary,
-            } = form;
-            let fault = parse(&written, None).filter(|it| !it.site().is_at_node())?;
-            let (demand, basis, rule) = requirement(&fault);
-            Some(Sample {
-                name: format!("{key}-{name}")
-                    .trim_end_matches('-')
-                    .replace('_', "-"),
-                written,
-                fault,
-                demand,
-                is_boundary,
-                basis: if is_boundary { Project } else { basis },
-                rule,
-            })
-        };
-        Some((
-            key.replace('_', "-"),
-            forms.into_iter().filter_map(sample).collect(),
-        ))
+        let key = schema["const"]
+            .as_str()
+            .or(schema["required"][0].as_str())?;
+        let forms = forms(key, schema).into_iter();
+        let samples = forms.filter_map(|form| form.into_sample(key)).collect();
+        Some((key.replace('_', "-"), samples))
     };
     alternatives
         .into_iter()
         .flatten()
         .filter_map(entry)
         .collect()
+}
+
+/// The usual forms of the catalogue entry `key`, and those at its boundaries.
+fn forms(key: &str, entry: &Value) -> Vec<Form> {
+    if entry["const"].is_string() {
+        return vec![Form {
+            name: String::new(),
+            written: json!(key),
+            is_boundary: false,
+        }];
+    }
+
+    let schema = &entry["properties"][key];
+    let usual = parameters(key).unwrap_or_else(|| keywords(schema));
+    let mut edges = boundaries(key, schema);
+    edges.retain(|it| !usual.contains(it));
+    let form = |parameter @ (name, value): &(String, Value)| Form {
+        name: name.clone(),
+        written: json!({key: value}),
+        is_boundary: edges.contains(parameter),
+    };
+    usual.iter().chain(&edges).map(form).collect()
 }
 
 /// A fault that is not listed has to be tolerated, as a choice of this project.
@@ -328,109 +331,152 @@ fn is_repeatable(sample: &Sample, endpoint: Endpoint) -> bool {
 /// entry many times.
 pub(super) fn cases(protocol: Protocol) -> Vec<AgentCase> {
     // Events come last, because an agent that drops some blocks later operations.
-    let (all, recovers): (&[Endpoint], &str) = match protocol {
-        Protocol::Pbx => (&[Enroll, Sync, Manifest, RotateKey, Events], "syncs again"),
-        Protocol::CheckIn => (&[CheckIn], "checks in again"),
+    let endpoints: &[Endpoint] = match protocol {
+        Protocol::Pbx => &[Enroll, Sync, Manifest, RotateKey, Events],
+        Protocol::CheckIn => &[CheckIn],
     };
-    let source = |sample: &Sample| match protocol {
-        Protocol::Pbx => (sample.basis, sample.rule),
-        Protocol::CheckIn => (
-            sample.basis,
-            if sample.stalls() { "CHK-5" } else { "CHK-1" },
-        ),
+    let mut cases = Cases {
+        protocol,
+        brief: Vec::new(),
+        long: Vec::new(),
+        repeated: Vec::new(),
     };
-    let mut brief = Vec::new();
-    let mut long = Vec::new();
-    let mut repeated = Vec::new();
+
     for (key, samples) in entries() {
         let samples: &'static [Sample] = samples.leak();
         for sample in samples {
-            let endpoints: Vec<_> = all
-                .iter()
-                .copied()
-                .filter(|it| sample.applies_to(*it))
-                .collect();
-            let id = format!("fault-{}", sample.name);
-            let source = source(sample);
-            let labels = endpoints
-                .iter()
-                .map(|it| it.label())
-                .collect::<Vec<_>>()
-                .join(", ");
-            match sample.demand {
-                _ if endpoints.is_empty() => {}
-                Demand::Stop => brief.extend(endpoints.iter().map(|&endpoint| {
-                    let id = format!("{id}-{}", endpoint.label());
-                    AgentCase::generated(
-                        id,
-                        source,
-                        "stops, and keeps running".to_owned(),
-                        move |bench| Box::pin(faults::stops(bench, sample, endpoint)),
-                    )
-                })),
-                Demand::Accept => {
-                    let summary = format!("accepts it in every response to {labels}");
-                    brief.push(AgentCase::generated(id, source, summary, move |bench| {
+            cases.add_brief(sample, endpoints);
+        }
+        for &endpoint in endpoints {
+            cases.add_outages(&key, samples, endpoint);
+        }
+        if protocol == Protocol::Pbx {
+            cases.add_repeated_rejections(samples);
+        }
+    }
+
+    let groups = [cases.brief, cases.long, cases.repeated];
+    groups.into_iter().flatten().collect()
+}
+
+/// The cases that were generated so far, in the groups of [`cases`].
+struct Cases {
+    protocol: Protocol,
+    brief: Vec<AgentCase>,
+    long: Vec<AgentCase>,
+    repeated: Vec<AgentCase>,
+}
+
+impl Cases {
+    fn source(&self, sample: &Sample) -> (Basis, &'static str) {
+        let rule = match self.protocol {
+            Protocol::Pbx => sample.rule,
+            Protocol::CheckIn if sample.stalls() => "CHK-5",
+            Protocol::CheckIn => "CHK-1",
+        };
+        (sample.basis, rule)
+    }
+
+    /// How a summary describes the agent's recovery.
+    fn recovery(&self) -> &'static str {
+        match self.protocol {
+            Protocol::Pbx => "syncs again",
+            Protocol::CheckIn => "checks in again",
+        }
+    }
+
+    fn add_brief(&mut self, sample: &'static Sample, all: &[Endpoint]) {
+        let endpoints: Vec<_> = all
+            .iter()
+            .copied()
+            .filter(|it| sample.applies_to(*it))
+            .collect();
+        let id = format!("fault-{}", sample.name);
+        let source = self.source(sample);
+        let labels = endpoints
+            .iter()
+            .map(|it| it.label())
+            .collect::<Vec<_>>()
+            .join(", ");
+
+        match sample.demand {
+            _ if endpoints.is_empty() => {}
+            Demand::Stop => self.brief.extend(endpoints.iter().map(|&endpoint| {
+                let id = format!("{id}-{}", endpoint.label());
+                AgentCase::generated(
+                    id,
+                    source,
+                    "stops, and keeps running".to_owned(),
+                    move |bench| Box::pin(faults::stops(bench, sample, endpoint)),
+                )
+            })),
+            Demand::Accept => {
+                let summary = format!("accepts it in every response to {labels}");
+                self.brief
+                    .push(AgentCase::generated(id, source, summary, move |bench| {
                         Box::pin(faults::accepts(bench, sample))
                     }));
-                }
-                _ => {
-                    let summary = format!("{recovers} after it at {labels}");
-                    let endpoints: &[_] = endpoints.leak();
-                    brief.push(AgentCase::generated(id, source, summary, move |bench| {
+            }
+            _ => {
+                let summary = format!("{} after it at {labels}", self.recovery());
+                let endpoints: &[_] = endpoints.leak();
+                self.brief
+                    .push(AgentCase::generated(id, source, summary, move |bench| {
                         Box::pin(faults::recovers(bench, sample, endpoints))
                     }));
-                }
             }
         }
-        for &endpoint in all {
-            // A response that an agent can use would end the outage, so only the most severe samples take part.
-            let mut samples: Vec<_> = samples
-                .iter()
-                .filter(|it| !it.is_boundary && it.applies_to(endpoint))
-                .collect();
-            let severest = samples.iter().map(|it| it.demand).min();
-            samples.retain(|it| Some(it.demand) == severest && it.demand <= Demand::Tolerate);
-            // An agent counts the failures under each rule separately.
-            samples.sort_by_key(|it| it.rule);
-            for group in samples.chunk_by(|a, b| a.rule == b.rule) {
-                let last = group[group.len() - 1];
-                let name = if group.len() < samples.len() {
-                    &last.name
-                } else {
-                    &key
-                };
-                let id = format!("outage-{name}-{}", endpoint.label());
-                let source = source(last);
-                let summary = format!(
-                    "{recovers} after up to {} in a row",
-                    faults::OUTAGE_FAILURES
-                );
-                let samples: &[_] = group.to_vec().leak();
-                long.push(AgentCase::generated(id, source, summary, move |bench| {
+    }
+
+    fn add_outages(&mut self, key: &str, samples: &'static [Sample], endpoint: Endpoint) {
+        // A response that an agent can use would end the outage, so only the most severe samples take part.
+        let mut samples: Vec<_> = samples
+            .iter()
+            .filter(|it| !it.is_boundary && it.applies_to(endpoint))
+            .collect();
+        let severest = samples.iter().map(|it| it.demand).min();
+        samples.retain(|it| Some(it.demand) == severest && it.demand <= Demand::Tolerate);
+
+        // An agent counts the failures under each rule separately.
+        samples.sort_by_key(|it| it.rule);
+        for group in samples.chunk_by(|a, b| a.rule == b.rule) {
+            let last = group[group.len() - 1];
+            let name = if group.len() < samples.len() {
+                last.name.as_str()
+            } else {
+                key
+            };
+            let id = format!("outage-{name}-{}", endpoint.label());
+            let source = self.source(last);
+            let summary = format!(
+                "{} after up to {} in a row",
+                self.recovery(),
+                faults::OUTAGE_FAILURES
+            );
+            let samples: &[_] = group.to_vec().leak();
+            self.long
+                .push(AgentCase::generated(id, source, summary, move |bench| {
                     Box::pin(faults::outlasts(bench, samples, endpoint))
                 }));
-                if samples.iter().all(|sample| is_repeatable(sample, endpoint)) {
-                    repeated.push(repetition(name, samples, endpoint, source));
-                }
+            if samples.iter().all(|sample| is_repeatable(sample, endpoint)) {
+                self.repeated
+                    .push(repetition(name, samples, endpoint, source));
             }
         }
-        // An agent may count each rejection separately, and forget to reset that count.
+    }
+
+    /// An agent may count each rejection separately, and forget to reset that count.
+    fn add_repeated_rejections(&mut self, samples: &'static [Sample]) {
         let rejections = samples.iter().filter(|sample| {
             matches!(sample.fault, Fault::Problem(_))
                 && sample.demand == Demand::Survive
                 && sample.applies_to(Sync)
         });
-        for sample in rejections.filter(|_| protocol == Protocol::Pbx) {
-            repeated.push(repetition(
-                &sample.name,
-                vec![sample].leak(),
-                Sync,
-                source(sample),
-            ));
+        for sample in rejections {
+            let case = repetition(&sample.name, vec![sample].leak(), Sync, self.source(sample));
+            self.repeated.push(case);
         }
     }
-    brief.into_iter().chain(long).chain(repeated).collect()
 }
 
 fn repetition(

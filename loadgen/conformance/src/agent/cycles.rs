@@ -161,6 +161,7 @@ impl Bench {
         });
         let mut previous = first.await?;
         let mut previous_delay = self.lap();
+
         let expected = format!("further successful {}s", endpoint.label());
         let mut cycles = Vec::new();
         while cycles.len() < count {
@@ -177,6 +178,7 @@ impl Bench {
                 is_success && exchange.is(endpoint)
             });
             let sync = sync.await?;
+
             let delay = self.lap();
             let reports = previous.report().zip(sync.report());
             cycles.push(Cycle {
@@ -225,6 +227,7 @@ fn check(cycles: &[Cycle], tempo: f64) -> Check {
     let is_rare = |is_unusual: &dyn Fn(&Cycle) -> bool| {
         quiet().filter(|cycle| is_unusual(cycle)).count() < UNUSUAL_MIN
     };
+
     let lengths: Vec<_> = cycles
         .iter()
         .map(|cycle| Micros::from(cycle.length).to_string())
@@ -238,6 +241,7 @@ fn check(cycles: &[Cycle], tempo: f64) -> Check {
         ),
         format!("syncs after {}", lengths.join(", ")),
     )?;
+
     // An agent may try a rejected document again in each cycle.
     let repeats_work = |cycle: &Cycle| {
         cycle.is_converged && (cycle.other_request.is_some() || cycle.downloads > 0)
@@ -253,12 +257,14 @@ fn check(cycles: &[Cycle], tempo: f64) -> Check {
             ))
         ),
     )?;
+
     let downloads: u64 = cycles.iter().map(|cycle| cycle.downloads).sum();
     ensure(
         downloads <= 2 * cycles.len() as u64,
         "pauses between the attempts of a download (ANS-10)",
         format!("{downloads} downloads in {} sync cycles", cycles.len()),
     )?;
+
     let growth: usize = cycles.iter().map(|cycle| cycle.growth_bytes).sum();
     ensure(
         !cycles

@@ -280,10 +280,12 @@ pub(super) async fn outlasts(bench: &mut Bench, samples: &[&Sample], endpoint: E
             ", after its requests could not connect",
         );
     }
+
     let trial = bench.provoke(samples, None, endpoint, version.as_ref())?;
     let Some(mut last) = bench.first_faulted(&trial).await? else {
         return not_met(&[endpoint.label()]);
     };
+
     let is_unavailable = samples[0].demand == Demand::Retry;
     let mut signing_times = SigningTimes::after(&last);
     for failures in 1..OUTAGE_FAILURES {
@@ -306,6 +308,7 @@ pub(super) async fn outlasts(bench: &mut Bench, samples: &[&Sample], endpoint: E
     if is_unavailable {
         signing_times.check()?;
     }
+
     let count = bench.injections();
     bench.clear();
     let recovery = bench.recovered(&trial, samples[0], &last).await;

@@ -19,6 +19,7 @@ pub(super) fn cases() -> Vec<AgentCase> {
         format!("{prefix}-{path}").replace(['.', '_'], "-")
     };
     let mut cases = Vec::new();
+
     for path in Message::SyncResponse.sealed_paths() {
         let path: &str = path.leak();
         if let Some(field) = path.strip_prefix("desired.") {
@@ -31,6 +32,7 @@ pub(super) fn cases() -> Vec<AgentCase> {
             ));
         }
     }
+
     for path in Message::EnrollResponse.sealed_paths() {
         let path: &str = path.leak();
         let summary = format!("rejects an enrollment with {path} in clear");
@@ -41,6 +43,7 @@ pub(super) fn cases() -> Vec<AgentCase> {
             move |bench| Box::pin(in_enrollment(bench, path)),
         ));
     }
+
     for &kind in Kind::ALL {
         for field in kind.secrets() {
             let field = field.join(".");

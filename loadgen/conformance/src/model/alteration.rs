@@ -122,6 +122,7 @@ pub(super) fn of_signature() -> Vec<Alteration> {
         skew,
         ..Alteration::of(description, |_| {})
     };
+
     vec![
         signed("without an agent ID", |it| it.agent_id = None),
         signed("without a timestamp", |it| it.timestamp = None),
@@ -189,6 +190,7 @@ pub(super) fn of_request(
             ));
         }
     }
+
     let is_signed = request.path != "/enroll";
     for field in [HeaderField::AgentId, HeaderField::Timestamp] {
         if is_signed && dialect.header_with(field).is_some_and(|it| it.is_plain()) {
@@ -201,6 +203,7 @@ pub(super) fn of_request(
             }));
         }
     }
+
     if let Ok(body) = serde_json::from_str(&request.body) {
         if is_signed {
             all.push(Alteration {
@@ -235,6 +238,7 @@ fn of_syntax(body: &Value, is_translated: bool) -> Vec<Alteration> {
             r#""later":{"a":1,"a":1}"#.to_owned(),
         ),
     ];
+
     for kind in [
         "text/plain",
         "application/json-seq",
@@ -253,12 +257,14 @@ fn of_syntax(body: &Value, is_translated: bool) -> Vec<Alteration> {
             },
         ));
     }
+
     if let Some((name, value)) = body.as_object().and_then(|it| it.iter().next()) {
         all.push(Alteration::of_first_field(
             format!("with `{name}` twice"),
             format!("\"{name}\":{value}"),
         ));
     }
+
     // A dialect may nest the message itself.
     for depth in JSON_DEPTH_MAX + usize::from(is_translated)..=JSON_DEPTH_MAX + 1 {
         for (open, core, close) in [
@@ -291,6 +297,7 @@ fn of_fields(body: &Value, values: &mut Values) -> Vec<Alteration> {
             Some(value),
         )
     };
+
     // In a report, `node_name` only repeats the sender.
     let is_report = body.get("leader").is_some();
     let decisive: Vec<_> = DECISIVE
@@ -299,6 +306,7 @@ fn of_fields(body: &Value, values: &mut Values) -> Vec<Alteration> {
             body.pointer(pointer).is_some() && !(is_report && *is_credential)
         })
         .collect();
+
     let mut all = vec![set("/protocol", json!(0))];
     for &(pointer, is_credential) in &decisive {
         all.push(missing(pointer));
@@ -315,6 +323,7 @@ fn of_fields(body: &Value, values: &mut Values) -> Vec<Alteration> {
             ));
         }
     }
+
     let mut others = field_pointers(body);
     others.retain(|it| decisive.iter().all(|(pointer, _)| pointer != it));
     if !others.is_empty() {

@@ -306,6 +306,7 @@ pub(super) fn stored_operation(expected: &Value, stored: &Value) -> Vec<String> 
     if !allowed.iter().any(|it| stored["state"] == *it) {
         return vec![format!("state is not {state}")];
     }
+
     let mut wanted = json!({"kind": expected["kind"]});
     let mut shown =
         json!({"kind": stored["kind"], "result": stored["result"], "events": stored["events"]});
@@ -315,6 +316,7 @@ pub(super) fn stored_operation(expected: &Value, stored: &Value) -> Vec<String> 
         }
         wanted["result"] = expected["result"].clone();
     }
+
     if let Some(events) = shown["events"].as_array_mut() {
         events.sort_by_key(|it| it["sequence"].as_u64());
         let sent = expected["events"]
@@ -335,6 +337,7 @@ pub(super) fn stored_operation(expected: &Value, stored: &Value) -> Vec<String> 
         };
         wanted["events"] = sent.map(shown_fields).collect();
     }
+
     or_stray_value(differences(&wanted, &shown), expected, &shown)
 }
 

@@ -430,6 +430,7 @@ impl Planner<'_> {
                 self.observe(slot);
             }
         }
+
         // A rejected enrollment must leave the token usable.
         for number in 0..all as u32 {
             self.reach(NEIGHBOUR, &[Fact::Active]);
@@ -439,6 +440,7 @@ impl Planner<'_> {
             self.steps(UNENROLLED, &[Action::Enroll]);
             self.end_goal();
         }
+
         // Rejected requests must not lock an agent out.
         for (action, count) in [(Action::Sync, signature), (Action::Enroll, 6)] {
             for number in 0..count as u32 {

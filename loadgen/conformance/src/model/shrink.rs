@@ -119,6 +119,7 @@ pub(super) async fn shrink(
         allows_full_lag: false,
         ..limits
     };
+
     let mut best = original.clone();
     let mut tried: Vec<Vec<Step>> = Vec::new();
     let mut restarts = 0;
@@ -135,6 +136,7 @@ pub(super) async fn shrink(
             {
                 return best;
             }
+
             let has_restart = best.steps.iter().any(|it| it.action == Action::Restart);
             let at_once = if has_restart {
                 AT_ONCE_WITH_RESTART
@@ -156,6 +158,7 @@ pub(super) async fn shrink(
                 }
             }
             restarts += usize::from(has_restart && !round.is_empty());
+
             let (found, successful): (Vec<_>, Vec<Edit>) =
                 join_all(round).await.into_iter().flatten().unzip();
             if let Some(shortest) = found.into_iter().min_by_key(|it| it.steps.len()) {

@@ -162,6 +162,7 @@ impl Fact {
             None => Some((action, slot)),
         };
         let after = |fact: Self, action| fact.missing(world, slot).or(Some((action, slot)));
+
         match self {
             Self::Active => unless(node.agent.is_some() && !node.is_revoked, Action::Enroll),
             Self::Revoked => unless(node.is_revoked, Action::Revoke),

@@ -256,10 +256,12 @@ impl Values {
                 }));
             }
         }
+
         let mut days = self.some(&["mon", "tue", "wed", "thu", "fri", "sat", "sun"]);
         if days.is_empty() {
             days.push("sun");
         }
+
         let mut document = json!({
             "release": release, "agent_version": "1.4.0", "addons": addons,
             "host": {

@@ -119,6 +119,7 @@ impl Advice {
         if !matches!(status, 400 | 422) {
             return advice;
         }
+
         let mut paths = Vec::new();
         field_paths(
             &serde_json::from_slice(sent).unwrap_or_default(),
@@ -138,6 +139,7 @@ impl Advice {
         advice
             .unknown
             .retain(|path| respelled.iter().all(|it| it.0 != *path));
+
         let sent = String::from_utf8_lossy(sent);
         let offset = |path: &String| sent.find(&format!("\"{}\":", last_name(path)));
         let first_unknown = advice.unknown.iter().filter_map(offset).min();
@@ -274,6 +276,7 @@ impl Advice {
                 .find(|path| settings.wire_path(message, path) == wire)
         };
         let can_omit = |path: &String| settings.with(&["omit", name], json!([path])).is_some();
+
         let unknown = self.unknown.iter().filter_map(|it| canonical(it));
         if unknown.clone().any(|path| !can_omit(&path)) {
             // Omitting and adding would not help if the portal lays the message out differently.
@@ -289,6 +292,7 @@ impl Advice {
                 "It cannot work without some of these, so give their names or their wrapper in [fields.{name}]."
             ));
         }
+
         for (sent, wanted) in &self.respelled {
             match canonical(sent) {
                 Some(path) => {
@@ -299,6 +303,7 @@ impl Advice {
                 )),
             }
         }
+
         let mut omitted = self.dialect.omitted_fields(message).to_vec();
         let omitted_before = omitted.len();
         for wire in &self.unknown {
@@ -313,6 +318,7 @@ impl Advice {
             let quoted: Vec<String> = omitted.iter().map(|it| json!(it).to_string()).collect();
             lines.set("omit", name, &format!("[{}]", quoted.join(", ")));
         }
+
         for (unknown, places) in &self.ambiguous {
             let places: Vec<String> = places
                 .iter()
@@ -323,6 +329,7 @@ impl Advice {
                 places.join(", ")
             ));
         }
+
         for (wire, naming) in &self.missing {
             if let Some(path) = canonical(wire).filter(|path| self.dialect.omits(message, path)) {
                 lines.comment(format!(

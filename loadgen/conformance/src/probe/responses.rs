@@ -289,6 +289,7 @@ fn fit_names(mut settings: Settings, message: Message, body: &Value) -> Settings
             .with(&["fields", message.name(), ROOT], name.as_str())
             .unwrap_or(settings);
     }
+
     for path in message.field_paths() {
         if settings.renamed(message, &path).is_some()
             || lookup(body, &settings.wire_path(message, &path)).is_some()

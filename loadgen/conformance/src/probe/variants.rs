@@ -131,6 +131,7 @@ pub(super) fn explain(endpoint: Endpoint, rejections: &[Rejection], has_advice: 
             changes => format!("{} with {changes}", rejection.response()),
         });
     let responses = responses.collect::<Vec<_>>().join(", then ");
+
     let last = rejections.last().map(|it| (it.status, it.code.as_str()));
     let remedy = match (last.unwrap_or_default(), endpoint) {
         ((429, _), _) => {
@@ -162,6 +163,7 @@ pub(super) fn explain(endpoint: Endpoint, rejections: &[Rejection], has_advice: 
             "compare the request with the portal's code, and set the header names, signed_string or [fields.sync_request] in a --dialect file"
         }
     };
+
     let attempts = match rejections.len() {
         1 => String::new(),
         count => format!(" in {count} attempts"),

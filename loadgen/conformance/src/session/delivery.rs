@@ -285,6 +285,7 @@ impl Session {
         let mut was_retried = false;
         let mut times_shed = 0;
         let mut exclusive = None;
+
         loop {
             let is_alone = exclusive.is_some();
             let turn = self.next_turn(is_alone).await;
@@ -292,6 +293,7 @@ impl Session {
             let sent_at = Instant::now();
             let result = self.exchange(channel, &request).await;
             drop(turn);
+
             let status = result.as_ref().map_or(0, |it| it.status);
             let (cause, retry_after) = match result {
                 Ok(raw) if !is_transient(raw.status) => {
@@ -317,22 +319,16 @@ impl Session {
                 Err(NoResponse::Final(finding)) => return Err(finding),
             };
             was_retried = true;
-            let is_soon = retry_after.as_secs() <= RETRY_AFTER_SECONDS_MAX;
-            let is_in_time = started.elapsed().saturating_add(retry_after) < WAIT_MAX;
-            let is_expected = match status {
-                429 => is_in_time,
-                503 if !is_soon => is_in_time,
-                _ => {
-                    retry_after < WAIT_MAX
-                        && self.may_be_restarting()
-                        && !self.serves_other_requests(false, is_alone).await
-                }
-            };
+
+            let is_expected = self
+                .is_expected_failure(status, retry_after, started, is_alone)
+                .await;
             if may_wait && is_expected {
                 exclusive = None;
                 pause(retry_after.max(WAIT_POLL_INTERVAL)).await;
                 continue;
             }
+
             attempts += 1;
             is_defect &= status >= 500;
             if is_defect && attempts > 1 {
@@ -341,19 +337,23 @@ impl Session {
                         .await,
                 );
             }
+
             times_shed += usize::from(status == 503);
             if status == 503 && times_shed == SHED_ATTEMPTS {
                 self.pacer.record_shedding(sent_at);
                 exclusive = self.exclusive_turn().await;
             }
+
             // Another request may have used all its retries in the meantime.
             let is_first_failure = availability == Availability::Available
                 && self.availability.get() == Availability::Available;
+            let is_soon = retry_after.as_secs() <= RETRY_AFTER_SECONDS_MAX;
             let may_retry = is_soon && (is_first_failure || attempts <= QUICK_RETRIES);
             if let Some(delay) = RETRY_DELAYS_MS.get(attempts - 1).filter(|_| may_retry) {
                 pause(retry_after.max(Duration::from_millis(*delay))).await;
                 continue;
             }
+
             let target = self.describe(&request);
             if is_defect && attempts > QUICK_RETRIES && others_served as usize + 2 >= attempts {
                 self.availability.set(Availability::Defective);
@@ -370,6 +370,27 @@ impl Session {
             return Err(untested(format!(
                 "{target} still got {cause} at attempt {attempts}; check the portal's logs, load and rate limits"
             )));
+        }
+    }
+
+    /// Whether a rate limit, an announced outage or a restart explains a failure, so that waiting for its end costs no attempt.
+    /// `status` is 0 without a response, and `started` is the time of the first attempt.
+    async fn is_expected_failure(
+        &self,
+        status: u16,
+        retry_after: Duration,
+        started: Instant,
+        is_alone: bool,
+    ) -> bool {
+        let is_in_time = started.elapsed().saturating_add(retry_after) < WAIT_MAX;
+        match status {
+            429 => is_in_time,
+            503 if retry_after.as_secs() > RETRY_AFTER_SECONDS_MAX => is_in_time,
+            _ => {
+                retry_after < WAIT_MAX
+                    && self.may_be_restarting()
+                    && !self.serves_other_requests(false, is_alone).await
+            }
         }
     }
 

@@ -119,6 +119,7 @@ impl Trial<'_> {
             }
             _ => ("the document".to_owned(), values.document(&release)),
         };
+
         let id = cluster.id.clone();
         let label = cluster.label;
         let path = format!("/clusters/{}/desired", id.portal);
@@ -132,6 +133,7 @@ impl Trial<'_> {
             Err(error) => return Err(self.end(Topic::Documents, untested(error))),
         };
         self.describe(format!("set {subject} of cluster {label}{}", values.note()));
+
         let generation = response["generation"]
             .as_u64()
             .ok_or_else(|| untested("the adapter returned no `generation` for a document"));
@@ -140,6 +142,7 @@ impl Trial<'_> {
             Topic::Documents,
             self.oracle.set_document(&id.model, &document),
         )?;
+
         let documents = &mut self.world.clusters[index].documents;
         // An unchanged document may keep its generation.
         let lowest = documents
@@ -161,6 +164,7 @@ impl Trial<'_> {
         if self.world.nodes[node].is_revoked || self.world.clusters[cluster].is_queue_undefined {
             return Err(Stop::Skipped);
         }
+
         let values = &mut self.values(value);
         let release = self.release(node, values).await?;
         let name = self.world.nodes[node].origin.token.node_name.clone();
@@ -177,6 +181,7 @@ impl Trial<'_> {
         }
         let target = (action != Action::QueueForLeader).then_some(node);
         body["target"] = json!(target.map(|_| name));
+
         let id = self.world.clusters[cluster].id.clone();
         let path = format!("/clusters/{}/operations", id.portal);
         let response = match self.call("POST", &path, body.clone()).await {
@@ -201,6 +206,7 @@ impl Trial<'_> {
                 return Box::pin(self.queue(node, action, plain(value))).await;
             }
         };
+
         let portal = OperationId::deserialize(&response["id"])
             .map_err(|_| untested("the adapter returned no valid `id` for an operation"));
         let id = Both {
@@ -221,6 +227,7 @@ impl Trial<'_> {
             is_offered: false,
             events: Vec::new(),
         });
+
         let subject = self.world.operation_label(self.world.operations.len() - 1);
         let recipient = target.map_or_else(
             || {

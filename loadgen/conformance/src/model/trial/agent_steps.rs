@@ -15,7 +15,7 @@ use super::requests::Accepted;
 use super::{Flow, Stop, Trial};
 use crate::message::{Keys, Request};
 use crate::model::alteration::{Alteration, Tolerance};
-use crate::model::compare::{self, Effect};
+use crate::model::compare::{self, Difference, Effect};
 use crate::model::step::Action;
 use crate::model::topic::Topic;
 use crate::model::values::{LARGE, Values};
@@ -135,6 +135,7 @@ impl Trial<'_> {
         let set = |description, pointer, value: Value| {
             Alteration::of_field(description, pointer, Some(value))
         };
+
         let sender = &self.world.nodes[node];
         let token = &sender.origin.token;
         let is_used = sender.agent.is_some();
@@ -153,6 +154,7 @@ impl Trial<'_> {
         });
         let other_server = json!(body["server_id"].as_u64().map(|it| it ^ 1));
         let other_image = json!(Sha256Hex::of(b"another image"));
+
         vec![
             Some(set(
                 "with an unknown token",
@@ -209,11 +211,6 @@ impl Trial<'_> {
     }
 
     fn compare_enrollment(&mut self, node: usize, accepted: Accepted) -> Flow {
-        let differs = |effect, expected: &str, received: String| {
-            Topic::Enrollment
-                .differs(effect, expected, received)
-                .of_kind(expected)
-        };
         let mut message = accepted.response.json;
         self.session.set_clock(&message);
         let id = |message: &Value| {
@@ -224,6 +221,7 @@ impl Trial<'_> {
             portal: id(&message)?,
             model: id(&accepted.expected)?,
         };
+
         let sender = &self.world.nodes[node];
         let (is_right, expected) = match &sender.agent {
             Some(first) => (
@@ -236,47 +234,19 @@ impl Trial<'_> {
             ),
         };
         self.session.name_agent(&agent.portal, &sender.origin.token);
+
         let keys = sender.origin.keys;
         let tokens = join_tokens(&keys.unseal(&mut message.clone()));
         let mut found: Vec<_> = compare::open(keys, &mut message).into_iter().collect();
         if !is_right {
-            found.push(differs(
+            found.push(enrollment_difference(
                 Effect::Diverged,
                 expected,
                 agent.portal.to_string(),
             ));
         }
-        let (own, foreign): (Vec<_>, Vec<_>) = self
-            .world
-            .nodes
-            .iter()
-            .partition(|it| it.cluster == sender.cluster);
-        let mut deleted = foreign
-            .iter()
-            .filter(|it| self.world.clusters[it.cluster].is_deleted);
-        let is_shared = self
-            .session
-            .declarations
-            .shared_secret("k3s.token")
-            .is_some();
-        if tokens.is_some() && !is_shared && deleted.any(|it| it.join_tokens == tokens) {
-            found.push(differs(
-                Effect::None,
-                "join tokens of its own cluster",
-                "those of a deleted cluster".to_owned(),
-            ));
-        }
-        let first_tokens = own.iter().find_map(|it| it.join_tokens);
-        if first_tokens
-            .zip(tokens)
-            .is_some_and(|(first, now)| first != now)
-        {
-            found.push(differs(
-                Effect::None,
-                "the join tokens of the cluster's first enrollment",
-                "other tokens".to_owned(),
-            ));
-        }
+        found.extend(self.compare_join_tokens(sender.cluster, tokens));
+
         // Placeholders and any of the cluster's documents will do.
         let documents: Vec<_> = self.world.clusters[sender.cluster]
             .documents
@@ -285,18 +255,55 @@ impl Trial<'_> {
             .collect();
         let stray = compare::stray_value(&json!(documents), &message);
         found.extend(stray.map(|received| {
-            differs(
+            enrollment_difference(
                 Effect::None,
                 "only the settings and secrets of the node's cluster",
                 received,
             )
         }));
+
         let sender = &mut self.world.nodes[node];
         sender.agent = Some(agent);
         sender.join_tokens = tokens;
         self.world.release = message["release"].as_str().unwrap_or_default().to_owned();
         self.count(Topic::Sealed);
         self.record(found)
+    }
+
+    /// A cluster keeps its join tokens, and does not get those of a deleted one. `tokens` is their hash.
+    fn compare_join_tokens(&self, cluster: usize, tokens: Option<u64>) -> Vec<Difference> {
+        let nodes = || self.world.nodes.iter();
+        let mut found = Vec::new();
+
+        let mut deleted = nodes()
+            .filter(|it| it.cluster != cluster && self.world.clusters[it.cluster].is_deleted);
+        let is_shared = self
+            .session
+            .declarations
+            .shared_secret("k3s.token")
+            .is_some();
+        if tokens.is_some() && !is_shared && deleted.any(|it| it.join_tokens == tokens) {
+            found.push(enrollment_difference(
+                Effect::None,
+                "join tokens of its own cluster",
+                "those of a deleted cluster".to_owned(),
+            ));
+        }
+
+        let first_tokens = nodes()
+            .filter(|it| it.cluster == cluster)
+            .find_map(|it| it.join_tokens);
+        if first_tokens
+            .zip(tokens)
+            .is_some_and(|(first, now)| first != now)
+        {
+            found.push(enrollment_difference(
+                Effect::None,
+                "the join tokens of the cluster's first enrollment",
+                "other tokens".to_owned(),
+            ));
+        }
+        found
     }
 
     pub(super) async fn rotate(
@@ -326,6 +333,7 @@ impl Trial<'_> {
                 }
                 _ => ("registers new keys", current, current, values.keys()),
             };
+
         let request = rotation(new, new, [old, new]);
         let replaced = |description, request: Request| {
             Some(Alteration::of(description, move |it| {
@@ -345,12 +353,14 @@ impl Trial<'_> {
                 .other_keys(node)
                 .and_then(|it| replaced("that are another agent's", rotation(it, it, [old, it]))),
         ];
+
         let alteration = self.alteration(node, &request, alteration, values, specific)?;
         self.describe(format!(
             "{} {action} {}",
             self.world.label(node),
             alteration.description
         ));
+
         let Some(accepted) = self
             .request(
                 node,
@@ -363,6 +373,7 @@ impl Trial<'_> {
         else {
             return Ok(());
         };
+
         let sender = &mut self.world.nodes[node];
         if new != sender.keys {
             let replaced = sender.next_keys.replace(new);
@@ -394,12 +405,14 @@ impl Trial<'_> {
         let release = release.as_ref();
         let version = release.map_or("1999.1.1", |it| it.version.as_str());
         let request = Request::get(&format!("/releases/{version}/manifest"));
+
         let alteration = self.alteration(node, &request, alteration, values, Vec::new())?;
         self.describe(format!(
             "{} fetches release {version}{signer} {}",
             self.world.label(node),
             alteration.description
         ));
+
         let accepted = self
             .request(
                 node,
@@ -416,6 +429,7 @@ impl Trial<'_> {
         ) else {
             return Ok(());
         };
+
         let signed: SignedManifest =
             protocol::json::parse(&accepted.response.raw.body).map_err(|_| Stop::Skipped)?;
         let keys = &self.session.release_keys;
@@ -483,6 +497,12 @@ impl Trial<'_> {
         self.compare(topic, &expected, &response, &alteration)
             .map(drop)
     }
+}
+
+fn enrollment_difference(effect: Effect, expected: &str, received: String) -> Difference {
+    Topic::Enrollment
+        .differs(effect, expected, received)
+        .of_kind(expected)
 }
 
 /// A request to register `new`, with a proof by `prover` over the two signing keys.

@@ -147,6 +147,7 @@ impl Trial<'_> {
             Resent::First => 0,
         };
         let &(index, operation) = reported.get(position).ok_or(Stop::Skipped)?;
+
         let first = if values.one_in(3) {
             operation.events.len() - 1
         } else {
@@ -158,6 +159,7 @@ impl Trial<'_> {
             .take(count)
             .cloned()
             .collect();
+
         if action == Action::Contradict && values.one_in(2) {
             // As an agent rebuilds them (OPS-8).
             for event in &mut events {
@@ -179,6 +181,7 @@ impl Trial<'_> {
             events =
                 vec![values.final_event(&operation.body, state, first + 1, self.session.now())];
         }
+
         self.send_events(index, action, &events, values, None).await
     }
 

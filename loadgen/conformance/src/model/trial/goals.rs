@@ -48,6 +48,7 @@ impl Trial<'_> {
                 self.review().await?;
                 self.start_over();
             }
+
             for is_retry in [false, true] {
                 let may_start_over = can_create_tokens && failures < FAILURES_MAX;
                 match self.cover(goal).await {
@@ -71,6 +72,7 @@ impl Trial<'_> {
                 }
             }
         }
+
         self.review().await
     }
 

@@ -246,6 +246,7 @@ impl Trial<'_> {
         if is_shared {
             return Err(Stop::Skipped);
         }
+
         // A database may use the IDs again at once, in any sequence.
         let nodes = self.world.nodes.iter().filter(|it| it.cluster == index);
         let agents = nodes.filter_map(|it| Some(("agent", it.agent.as_ref()?.portal.to_string())));
@@ -259,6 +260,7 @@ impl Trial<'_> {
         {
             self.context.ids.borrow_mut().remove(&claim);
         }
+
         match self
             .call("DELETE", &format!("/clusters/{id}"), Value::Null)
             .await
@@ -270,6 +272,7 @@ impl Trial<'_> {
         self.or_end(Topic::Enrollment, self.session.adapter())?
             .forget_cluster(&id)
             .await;
+
         self.world.clusters[index].is_deleted = true;
         for node in self.world.nodes.iter_mut().filter(|it| it.cluster == index) {
             node.is_revoked = true;
@@ -286,6 +289,7 @@ impl Trial<'_> {
             if !node.is_revoked || self.world.slots.get(&node.slot) == Some(&index) {
                 continue;
             }
+
             let origin = node.origin.clone();
             let keys = node.next_keys.unwrap_or(node.keys);
             let agent = node.agent.clone();
@@ -293,6 +297,7 @@ impl Trial<'_> {
                 "HTTP 4xx for the keys and the token of {}",
                 self.world.label(index)
             );
+
             self.allowing_lag(async |trial| {
                 let mut found = Vec::new();
                 for agent in agent.iter().map(Some).chain([None]) {

@@ -59,6 +59,7 @@ impl Trial<'_> {
         if cluster.is_deleted || (cluster.is_queue_undefined && !operation.is_finished()) {
             return Ok(());
         }
+
         self.describe(format!(
             "read {} through the adapter",
             self.world.operation_label(index)
@@ -94,6 +95,7 @@ impl Trial<'_> {
                 }
                 Err(error) => return Err(trial.skip(Topic::Storage, error.to_string())),
             };
+
             trial.count(Topic::Storage);
             Ok(Topic::Storage.differs_in(
                 Effect::Late,

@@ -242,6 +242,7 @@ impl Trial<'_> {
                 )?;
             }
         }
+
         if expected.json["portal_time"].is_null() || expected.status != status {
             return Ok(());
         }

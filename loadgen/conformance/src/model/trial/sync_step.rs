@@ -140,6 +140,7 @@ impl Trial<'_> {
             }
             return vec![differs(Effect::Late, "no document".to_owned())];
         }
+
         let generation = received["generation"].as_u64().unwrap_or(current);
         let position = documents.iter().rposition(|it| it.generation == generation);
         let mut latest = accepted.expected["desired"].clone();
@@ -151,6 +152,7 @@ impl Trial<'_> {
             position.map(|it| &documents[it].body)
         };
         let earlier = position.and_then(|it| documents.get(it.checked_sub(1)?));
+
         let mut found = Vec::new();
         if generation < seen {
             let received = format!("generation {generation} after generation {seen}");
@@ -171,6 +173,7 @@ impl Trial<'_> {
                 received,
             ));
         }
+
         self.world.nodes[node].generation = seen.max(generation.min(current));
         self.count(Topic::Documents);
         self.count(Topic::Sealed);
@@ -189,27 +192,11 @@ impl Trial<'_> {
         let operations = || self.world.operations.iter();
         let due = operations().position(|it| model_offer["id"] == it.id.model.as_str());
         let offered = operations().rposition(|it| offer["id"] == it.id.portal.as_str());
+
         if self.world.clusters[cluster].is_queue_undefined {
-            // The portal may wait, or drop the revoked node's operations. It may not give them to another node.
-            let slot = |node: usize| self.world.nodes[node].slot;
-            let foreign = offered.filter(|index| {
-                self.world.operations[*index]
-                    .target
-                    .is_some_and(|target| slot(target) != slot(node))
-            });
-            let Some(foreign) = foreign else {
-                return Ok(Vec::new());
-            };
-            let received = format!(
-                "{}, which is for another node",
-                self.world.operation_label(foreign)
-            );
-            return Ok(vec![Topic::Operations.differs(
-                Effect::Diverged,
-                "no operation with another target",
-                received,
-            )]);
+            return Ok(self.foreign_offer(node, offered).into_iter().collect());
         }
+
         let running = self
             .world
             .queue(cluster)
@@ -222,68 +209,95 @@ impl Trial<'_> {
         if waiting > 0 {
             self.count(Topic::Operations);
         }
-        let label = |it: usize| self.world.operation_label(it);
+
         let expected = due.map_or("no operation".to_owned(), |it| {
-            format!("{}, the cluster's oldest unfinished one", label(it))
+            let label = self.world.operation_label(it);
+            format!("{label}, the cluster's oldest unfinished one")
         });
         let differs = |effect, received: String| {
             Ok(vec![Topic::Operations.differs(effect, &expected, received)])
         };
-        match (offered, running) {
-            (None, _) if offer.is_null() && due.is_none() => Ok(Vec::new()),
-            (None, _) if offer.is_null() => differs(Effect::Late, "no operation".to_owned()),
-            (None, _) if self.is_generated(offer, model_offer, keys) => differs(
+        match offered {
+            None if offer.is_null() && due.is_none() => Ok(Vec::new()),
+            None if offer.is_null() => differs(Effect::Late, "no operation".to_owned()),
+            None if self.is_generated(offer, model_offer, keys) => differs(
                 Effect::Diverged,
                 "an operation of another cluster, or one under another ID".to_owned(),
             ),
-            (None, _) => {
+            None => {
                 let reason = "the portal offered an operation of its own";
                 self.omit(reason.to_owned());
                 Err(Stop::Diverged(reason.to_owned()))
             }
-            (Some(offered), _) if due == Some(offered) => {
+            Some(offered) if due == Some(offered) => {
                 let operation = &mut self.world.operations[offered];
                 operation.is_offered = true;
                 operation.target = Some(node);
                 self.count(Topic::Consent);
                 Ok(compare::offer(keys, model_offer, offer))
             }
-            (Some(offered), _) if self.world.operations[offered].cluster != cluster => differs(
-                Effect::Diverged,
-                format!(
-                    "{} of {} cluster",
-                    label(offered),
-                    if self.world.clusters[self.world.operations[offered].cluster].is_deleted {
-                        "a deleted"
-                    } else {
-                        "another"
-                    }
-                ),
-            ),
-            (Some(offered), _) if self.world.operations[offered].is_finished() => {
-                differs(Effect::Late, format!("{}, which has ended", label(offered)))
-            }
-            (Some(offered), Some(running)) if offered != running => {
-                Ok(vec![Topic::Serial.differs(
-                    Effect::Diverged,
-                    format!("no other operation until {} has ended", label(running)),
-                    label(offered),
-                )])
-            }
-            (Some(offered), _) => {
-                let is_next = self
-                    .world
-                    .queue(cluster)
-                    .next()
-                    .is_some_and(|(index, _)| index == offered);
-                let cause = if is_next {
-                    "which is for another node"
-                } else {
-                    "out of order"
-                };
-                differs(Effect::Diverged, format!("{}, {cause}", label(offered)))
-            }
+            Some(offered) => Ok(vec![self.wrong_offer(cluster, offered, running, &expected)]),
         }
+    }
+
+    /// The only wrong offer while a queue is undefined. The portal may wait, or drop the revoked node's operations. It may not
+    /// give them to another node.
+    fn foreign_offer(&self, node: usize, offered: Option<usize>) -> Option<Difference> {
+        let slot = |node: usize| self.world.nodes[node].slot;
+        let foreign = offered.filter(|index| {
+            self.world.operations[*index]
+                .target
+                .is_some_and(|target| slot(target) != slot(node))
+        })?;
+        let received = format!(
+            "{}, which is for another node",
+            self.world.operation_label(foreign)
+        );
+        Some(Topic::Operations.differs(
+            Effect::Diverged,
+            "no operation with another target",
+            received,
+        ))
+    }
+
+    /// Explains why the operation `offered` is not the `expected` one.
+    fn wrong_offer(
+        &self,
+        cluster: usize,
+        offered: usize,
+        running: Option<usize>,
+        expected: &str,
+    ) -> Difference {
+        let operation = &self.world.operations[offered];
+        let label = self.world.operation_label(offered);
+        let differs =
+            |effect, received: String| Topic::Operations.differs(effect, expected, received);
+
+        if operation.cluster != cluster {
+            let is_deleted = self.world.clusters[operation.cluster].is_deleted;
+            let owner = if is_deleted { "a deleted" } else { "another" };
+            return differs(Effect::Diverged, format!("{label} of {owner} cluster"));
+        }
+        if operation.is_finished() {
+            return differs(Effect::Late, format!("{label}, which has ended"));
+        }
+        if let Some(running) = running.filter(|it| *it != offered) {
+            let running = self.world.operation_label(running);
+            let expected = format!("no other operation until {running} has ended");
+            return Topic::Serial.differs(Effect::Diverged, expected, label);
+        }
+
+        let is_next = self
+            .world
+            .queue(cluster)
+            .next()
+            .is_some_and(|(index, _)| index == offered);
+        let cause = if is_next {
+            "which is for another node"
+        } else {
+            "out of order"
+        };
+        differs(Effect::Diverged, format!("{label}, {cause}"))
     }
 
     /// Whether an offer with an unknown ID is one that a sequence queued, in this check or an earlier one.
