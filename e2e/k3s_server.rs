@@ -69,6 +69,7 @@ impl K3sServer {
         let key = KeyPair::generate().unwrap();
         let params = CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
         let chain = vec![params.signed_by(&key, &ca).unwrap().der().clone()];
+
         let tls = rustls::ServerConfig::builder_with_provider(agent_drive::tls::provider());
         let tls = tls
             .with_safe_default_protocol_versions()
@@ -78,6 +79,7 @@ impl K3sServer {
             tls.with_single_cert(chain, key.serialize_der().try_into().unwrap())
                 .unwrap(),
         );
+
         let listen = async || {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
             (
@@ -87,6 +89,7 @@ impl K3sServer {
         };
         let (url, supervisor) = listen().await;
         let (etcd_url, mut etcd) = listen().await;
+
         let server = Self {
             url,
             etcd_url,
@@ -103,6 +106,7 @@ impl K3sServer {
             })),
         };
         server.add_member(2, "n-2-0a", || true);
+
         let for_supervisor = server.clone();
         let for_etcd = server.clone();
         let handle =

@@ -109,6 +109,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
             .map(|it| addon(it))
             .collect::<Result<_>>()?,
     };
+
     let images = &manifest.image.artifacts;
     ensure_unique(
         "images have the architecture",
@@ -122,6 +123,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         "add-ons have the name",
         manifest.addons.iter().map(|it| it.name.as_str()),
     )?;
+
     let mut bytes = options
         .dialect
         .read()?
@@ -171,6 +173,7 @@ fn agent(options: &Options) -> Result<AgentRelease> {
         }
     }
     binaries.sort_by(|one, other| one.path.cmp(&other.path));
+
     let Some(Binary { version, .. }) = binaries.first() else {
         let version = options
             .agent_version
@@ -178,6 +181,7 @@ fn agent(options: &Options) -> Result<AgentRelease> {
             .map_or("VERSION", AgentVersion::as_str);
         bail!("{dist} has no pbx-agent-{version}-linux-ARCH; run `cargo xtask dist`");
     };
+
     let mut artifacts = Vec::new();
     for Binary {
         path,

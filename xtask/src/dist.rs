@@ -323,12 +323,14 @@ pub(crate) fn run(project: &Project, options: &Options, out: &mut dyn Write) -> 
         ensure!(options.target == TARGET, "--quick builds only for {TARGET}");
         eprintln!("xtask: warning: quick builds contain test hooks; do not publish them");
     }
+
     let dist_dir = match &options.output {
         Some(directory) => std::path::absolute(directory)?,
         None if options.quick => project.target.join("dist-quick"),
         None => project.target.join("dist"),
     };
     fs::create_dir_all(&dist_dir).with_context(|| format!("create {}", dist_dir.display()))?;
+
     let mut packed = Vec::new();
     for agent in [&PBX_AGENT, &OPENSOURCE_AGENT] {
         packed.extend(pack(project, agent, options, &dist_dir, out)?);
@@ -337,6 +339,15 @@ pub(crate) fn run(project: &Project, options: &Options, out: &mut dyn Write) -> 
         let tools = tools::build_and_pack(project, &dist_dir)?;
         packed.extend([tools.bare_loadgen, tools.archive]);
     }
+
+    let sums = write_checksums(project, &dist_dir, packed)?;
+    writeln!(out, "in {}:", dist_dir.display())?;
+    write!(out, "{sums}")?;
+    Ok(())
+}
+
+/// Writes `SHA256SUMS` for the `packed` files, and returns its text.
+fn write_checksums(project: &Project, dist_dir: &Path, mut packed: Vec<String>) -> Result<String> {
     // Keep the checksums of files that earlier runs built for other targets.
     let earlier = fs::read_to_string(dist_dir.join("SHA256SUMS")).unwrap_or_default();
     let earlier = earlier
@@ -349,6 +360,7 @@ pub(crate) fn run(project: &Project, options: &Options, out: &mut dyn Write) -> 
     );
     packed.sort();
     packed.dedup();
+
     let mut sums = Command::new("env");
     sums.arg(format!("--chdir={}", dist_dir.display()))
         .arg("sha256sum")
@@ -357,9 +369,7 @@ pub(crate) fn run(project: &Project, options: &Options, out: &mut dyn Write) -> 
         .run("checksums", &mut sums)?
         .ensure_success("sha256sum failed")?;
     fs::write(dist_dir.join("SHA256SUMS"), &sums.text)?;
-    writeln!(out, "in {}:", dist_dir.display())?;
-    write!(out, "{}", sums.text)?;
-    Ok(())
+    Ok(sums.text)
 }
 
 /// Runs a binary, under qemu-user if it is cross-built, and returns its stdout.

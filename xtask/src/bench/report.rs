@@ -63,6 +63,7 @@ pub(super) fn section(measurement: &Measurement, provenance: &Provenance, runs: 
             "\n| Figure | Median of {count} runs | Range | Limit |\n|---|---|---|---|"
         ),
     };
+
     for metric in measurement.metrics {
         let Some(values) = spread(runs, metric.name) else {
             continue;
@@ -75,6 +76,7 @@ pub(super) fn section(measurement: &Measurement, provenance: &Provenance, runs: 
         if is_missed(metric, runs) && limit.as_ref() == Some(&median) {
             median = format!("just over {median}");
         }
+
         let range = match runs.len() {
             1 => String::new(),
             _ => format!(" {lowest} to {highest} |"),
@@ -90,6 +92,7 @@ pub(super) fn section(measurement: &Measurement, provenance: &Provenance, runs: 
         let _ = writeln!(text, "| {} | {median} |{range} {limit} |", metric.label);
     }
     text += &stage_table(runs);
+
     let _ = write!(
         text,
         "\n{}\n\n`cargo xtask bench {}` at {provenance}.",

@@ -74,52 +74,67 @@ pub(crate) fn run(project: &Project, options: &Options, out: &mut dyn Write) -> 
         }
         return Ok(());
     }
+
     let all = options.tests.is_empty();
     let is_selected = |name: &str| all || options.tests.iter().any(|requested| requested == name);
-    let path = project.root.join(PAGE);
     let selected = EXTENDED_TESTS
         .iter()
         .filter(|extended_test| is_selected(extended_test.name));
     let prepared_tests: Vec<PreparedTest> = selected
         .map(|extended_test| PreparedTest::new(project, extended_test))
         .collect::<Result<_>>()?;
+
     for prepared in &prepared_tests {
-        let mut parts: Vec<Part> = prepared.extended_test.parts();
-        parts.truncate(options.parts.map_or(usize::MAX, NonZeroUsize::get));
-        // A failed part does not stop the others, so that one run reports all failures.
-        let results = parallel_map(&parts, |index, part| {
-            let label = format!("{} ({} of {})", part.name(), index + 1, parts.len());
-            Ok(run_part(project, prepared, part, options.again, &label))
-        })?;
-        let mut sums = Counts::new();
-        let mut failures = Vec::new();
-        for result in results {
-            match result {
-                Ok(counts) => {
-                    for (name, count) in counts {
-                        *sums.entry(name).or_default() += count;
-                    }
-                }
-                Err(error) => failures.push(format!("{error:#}")),
-            }
-        }
-        ensure!(failures.is_empty(), "{}", failures.join("\n"));
+        let sums = run_parts(project, prepared, options)?;
         writeln!(
             out,
             "{}: {}",
             prepared.extended_test.name,
             report::format_counts(&sums)
         )?;
-        if matches!(prepared.extended_test.workload, Workload::Mutants) {
-            sums.insert("mutants in all".to_owned(), MUTANTS.len() as u64);
-        }
-        let page = fs::read_to_string(&path).with_context(|| format!("read {PAGE}"))?;
-        let row = report::row(prepared.extended_test, &prepared.provenance, &sums);
-        let page = report::with_row(&page, prepared.extended_test, &row)
-            .with_context(|| format!("{PAGE} has no table of extended tests"))?;
-        fs::write(&path, page).with_context(|| format!("write {PAGE}"))?;
-        eprintln!("xtask: updated {PAGE}");
+        update_page(project, prepared, sums)?;
     }
+    Ok(())
+}
+
+/// Runs a test's parts, and returns the sums of their counts.
+fn run_parts(project: &Project, prepared: &PreparedTest<'_>, options: &Options) -> Result<Counts> {
+    let mut parts: Vec<Part> = prepared.extended_test.parts();
+    parts.truncate(options.parts.map_or(usize::MAX, NonZeroUsize::get));
+    // A failed part does not stop the others, so that one run reports all failures.
+    let results = parallel_map(&parts, |index, part| {
+        let label = format!("{} ({} of {})", part.name(), index + 1, parts.len());
+        Ok(run_part(project, prepared, part, options.again, &label))
+    })?;
+
+    let mut sums = Counts::new();
+    let mut failures = Vec::new();
+    for result in results {
+        match result {
+            Ok(counts) => {
+                for (name, count) in counts {
+                    *sums.entry(name).or_default() += count;
+                }
+            }
+            Err(error) => failures.push(format!("{error:#}")),
+        }
+    }
+    ensure!(failures.is_empty(), "{}", failures.join("\n"));
+    Ok(sums)
+}
+
+fn update_page(project: &Project, prepared: &PreparedTest<'_>, mut sums: Counts) -> Result<()> {
+    if matches!(prepared.extended_test.workload, Workload::Mutants) {
+        sums.insert("mutants in all".to_owned(), MUTANTS.len() as u64);
+    }
+
+    let path = project.root.join(PAGE);
+    let page = fs::read_to_string(&path).with_context(|| format!("read {PAGE}"))?;
+    let row = report::row(prepared.extended_test, &prepared.provenance, &sums);
+    let page = report::with_row(&page, prepared.extended_test, &row)
+        .with_context(|| format!("{PAGE} has no table of extended tests"))?;
+    fs::write(&path, page).with_context(|| format!("write {PAGE}"))?;
+    eprintln!("xtask: updated {PAGE}");
     Ok(())
 }
 

@@ -74,6 +74,7 @@ fn copy_sources(project: &Project, book: &Path) -> Result<()> {
     let pages: BTreeSet<_> = links(&summary)
         .map(|it| resolve_link(SUMMARY, it))
         .collect();
+
     let mut git = Command::new("git");
     git.args([
         "ls-files",
@@ -91,6 +92,7 @@ fn copy_sources(project: &Project, book: &Path) -> Result<()> {
     let files = project
         .run("manual files", &mut git)?
         .ensure_success("cannot list the manual's files")?;
+
     for file in files
         .text
         .split_terminator('\0')
@@ -104,6 +106,7 @@ fn copy_sources(project: &Project, book: &Path) -> Result<()> {
         fs::create_dir_all(copy.parent().unwrap_or(book))?;
         fs::copy(project.root.join(file), copy).with_context(|| format!("copy {file}"))?;
     }
+
     for name in ["book.toml", "book.css"] {
         fs::rename(book.join("src/docs").join(name), book.join(name))
             .with_context(|| format!("copy docs/{name}"))?;

@@ -212,6 +212,7 @@ impl Code {
                 at += width;
                 continue;
             }
+
             let tree = &trees[at];
             let in_test = test || test_item.is_some();
             let mut ends_item = false;
@@ -242,6 +243,7 @@ impl Code {
                     self.push(&literal.to_string(), Kind::Literal, line, in_test);
                 }
             }
+
             if let Some(start) = test_item.filter(|_| ends_item) {
                 self.test_lines.push(start..=end);
                 test_item = None;

@@ -117,6 +117,7 @@ pub(super) fn check_layers(tree: &Tree) -> Findings {
             );
             continue;
         };
+
         for dependency in krate
             .dependencies
             .iter()
@@ -126,6 +127,7 @@ pub(super) fn check_layers(tree: &Tree) -> Findings {
             let Some(dependency_layer) = layer(dependency) else {
                 continue;
             };
+
             let name = krate.name.as_str();
             let pair = (name, dependency.as_str());
             let dashboard = krate.dir.starts_with("dashboards/");

@@ -24,6 +24,7 @@ pub(super) fn check(tree: &Tree) -> Findings {
             }
         }
     }
+
     for file in tree.files.iter().filter(|f| f.path.ends_with(".md")) {
         for (line, text) in file.lines() {
             for target in links(text) {

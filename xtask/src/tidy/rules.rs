@@ -25,6 +25,7 @@ pub(super) fn check(tree: &Tree) -> Findings {
     };
     let rules = parse_table(table, &mut findings);
     let families: BTreeSet<&str> = rules.keys().filter_map(|id| id.split('-').next()).collect();
+
     let mut tested = BTreeSet::new();
     // Rule IDs in xtask are examples, not tests of those rules.
     for file in tree
@@ -42,6 +43,7 @@ pub(super) fn check(tree: &Tree) -> Findings {
             }
         }
     }
+
     for (id, rule) in &rules {
         findings.inspected += 1;
         if rule.location == "later" || rule.location.starts_with("later: ") {
