@@ -457,10 +457,28 @@ pub(super) fn field_pointers(value: &Value) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use protocol::internal::OperationResult;
+    use protocol::internal::{Kind, OperationResult};
     use protocol::pbx::operation::OperationEvents;
 
     use super::*;
+
+    /// The kinds that no step queues, in the order of [`Kind::ALL`]. Each needs a comment with the reason.
+    const LEFT_OUT: &[Kind] = &[];
+
+    #[test]
+    fn every_operation_kind_is_generated_or_left_out() {
+        let mut missing = Kind::ALL.to_vec();
+        for variant in 0..KINDS {
+            let mut values = Values::new(with_variant(0, variant), String::new());
+            let operation = values.operation("n1", "2026.11.1", Timestamp::from_unix_ms(0));
+            missing.retain(|kind| operation["kind"] != kind.as_str());
+        }
+
+        assert_eq!(
+            missing, LEFT_OUT,
+            "add a new kind to `Values::operation`, or to `LEFT_OUT` with the reason"
+        );
+    }
 
     #[test]
     fn final_events_are_valid_for_every_kind() {

@@ -109,3 +109,36 @@ pub fn is_checkable(invariant: u8, fault: RandomFault) -> bool {
         _ => true,
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use protocol::internal::Kind;
+    use scenario::draft::Draft;
+    use scenario::internal::{Scenario, shipped};
+
+    use super::*;
+
+    /// The kinds that no schedule posts, in the order of [`Kind::ALL`]. Each needs a comment with the reason.
+    const LEFT_OUT: &[Kind] = &[];
+
+    #[test]
+    fn every_operation_kind_is_generated_or_left_out() {
+        let source = shipped::find("steady").unwrap().text;
+        let scenario = Scenario::parse("steady", source).unwrap();
+        let fleet = Draft::from_source(&scenario, source).unwrap();
+
+        let mut missing = Kind::ALL.to_vec();
+        for seed in 0..OTHER_KINDS {
+            let schedule = Schedule::generate(seed, &scenario, &fleet);
+            let timeline = schedule.draft().get("/timeline").unwrap();
+            for step in timeline.as_array().unwrap() {
+                missing.retain(|kind| step["do"]["operation"]["kind"] != kind.as_str());
+            }
+        }
+
+        assert_eq!(
+            missing, LEFT_OUT,
+            "add a new kind to `other_operation`, or to `LEFT_OUT` with the reason"
+        );
+    }
+}
