@@ -63,7 +63,7 @@ pub(crate) fn for_each_seed<T: Send>(
     if let Some(first) = failed.first() {
         panic!(
             "seeds {failed:?} fail; again: \
-             PBX_LAB_SEED={first} cargo test -p fleet-sim --test simulation {test}"
+             PBX_LAB_SEED={first} cargo test --workspace --test simulation {test}"
         );
     }
     results
