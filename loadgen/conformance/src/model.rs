@@ -33,7 +33,7 @@ use protocol::pbx::release::Manifest;
 use record::timeline::Capability;
 use serde::Serialize;
 use tokio::sync::RwLock;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use self::findings::{Found, Repeats};
 use self::progress::Progress;
@@ -42,7 +42,6 @@ pub use self::step::{InvalidSteps, Steps};
 use self::topic::Topic;
 pub(super) use self::topic::{ALIASES, CASES};
 use self::trial::{Context, Limits, Results};
-use super::session::delivery::pause;
 use super::{Case, Check, Session, untested};
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
@@ -394,7 +393,7 @@ async fn with_progress<T>(
     loop {
         tokio::select! {
             result = &mut work => return result,
-            () = pause(PROGRESS_INTERVAL) => print(&progress()),
+            () = sleep(PROGRESS_INTERVAL) => print(&progress()),
         }
     }
 }

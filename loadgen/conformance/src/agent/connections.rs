@@ -8,7 +8,7 @@ use record::Micros;
 use scenario::internal::Fault;
 use serde_json::json;
 use tokio::net::TcpStream;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep};
 
 use super::bench::{Bench, problem};
 use super::catalog::Sample;
@@ -23,7 +23,7 @@ impl Bench {
         self.add_rule(json!({"fault": "refuse"}))?;
         let address = self.agent.node.url().trim_start_matches("https://");
         for _ in 0..100 {
-            sleep_until(Instant::now() + Duration::from_millis(50)).await;
+            sleep(Duration::from_millis(50)).await;
             if TcpStream::connect(address).await.is_err() {
                 return Ok(());
             }

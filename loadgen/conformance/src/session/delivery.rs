@@ -14,7 +14,7 @@ use protocol::text::mask_url;
 use protocol::time::UnixSeconds;
 use serde_json::Value;
 use tokio::sync::SemaphorePermit;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep};
 
 use super::{IN_FLIGHT_MAX, Session, wire};
 use crate::exchanges::ExchangeLog;
@@ -97,10 +97,6 @@ fn is_postponed(request: &Request, response: &Response) -> bool {
         && response.error(409, "conflict").is_ok()
 }
 
-pub(crate) async fn pause(duration: Duration) {
-    sleep_until(Instant::now() + duration).await;
-}
-
 impl Session {
     pub(crate) fn channel<'a>(&self, log: &'a ExchangeLog) -> Channel<'a> {
         Channel {
@@ -141,7 +137,7 @@ impl Session {
 
     /// Waits for `duration`, or until the check is interrupted.
     pub(crate) async fn pause(&self, duration: Duration) {
-        _ = self.unless_interrupted(pause(duration)).await;
+        _ = self.unless_interrupted(sleep(duration)).await;
     }
 
     /// Restarts the portal, and waits until it and its adapter respond again.
@@ -151,7 +147,7 @@ impl Session {
             adapter.restart().await.map_err(untested)?;
             self.restarted_at.set(Some(Instant::now()));
             while self.may_be_restarting() {
-                pause(WAIT_POLL_INTERVAL).await;
+                sleep(WAIT_POLL_INTERVAL).await;
                 if self.serves_other_requests(false, false).await
                     && adapter
                         .request("GET", "/capabilities", Value::Null)
@@ -325,7 +321,7 @@ impl Session {
                 .await;
             if may_wait && is_expected {
                 exclusive = None;
-                pause(retry_after.max(WAIT_POLL_INTERVAL)).await;
+                sleep(retry_after.max(WAIT_POLL_INTERVAL)).await;
                 continue;
             }
 
@@ -350,7 +346,7 @@ impl Session {
             let is_soon = retry_after.as_secs() <= RETRY_AFTER_SECONDS_MAX;
             let may_retry = is_soon && (is_first_failure || attempts <= QUICK_RETRIES);
             if let Some(delay) = RETRY_DELAYS_MS.get(attempts - 1).filter(|_| may_retry) {
-                pause(retry_after.max(Duration::from_millis(*delay))).await;
+                sleep(retry_after.max(Duration::from_millis(*delay))).await;
                 continue;
             }
 
