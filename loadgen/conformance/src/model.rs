@@ -299,7 +299,7 @@ fn cover_plan(context: &Context<'_>, limits: Limits<'_>) -> (Vec<Results>, Cover
     let trials = join_all(
         sequences
             .iter()
-            .map(|it| trial::pursue(context, it, limits)),
+            .map(|it| trial::cover_goals(context, it, limits)),
     );
     let results = portal.block_on(with_progress(trials, progress, print));
     print(&format!(

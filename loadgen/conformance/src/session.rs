@@ -103,7 +103,7 @@ pub struct Session {
     pub(super) shared_secrets: BTreeSet<String>,
     /// An accepted request that waits for its late replay.
     pub(super) to_replay: Option<AcceptedSync>,
-    pub(super) wants_late_replay: bool,
+    pub(super) is_late_replay_selected: bool,
     runtime: Runtime,
 }
 
@@ -251,7 +251,7 @@ impl Session {
             shared_secrets: BTreeSet::new(),
             run_id,
             to_replay: None,
-            wants_late_replay: false,
+            is_late_replay_selected: false,
             runtime,
         })
     }
@@ -275,7 +275,7 @@ impl Session {
         self.pacer = Pacer::new(max_rate);
         self.model = ModelState::new(model, cases);
         self.declarations = declarations;
-        self.wants_late_replay = cases.iter().any(|it| it.id == "replay-late");
+        self.is_late_replay_selected = cases.iter().any(|it| it.id == "replay-late");
     }
 
     /// Like [`Self::run`], with the evidence of a failure.

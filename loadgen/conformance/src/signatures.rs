@@ -349,7 +349,7 @@ fn accepted_sync(portal: &mut Session, skew: i64) -> Check<AcceptedSync> {
 
 /// Sends the first request of `replay-late`, so that its wait overlaps with other work. After a failure the case sends its own.
 pub(super) fn prepare_late_replay(portal: &mut Session) {
-    if portal.wants_late_replay {
+    if portal.is_late_replay_selected {
         portal.to_replay = accepted_sync(portal, LATE_SKEW).ok();
     }
 }

@@ -147,12 +147,12 @@ impl SimCluster {
 
     /// Takes the restart Lease, unless another server holds it or is down. The Lease is released when the server is back.
     pub(crate) fn take_restart_turn(&mut self, node: &NodeName, now: Monotonic) -> bool {
-        let is_taken = self
+        let has_other_holder = self
             .restart_lease
             .as_deref()
             .is_some_and(|lease| lease.holder != *node && now < lease.expires_at);
         let is_down = |other: &NodeName| other != node && !self.serving.contains(other);
-        if is_taken || self.nodes().any(is_down) {
+        if has_other_holder || self.nodes().any(is_down) {
             return false;
         }
         self.restart_lease = Some(Box::new(RestartLease {

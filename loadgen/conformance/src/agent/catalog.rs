@@ -456,7 +456,7 @@ impl Cases {
             let samples: &[_] = group.to_vec().leak();
             self.long
                 .push(AgentCase::generated(id, source, summary, move |bench| {
-                    Box::pin(faults::outlasts(bench, samples, endpoint))
+                    Box::pin(faults::recovers_from_outage(bench, samples, endpoint))
                 }));
             if samples.iter().all(|sample| is_repeatable(sample, endpoint)) {
                 self.repeated

@@ -55,7 +55,10 @@ struct Cycle {
 
 impl Bench {
     /// Checks that an agent which a case has disturbed returns to its routine. Only a suspicion is worth waiting for `usual`.
-    pub(super) async fn settle(&mut self, usual: impl Future<Output = Option<&Routine>>) -> Check {
+    pub(super) async fn check_return_to_routine(
+        &mut self,
+        usual: impl Future<Output = Option<&Routine>>,
+    ) -> Check {
         if self.needs_own_agent().is_err() || !self.was_disturbed() {
             return Ok(());
         }

@@ -270,7 +270,11 @@ pub(super) async fn recovers(bench: &mut Bench, sample: &Sample, endpoints: &[En
 }
 
 /// Injects the samples in turn into every request to the endpoint.
-pub(super) async fn outlasts(bench: &mut Bench, samples: &[&Sample], endpoint: Endpoint) -> Check {
+pub(super) async fn recovers_from_outage(
+    bench: &mut Bench,
+    samples: &[&Sample],
+    endpoint: Endpoint,
+) -> Check {
     let deadline = bench.outage_deadline();
     let version = bench.prepare(endpoint, samples).await?;
     if samples[0].fault.site() == FaultSite::Connection {

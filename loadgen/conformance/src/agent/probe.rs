@@ -50,9 +50,9 @@ impl Probe {
         .await
         .ok()?;
         bench.extra_timeout = limit;
-        let answer = timeout(limit, question(&mut bench)).await;
+        let result = timeout(limit, question(&mut bench)).await;
         bench.agent.kill(Instant::now());
-        answer.ok()?.ok()
+        result.ok()?.ok()
     }
 
     pub async fn version(&self) -> Option<AgentVersion> {

@@ -68,7 +68,7 @@ impl Routine {
     /// Whether a few cycles give reason to watch more of them.
     pub(super) fn is_suspicious(&self, usual: &Self, needs_jitter: bool) -> bool {
         self.leaves(&usual.range())
-            || (needs_jitter && self.looks_constant())
+            || (needs_jitter && self.has_constant_interval())
             || self.connections.check(usual.connections).is_err()
     }
 
@@ -123,7 +123,7 @@ impl Routine {
         outside.count() >= self.intervals.len().div_ceil(3).max(2)
     }
 
-    fn looks_constant(&self) -> bool {
+    fn has_constant_interval(&self) -> bool {
         let mut sorted: Vec<_> = self.intervals.iter().map(|it| it.measured).collect();
         sorted.sort_by(f64::total_cmp);
         let most = (2 * sorted.len()).div_ceil(3).max(4);

@@ -178,7 +178,11 @@ impl Runner {
         bench.clear();
         let started = Instant::now();
         let check = match (case.check)(bench).await {
-            Ok(()) => bench.settle(Box::pin(self.usual_routine())).await,
+            Ok(()) => {
+                bench
+                    .check_return_to_routine(Box::pin(self.usual_routine()))
+                    .await
+            }
             finding => finding,
         };
         let undecided = bench.undecided.take();

@@ -115,7 +115,7 @@ pub(super) fn cases() -> Vec<AgentCase> {
                     purpose.request()
                 );
                 cases.push(AgentCase::generated(id, source, summary, move |bench| {
-                    Box::pin(outlasts(bench, purpose, fault))
+                    Box::pin(recovers_from_outage(bench, purpose, fault))
                 }));
             }
         }
@@ -235,7 +235,7 @@ async fn fails_once(bench: &mut Bench, purpose: Purpose, fault: ServiceFault) ->
 }
 
 /// No update completes here, because a new process would hide what the outage has left behind.
-async fn outlasts(bench: &mut Bench, purpose: Purpose, fault: ServiceFault) -> Check {
+async fn recovers_from_outage(bench: &mut Bench, purpose: Purpose, fault: ServiceFault) -> Check {
     bench.fail_service(purpose, fault, u32::MAX)?;
     bench.cause_request(purpose, false).await?;
     bench.first_failure(purpose).await?;

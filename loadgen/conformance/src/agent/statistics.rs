@@ -89,13 +89,13 @@ pub(super) fn widest_spread(waits: &[Wait]) -> f64 {
 
 /// The probability of at least `least` successes.
 fn binomial_tail(trials: usize, least: usize, probability: f64) -> f64 {
-    let mut ways = 1.0;
+    let mut combinations = 1.0;
     let mut sum = 0.0;
     for misses in 0..=trials - least {
-        sum += ways
+        sum += combinations
             * probability.powi((trials - misses) as i32)
             * (1.0 - probability).powi(misses as i32);
-        ways *= (trials - misses) as f64 / (misses + 1) as f64;
+        combinations *= (trials - misses) as f64 / (misses + 1) as f64;
     }
     sum
 }
@@ -209,7 +209,7 @@ pub(super) const CLOSURES: [f64; 7] = [150.0, 170.0, 190.0, 150.0, 170.0, 190.0,
 pub(super) const SOON: f64 = 10.0;
 
 /// Whether an agent backs off at a closed port, from how soon it was back after each of the [`CLOSURES`].
-pub(super) fn stays_away(returns: &[Wait]) -> Option<bool> {
+pub(super) fn backs_off(returns: &[Wait]) -> Option<bool> {
     if returns.iter().any(|it| it.least > SOON) {
         return Some(true);
     }

@@ -24,7 +24,7 @@ use tokio::time::Instant;
 use super::bench::{Bench, problem};
 use super::statistics::{
     BEYOND_INTERVAL, CLOSURES, CURVE_SAMPLES, Goal, HALF_OF_LIMIT, SAMPLES, SAMPLES_MAX, SOON,
-    Wait, are_long_enough, has_jitter, is_curved, is_in_range, narrowest, reaches, stays_away,
+    Wait, are_long_enough, backs_off, has_jitter, is_curved, is_in_range, narrowest, reaches,
     widest_spread,
 };
 use super::statistics::{INTERVAL_SECONDS_MAX, INTERVAL_SECONDS_MIN};
@@ -268,7 +268,7 @@ async fn closed_port(bench: &mut Bench) -> Check {
         "a backoff while the port is closed, and so at times a wait above {} after it opens",
         bench.real(SOON)
     );
-    let mut returns = Sequence::new(expected, CLOSURES.len(), stays_away);
+    let mut returns = Sequence::new(expected, CLOSURES.len(), backs_off);
     while !returns.has_ended {
         bench.add_rule(json!({"fault": "refuse"}))?;
         bench.watch(CLOSURES[returns.waits.len()]).await?;

@@ -19,7 +19,7 @@ use protocol::pbx::release::Manifest;
 use tokio::sync::{RwLock, RwLockReadGuard};
 use tokio::time::Instant;
 
-pub(super) use self::goals::pursue;
+pub(super) use self::goals::cover_goals;
 use super::compare::{Difference, Effect};
 use super::oracle::Oracle;
 use super::step::{Action, CLUSTERS, Step};

@@ -205,12 +205,12 @@ impl Advice {
             Naming::Path | Naming::Keys => **it == path,
             Naming::Name | Naming::GoStruct => last_name(it) == path,
         };
-        let places: Vec<String> = sent.iter().filter(is_named).cloned().collect();
-        match places.as_slice() {
+        let candidates: Vec<String> = sent.iter().filter(is_named).cloned().collect();
+        match candidates.as_slice() {
             [] => {}
-            [place] if self.unknown.contains(place) => {}
-            [place] => self.unknown.push(place.clone()),
-            _ => self.ambiguous.push((path, places)),
+            [candidate] if self.unknown.contains(candidate) => {}
+            [candidate] => self.unknown.push(candidate.clone()),
+            _ => self.ambiguous.push((path, candidates)),
         }
     }
 
@@ -319,14 +319,14 @@ impl Advice {
             lines.set("omit", name, &format!("[{}]", quoted.join(", ")));
         }
 
-        for (unknown, places) in &self.ambiguous {
-            let places: Vec<String> = places
+        for (unknown, candidates) in &self.ambiguous {
+            let candidates: Vec<String> = candidates
                 .iter()
                 .map(|it| canonical(it).unwrap_or(it.clone()))
                 .collect();
             lines.comment(format!(
                 "The portal rejects a field {unknown}, but does not say which; list one of {} in omit.{name}.",
-                places.join(", ")
+                candidates.join(", ")
             ));
         }
 

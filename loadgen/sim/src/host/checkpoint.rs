@@ -216,7 +216,7 @@ impl SimHost {
         let cause = checkpoint.failure.get_or_insert(cause.to_owned()).clone();
         let datastore = match checkpoint.reversal {
             Some(reversal) => reversal,
-            None => self.carry_out(checkpoint, effects)?,
+            None => self.apply_resolution(checkpoint, effects)?,
         };
         effects.next()?;
         let may_start = !matches!(datastore, Reversal::StaysOut | Reversal::VotesOnly);
@@ -260,7 +260,7 @@ impl SimHost {
         resolve(situation)
     }
 
-    fn carry_out(
+    fn apply_resolution(
         &mut self,
         checkpoint: &mut Checkpoint,
         effects: &mut EffectCounter,

@@ -82,7 +82,7 @@ impl Series<'_> {
             }
             self.measure(time - closure)
         });
-        stays_away(&returns)
+        backs_off(&returns)
     }
 }
 
