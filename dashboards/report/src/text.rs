@@ -4,7 +4,7 @@ use minijinja::value::Serde;
 use minijinja::{AutoEscape, Environment, Value};
 
 /// Replaces characters that XML forbids, that control a terminal or that reverse the text direction.
-fn printable(text: &str) -> String {
+fn replace_unsafe_characters(text: &str) -> String {
     let is_unsafe = |c: char| match c {
         '\n' | '\t' => false,
         '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}' | '\u{fffe}' | '\u{ffff}' => true,
@@ -28,7 +28,7 @@ pub(crate) fn markup(template: &str, values: &serde_json::Value) -> String {
     let mut environment = Environment::new();
     environment.set_auto_escape_callback(|_| AutoEscape::Html);
     environment.add_filter("spans", |text: String| Value::from(Serde(&spans(&text))));
-    printable(
+    replace_unsafe_characters(
         &environment
             .render_str(template, Value::from(Serde(values)))
             .expect("the built-in templates are valid"),
@@ -37,7 +37,7 @@ pub(crate) fn markup(template: &str, values: &serde_json::Value) -> String {
 
 /// Escapes all markup, except backticks around a plain name.
 pub(crate) fn markdown(text: &str) -> String {
-    let text = printable(text).replace(['\n', '\t'], " ");
+    let text = replace_unsafe_characters(text).replace(['\n', '\t'], " ");
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "_-.*".contains(c);
     spans(&text)
         .into_iter()
@@ -63,7 +63,7 @@ fn escape_markdown(text: &str) -> String {
 
 /// A leading apostrophe keeps a spreadsheet from evaluating the cell.
 pub(crate) fn cell(text: &str) -> String {
-    let text = printable(text).replace(['\n', '\t'], " ");
+    let text = replace_unsafe_characters(text).replace(['\n', '\t'], " ");
     if text.trim_start().starts_with(['=', '+', '-', '@']) {
         format!("'{text}")
     } else {
