@@ -143,7 +143,7 @@ impl Condition {
 /// Removes repeated messages and the credentials in URLs, and lowers outdated conditions to information.
 ///
 /// A possible cause never lowers a condition: one that comes and goes would hide an unrelated failure.
-pub(crate) fn settle(conditions: &mut Vec<Condition>, kinds: &[&Kind]) {
+pub(crate) fn consolidate(conditions: &mut Vec<Condition>, kinds: &[&Kind]) {
     let mut seen = BTreeSet::new();
     conditions.retain(|condition| seen.insert(condition.message.clone()));
     let is_present = |kind: &Kind| conditions.iter().any(|condition| condition.is(kind));
@@ -199,7 +199,7 @@ mod tests {
     use super::*;
 
     fn alerting(mut conditions: Vec<Condition>, kinds: &[&Kind]) -> Vec<String> {
-        settle(&mut conditions, kinds);
+        consolidate(&mut conditions, kinds);
         conditions.retain(|it| it.severity > Severity::Info);
         conditions.into_iter().map(|it| it.message).collect()
     }

@@ -49,7 +49,7 @@ use protocol::checkin::{RawSnapshot, Service, UnitState};
 use protocol::seal::Sealed;
 use tokio::process::Command;
 
-use self::certificates::Doubt;
+use self::certificates::SuspectedProblem;
 use self::daemons::{Marker, Revival, is_switched};
 use super::owners::Owners;
 use super::records::Records;
@@ -319,7 +319,7 @@ impl<'a> Host<'a> {
         let mut udp_drops_error = None;
         let mut nginx_missing_workers = None;
         if query.nginx {
-            nginx_missing_workers = self.tend_workers(None).await;
+            nginx_missing_workers = self.check_workers(None).await;
             self.cache_nginx_build().await;
             udp_drops_error = udp_drops::collect(&self.0.root).err().map(|error| {
                 format!("cannot check whether UDP sessions are at their limit: {error}")

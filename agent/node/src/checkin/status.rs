@@ -26,7 +26,7 @@ use serde::{Deserialize, Serialize};
 use super::revivals::{Revivals, Sample};
 use super::workers::OldWorkers;
 use super::{environment, restart_counter};
-use crate::conditions::{Condition, settle, site as kinds};
+use crate::conditions::{Condition, consolidate, site as kinds};
 use crate::crashes::uptime;
 use crate::host::systemd::Units;
 
@@ -161,7 +161,7 @@ impl Status {
             self.warnings.push(condition.message.clone());
         }
         self.conditions.push(condition);
-        settle(&mut self.conditions, kinds::KINDS);
+        consolidate(&mut self.conditions, kinds::KINDS);
     }
 
     /// Adds the results of the services and volumes.

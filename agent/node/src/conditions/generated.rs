@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::path::Path;
 
-use super::{Alert, Condition, Kind, add_gauges, node, settle, site};
+use super::{Alert, Condition, Kind, add_gauges, consolidate, node, site};
 use crate::textfile::Textfile;
 
 /// Each agent's name, the gauge of its conditions, and their kinds.
@@ -114,7 +114,7 @@ fn series(
     mut conditions: Vec<Condition>,
     kinds: &[&Kind],
 ) -> BTreeSet<String> {
-    settle(&mut conditions, kinds);
+    consolidate(&mut conditions, kinds);
     let mut file = Textfile::default();
     add_gauges(&mut file, gauge, "total", &conditions);
     let text = file.text();

@@ -50,7 +50,7 @@ use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep};
 
 pub(super) use self::drain::{Obstacles, Pods};
-pub(super) use self::nodes::NodeSighting;
+pub(super) use self::nodes::NodeObservation;
 pub(super) use self::revocation::AccountSet;
 pub(super) use self::saved_node::SavedNode;
 

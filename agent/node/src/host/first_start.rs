@@ -37,7 +37,7 @@ pub(super) struct FirstStart<'a> {
 impl FirstStart<'_> {
     pub(super) async fn start(&self, attempt: u32) -> Result<(), TaskError> {
         let units = self.service.units;
-        if self.checkpoints.is_unsettled()? || self.datastore.is_resetting(units).await? {
+        if self.checkpoints.is_recovery_unfinished()? || self.datastore.is_resetting(units).await? {
             return Err(task_error(
                 "k3s is not started while a restore or rejoin is unfinished",
             ));

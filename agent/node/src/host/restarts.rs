@@ -113,7 +113,8 @@ impl RestartCounter<'_> {
         let sample = Sample {
             at: uptime(),
             restarts,
-            expects_restarts: self.checkpoints.is_unsettled()? || self.datastore.is_fenced(),
+            expects_restarts: self.checkpoints.is_recovery_unfinished()?
+                || self.datastore.is_fenced(),
         };
 
         if let Some(age) = history.add(sample) {

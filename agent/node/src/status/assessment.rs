@@ -10,7 +10,7 @@ use protocol::pbx::sync::{
 
 use super::Phase;
 use super::progress::Progress;
-use crate::conditions::{Condition, node as kinds, settle};
+use crate::conditions::{Condition, consolidate, node as kinds};
 
 pub(super) struct Evidence<'a> {
     pub(super) durable: &'a Durable,
@@ -77,7 +77,7 @@ impl Evidence<'_> {
             );
         }
 
-        settle(&mut conditions, kinds::KINDS);
+        consolidate(&mut conditions, kinds::KINDS);
         conditions
             .iter_mut()
             .filter(|condition| self.repeats_enrolling(condition))

@@ -20,13 +20,13 @@ use super::nginx::Verdict;
 use crate::child;
 
 /// A problem that the agent's own parser found in a pair.
-pub(super) struct Doubt {
+pub(super) struct SuspectedProblem {
     reason: KeyPairProblem,
     /// False if the files may only be in a format that the parser does not know.
     is_definite: bool,
 }
 
-impl Doubt {
+impl SuspectedProblem {
     pub(super) fn new(reason: KeyPairProblem, certificate: &[u8], key: &[u8]) -> Self {
         let is_pem = memmem::find(certificate, b"CERTIFICATE-----").is_some()
             && memmem::find(key, b"PRIVATE KEY-----").is_some();
@@ -76,7 +76,7 @@ impl Host<'_> {
     /// operator's directives.
     pub(super) async fn test_certificates(
         &self,
-        doubts: &BTreeMap<String, Doubt>,
+        suspected: &BTreeMap<String, SuspectedProblem>,
         tuning: &[Vec<String>],
         host_state: &mut HostState,
     ) {
@@ -102,18 +102,18 @@ impl Host<'_> {
 
         let mut unusable = Vec::new();
         for (domain, verdict) in self.test_tls_servers(&untested).await {
-            let doubt = doubts.get(&domain).filter(|doubt| doubt.is_definite);
-            let doubt = doubt.map(|doubt| doubt.reason.message().to_owned());
+            let problem = suspected.get(&domain).filter(|problem| problem.is_definite);
+            let problem = problem.map(|problem| problem.reason.message().to_owned());
             let reason = match verdict {
-                Verdict::Rejected(reason) => doubt.or(Some(reason)),
-                Verdict::Unknown => doubt,
+                Verdict::Rejected(reason) => problem.or(Some(reason)),
+                Verdict::Unknown => problem,
                 Verdict::Accepted => {
                     let (certificate, key) = paths(&domain);
                     match self.have_same_key_type(&certificate, &key).await {
                         Some(is_same) => {
                             (!is_same).then(|| KeyPairProblem::Mismatch.message().to_owned())
                         }
-                        None => doubt,
+                        None => problem,
                     }
                 }
             };

@@ -305,7 +305,7 @@ impl Host<'_> {
             Load::Hangup | Load::Reload | Load::Command => {
                 self.bring_up(JobKind::Reload, unit).await?;
                 if service == Service::Nginx {
-                    missing_workers = self.tend_workers(None).await;
+                    missing_workers = self.check_workers(None).await;
                 }
             }
         }

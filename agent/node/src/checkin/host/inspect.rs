@@ -12,7 +12,7 @@ use agent_drive::tls::check_key_pair;
 use protocol::checkin::{Service, UnitState};
 use protocol::hash::Sha256Hex;
 
-use super::certificates::{self, Doubt};
+use super::certificates::{self, SuspectedProblem};
 use super::{Host, Owners, entry_exists, read_regular_file};
 
 /// nginx's enabled modules.
@@ -55,10 +55,10 @@ impl Host<'_> {
             }
         }
 
-        let mut doubts = BTreeMap::new();
+        let mut suspected = BTreeMap::new();
         for domain in &query.certificates {
-            if let Some(doubt) = self.inspect_certificate(domain, query, &mut host_state) {
-                doubts.insert(domain.clone(), doubt);
+            if let Some(problem) = self.inspect_certificate(domain, query, &mut host_state) {
+                suspected.insert(domain.clone(), problem);
             }
         }
 
@@ -77,7 +77,7 @@ impl Host<'_> {
                 .flatten()
                 .filter_map(|entry| entry.ok()?.file_name().into_string().ok());
             host_state.nginx_modules = modules.collect();
-            self.inspect_nginx(query, &doubts, &mut host_state).await;
+            self.inspect_nginx(query, &suspected, &mut host_state).await;
         }
         Ok(host_state)
     }
@@ -88,7 +88,7 @@ impl Host<'_> {
         domain: &str,
         query: &InspectRequest,
         host_state: &mut HostState,
-    ) -> Option<Doubt> {
+    ) -> Option<SuspectedProblem> {
         if let Some(spelling) = self.certificate_spelling(domain) {
             host_state
                 .certificate_names
@@ -105,7 +105,8 @@ impl Host<'_> {
                 Some(reason) if !query.nginx => reason.message().to_owned(),
                 // nginx reads more formats, so it decides later.
                 problem => {
-                    let doubt = problem.map(|problem| Doubt::new(problem, &certificate, &key));
+                    let suspected =
+                        problem.map(|problem| SuspectedProblem::new(problem, &certificate, &key));
                     if let Some(details) = certificates::details(&certificate) {
                         host_state
                             .certificate_details
@@ -127,7 +128,7 @@ impl Host<'_> {
                     host_state
                         .certificates
                         .insert(domain.to_owned(), fingerprint);
-                    return doubt;
+                    return suspected;
                 }
             },
             (Err(error), _) if !paths.iter().any(|it| entry_exists(&self.path(it))) => {

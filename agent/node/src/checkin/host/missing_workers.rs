@@ -34,7 +34,7 @@ impl Host<'_> {
     /// of old and running workers with which it began.
     ///
     /// An error is only logged, because it must not roll back a configuration that nginx has loaded. The next run measures again.
-    pub(super) async fn tend_workers(
+    pub(super) async fn check_workers(
         &self,
         workers_before_reload: Option<u64>,
     ) -> Option<MissingWorkers> {
@@ -42,14 +42,14 @@ impl Host<'_> {
         if !self.0.root.is_system_root() {
             return None;
         }
-        let result = self.try_tend_workers(units, workers_before_reload).await;
+        let result = self.try_check_workers(units, workers_before_reload).await;
         result.unwrap_or_else(|TaskError(error)| {
             tracing::warn!("cannot check nginx's workers: {error}");
             None
         })
     }
 
-    async fn try_tend_workers(
+    async fn try_check_workers(
         &self,
         units: &Units,
         workers_before_reload: Option<u64>,

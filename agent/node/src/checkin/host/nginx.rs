@@ -16,7 +16,7 @@ use futures_util::future::join;
 use futures_util::stream::{self, StreamExt as _};
 use tokio::time::{Instant, timeout_at};
 
-use super::{Doubt, Host, TaskError, ports, read_regular_file};
+use super::{Host, SuspectedProblem, TaskError, ports, read_regular_file};
 use crate::checkin::udp_drops;
 use crate::checkin::workers::OldWorkers;
 
@@ -39,7 +39,7 @@ impl Host<'_> {
     pub(super) async fn inspect_nginx(
         &self,
         query: &InspectRequest,
-        doubts: &BTreeMap<String, Doubt>,
+        suspected: &BTreeMap<String, SuspectedProblem>,
         host_state: &mut HostState,
     ) {
         if let Ok(units) = &self.0.units {
@@ -65,7 +65,7 @@ impl Host<'_> {
             .collect();
         let deadline = Instant::now() + PROBE_TIMEOUT;
         let names = self.test_servers(&probes, "upstream", deadline);
-        let certificates = self.test_certificates(doubts, &tuning, host_state);
+        let certificates = self.test_certificates(suspected, &tuning, host_state);
         let (name_verdicts, ()) = join(names, certificates).await;
         for (url, verdict) in name_verdicts {
             if let Verdict::Rejected(reason) = verdict {

@@ -41,7 +41,7 @@ impl Host<'_> {
             sleep(POLL_INTERVAL).await;
         }
         let workers_before = before.workers.len() + before.old_workers.len();
-        Ok(self.tend_workers(Some(workers_before as u64)).await)
+        Ok(self.check_workers(Some(workers_before as u64)).await)
     }
 
     /// Succeeds once the master has accepted its configuration.

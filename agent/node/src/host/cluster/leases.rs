@@ -71,7 +71,7 @@ impl Cluster {
     }
 
     /// Takes the restart Lease, or returns why the restart must wait.
-    pub(in crate::host) async fn take_restart_turn(
+    pub(in crate::host) async fn acquire_restart_lease(
         &self,
         node: &NodeName,
     ) -> std::result::Result<(), RestartObstacle> {
@@ -116,7 +116,7 @@ impl Cluster {
 
     /// Releases the restart Lease if this server holds it. Makes no request if the Lease is known
     /// not to be held.
-    pub(in crate::host) async fn end_restart_turn(&self, node: &NodeName) -> Result<()> {
+    pub(in crate::host) async fn release_restart_lease(&self, node: &NodeName) -> Result<()> {
         if !self.may_hold_restart_lease.swap(false, Relaxed) {
             return Ok(());
         }

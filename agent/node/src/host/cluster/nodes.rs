@@ -25,9 +25,9 @@ const MEMBER: &str = "etcd.k3s.cattle.io/node-name";
 const REMOVED: &str = "etcd.k3s.cattle.io/removed-node-name";
 const REMOVAL_SECONDS_MAX: u32 = 90;
 
-/// A Node and the last reports of its kubelet. Two equal sightings mean that the kubelet was silent in between.
+/// A Node and the last reports of its kubelet. Two equal observations mean that the kubelet was silent in between.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(in crate::host) struct NodeSighting {
+pub(in crate::host) struct NodeObservation {
     pub(in crate::host) name: NodeName,
     pub(in crate::host) uid: String,
     /// In Unix microseconds.
@@ -93,11 +93,11 @@ impl Cluster {
         node: &NodeName,
         period: Duration,
     ) -> Result<Option<Uid>> {
-        let Some(before) = self.sight_node(node).await? else {
+        let Some(before) = self.observe_node(node).await? else {
             return Ok(None);
         };
         sleep(period).await;
-        match self.sight_node(node).await? {
+        match self.observe_node(node).await? {
             Some(after) if after != before => Err(ApiError::NodeAlive(node.clone())),
             Some(_) | None => Ok(Some(Uid(before.uid))),
         }
@@ -106,33 +106,33 @@ impl Cluster {
     pub(in crate::host) async fn other_nodes(
         &self,
         own_name: &NodeName,
-    ) -> Result<Vec<NodeSighting>> {
+    ) -> Result<Vec<NodeObservation>> {
         let mut others = Vec::new();
         for node in self.list::<Node>(&self.all().await?, "").await? {
             // A name that the protocol does not allow belongs to a node that no agent manages.
             if let Ok(name) = node.name_any().parse::<NodeName>()
                 && name != *own_name
             {
-                others.push(self.sighting(name, &node).await?);
+                others.push(self.observation_of(name, &node).await?);
             }
         }
         Ok(others)
     }
 
     /// `None` if the Node does not exist.
-    pub(in crate::host) async fn sight_node(
+    pub(in crate::host) async fn observe_node(
         &self,
         name: &NodeName,
-    ) -> Result<Option<NodeSighting>> {
+    ) -> Result<Option<NodeObservation>> {
         match self.node(name).await? {
-            Some(node) => self.sighting(name.clone(), &node).await.map(Some),
+            Some(node) => self.observation_of(name.clone(), &node).await.map(Some),
             None => Ok(None),
         }
     }
 
-    async fn sighting(&self, name: NodeName, node: &Node) -> Result<NodeSighting> {
+    async fn observation_of(&self, name: NodeName, node: &Node) -> Result<NodeObservation> {
         let renewal = self.heartbeat(&name).await?;
-        Ok(NodeSighting {
+        Ok(NodeObservation {
             name,
             uid: uid(node).0,
             lease_renewed_at: renewal.map(|time| time.0.as_microsecond()),

@@ -130,12 +130,12 @@ pub(in crate::host) fn differences(own: &Settings, cluster: &Map<String, Value>)
     found
 }
 
-/// The first of the `wanted` settings that a flag on k3s's command line would defeat.
+/// The first of the `wanted` settings that a flag on k3s's command line would override.
 pub(super) fn overriding_flag(
     flags: &Settings,
     wanted: &[(&'static str, Value)],
 ) -> Option<&'static str> {
-    let is_defeated = |(key, value): &&(&str, Value)| match (*key, value, flags.text(key)) {
+    let is_overridden = |(key, value): &&(&str, Value)| match (*key, value, flags.text(key)) {
         // A `server` takes precedence over it.
         ("cluster-init", ..) | (.., None) => false,
         ("token", Value::String(token), Some(flag)) => {
@@ -145,7 +145,7 @@ pub(super) fn overriding_flag(
         // The reset clears `server` itself, and k3s joins no other server once it has data.
         (_, value, Some(flag)) => *value != "" && *value != flag,
     };
-    wanted.iter().find(is_defeated).map(|(key, _)| *key)
+    wanted.iter().find(is_overridden).map(|(key, _)| *key)
 }
 
 fn joined(items: impl IntoIterator<Item = impl ToString>) -> String {
@@ -329,7 +329,7 @@ mod tests {
 
     #[test]
     fn flag_that_defeats_a_setting_is_named() {
-        for (line, key, value, is_defeated) in [
+        for (line, key, value, is_overridden) in [
             ("-s https://a", "server", Value::from("https://b"), true),
             ("--server=https://b", "server", "https://b".into(), false),
             ("--server=https://a", "server", "".into(), false),
@@ -344,7 +344,7 @@ mod tests {
             flags.add_arguments(&line.split(' ').map(str::to_owned).collect::<Vec<_>>());
             assert_eq!(
                 overriding_flag(&flags, &[(key, value)]),
-                is_defeated.then_some(key),
+                is_overridden.then_some(key),
                 "{line}"
             );
         }

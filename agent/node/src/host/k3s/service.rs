@@ -190,7 +190,7 @@ impl Service<'_> {
             if self.k3s.has_outdated_token() {
                 return Ok(Some(files::OUTDATED_TOKEN.to_owned()));
             }
-            if let Err(obstacle) = self.cluster.take_restart_turn(self.name).await {
+            if let Err(obstacle) = self.cluster.acquire_restart_lease(self.name).await {
                 return Ok(Some(obstacle.to_string()));
             }
             // The operator may have stopped k3s during those requests.

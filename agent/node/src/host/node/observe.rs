@@ -149,7 +149,7 @@ impl Node<'_> {
             // Check only now: during the request, the drop-ins may have changed and the restart Lease
             // may have been taken.
             (UnitState::Active, Ok(_)) if !k3s.needs_restart(findings.invocation.as_deref()) => {
-                let released = cluster.end_restart_turn(&self.0.name).await;
+                let released = cluster.release_restart_lease(&self.0.name).await;
                 let released = released.map_err(|error| TaskError(error.summary()));
                 self.0.problems.record(HostDuty::RestartLease, released);
             }
@@ -176,7 +176,7 @@ impl Node<'_> {
 
         let version = version.ok();
         if version.is_some() {
-            if let Err(TaskError(cause)) = self.checkpoints().note_running_config().await {
+            if let Err(TaskError(cause)) = self.checkpoints().record_running_config().await {
                 let message = format!("cannot note the configuration of k3s: {cause}");
                 conditions.push(kinds::HOUSEKEEPING_FAILED.with(message));
             }

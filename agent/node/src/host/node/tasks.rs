@@ -117,7 +117,7 @@ impl Node<'_> {
                 } else {
                     self.service().wait_for_api(log_line).await;
                 }
-                self.checkpoints().note_running_config().await?;
+                self.checkpoints().record_running_config().await?;
                 k3s.end_join(self.service().k3s_invocation().await?.as_deref())?;
                 // A released engine does not verify a restore or a rejoin any further.
                 if operation(task).is_ok() {

@@ -157,7 +157,7 @@ impl Checkpoints<'_> {
                 }
             }
             earlier => {
-                self.note_restored_data()?;
+                self.require_cleanup_if_restored()?;
                 let was_ready = self.service.is_k3s_ready().await?;
                 // If this operation fails too, the server must stay out of its cluster again.
                 let stays_out = !was_ready
@@ -197,7 +197,7 @@ impl Checkpoints<'_> {
         let Some(invocation) = self.service.k3s_invocation().await?.filter(|_| is_ready) else {
             return Ok(current);
         };
-        self.note_running_config().await?;
+        self.record_running_config().await?;
         let Some(running) = k3s.running_config(&invocation) else {
             return Ok(current);
         };
@@ -209,15 +209,15 @@ impl Checkpoints<'_> {
         Ok(if is_rotated { current } else { running })
     }
 
-    /// Notes the configuration of a k3s whose API is ready, unless an operation is testing it.
-    pub(in crate::host) async fn note_running_config(&self) -> Result<(), TaskError> {
+    /// Records the configuration of a k3s whose API is ready, unless an operation is testing it.
+    pub(in crate::host) async fn record_running_config(&self) -> Result<(), TaskError> {
         let k3s = self.k3s;
         let units = self.units;
         if let Some(invocation) = self.service.k3s_invocation().await?
             && k3s.running_config(&invocation).is_none()
             && self.stored()?.is_none_or(|it| it.is_undone())
         {
-            k3s.note_running_config(&invocation, units.started_at(k3s::UNIT).await?)?;
+            k3s.record_running_config(&invocation, units.started_at(k3s::UNIT).await?)?;
         }
         Ok(())
     }
@@ -247,13 +247,13 @@ impl Checkpoints<'_> {
     }
 
     pub(super) fn forget(&self) -> Result<(), TaskError> {
-        self.note_restored_data()?;
+        self.require_cleanup_if_restored()?;
         self.remove_record(RECORD)
     }
 
     /// If k3s has the data of the checkpoint's restore, records in that data that it needs a cleanup. Without the checkpoint,
     /// nothing else would show that (OP-16).
-    pub(super) fn note_restored_data(&self) -> Result<(), TaskError> {
+    pub(super) fn require_cleanup_if_restored(&self) -> Result<(), TaskError> {
         let is_restored = self.stored()?.is_some_and(|checkpoint| {
             let has_joined_instead = matches!(
                 checkpoint.resolution(),
@@ -316,7 +316,7 @@ impl Checkpoints<'_> {
     }
 
     /// Whether a restore or a rejoin has begun, and is neither committed nor undone.
-    pub(in crate::host) fn is_unsettled(&self) -> Result<bool, TaskError> {
+    pub(in crate::host) fn is_recovery_unfinished(&self) -> Result<bool, TaskError> {
         Ok(self.stored()?.is_some_and(|it| !it.is_undone()))
     }
 

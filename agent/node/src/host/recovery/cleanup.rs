@@ -25,7 +25,7 @@ use super::checkpoint::{Checkpoints, is_replacement_running};
 use super::peers::Peers;
 use super::saved_nodes::SavedNodes;
 use crate::conditions::{Condition, node as kinds};
-use crate::host::cluster::{ADMISSION_TIMEOUT, AccountSet, ApiError, Cluster, NodeSighting};
+use crate::host::cluster::{ADMISSION_TIMEOUT, AccountSet, ApiError, Cluster, NodeObservation};
 use crate::host::k3s;
 use crate::host::k3s::datastore::{CleanupRecord, Datastore};
 use crate::host::k3s::etcd::Member;
@@ -45,7 +45,7 @@ const GRACE: Duration = Duration::from_millis(Limits::REAL.restore_grace_ms);
 struct Restored {
     accounts: AccountSet,
     /// Without the restored server's own.
-    nodes: Vec<NodeSighting>,
+    nodes: Vec<NodeObservation>,
     /// In Unix seconds.
     listed_at: i64,
     is_grace_over: bool,
@@ -113,7 +113,7 @@ impl Cleanup<'_> {
 
     /// A restored account of the same name is replaced, because binding it again would make its revoked tokens work.
     pub(in crate::host) async fn issue(&self, account: &Account) -> Result<(), TaskError> {
-        self.checkpoints.note_restored_data()?;
+        self.checkpoints.require_cleanup_if_restored()?;
         let restored = match self.own_record().await? {
             Some(own) => Some(own),
             None if self.cluster.has_service_account(&account.name).await? => {
@@ -158,7 +158,7 @@ fn with_local_access(error: &ApiError) -> String {
     }
 }
 
-async fn wait_for(nodes: &[NodeSighting], grace: Duration) {
+async fn wait_for(nodes: &[NodeObservation], grace: Duration) {
     if !nodes.is_empty() {
         sleep(grace).await;
     }
@@ -172,7 +172,7 @@ impl Cleanup<'_> {
             Err(TaskError(cause)) => return Some(incomplete(&cause)),
             Ok(Some(CleanupRecord::Unlisted | CleanupRecord::Listed(_))) => None,
             Ok(Some(CleanupRecord::Finished) | None) if !is_api_up => return None,
-            Ok(Some(CleanupRecord::Finished) | None) => Some(self.look_for_shared_work().await?),
+            Ok(Some(CleanupRecord::Finished) | None) => Some(self.find_shared_cleanup().await?),
         };
         let attempt = async {
             if self.is_replacing_datastore()? {
@@ -191,7 +191,7 @@ impl Cleanup<'_> {
     }
 
     /// The unfinished cleanup of another server's restore. Every cycle looks for one, so only repeated failures are reported.
-    async fn look_for_shared_work(&self) -> Option<Restored> {
+    async fn find_shared_cleanup(&self) -> Option<Restored> {
         match self.shared_record().await {
             Ok(shared) => {
                 self.problems.record(HostDuty::CleanupLookup, Ok(()));
@@ -206,7 +206,7 @@ impl Cleanup<'_> {
 
     /// An undo could put the previous data, which has the same UIDs, behind the API between two requests.
     fn is_replacing_datastore(&self) -> Result<bool, TaskError> {
-        Ok(is_replacement_running(self.root)? || self.checkpoints.is_unsettled()?)
+        Ok(is_replacement_running(self.root)? || self.checkpoints.is_recovery_unfinished()?)
     }
 
     async fn finish_own(&self) -> Result<(), TaskError> {
@@ -260,7 +260,7 @@ impl Cleanup<'_> {
     }
 
     /// Returns the names of those Nodes that have not returned, all of which are then deleted.
-    async fn delete_stale(&self, nodes: &[NodeSighting]) -> Result<Vec<NodeName>, TaskError> {
+    async fn delete_stale(&self, nodes: &[NodeObservation]) -> Result<Vec<NodeName>, TaskError> {
         if nodes.is_empty() {
             return Ok(Vec::new());
         }
@@ -301,14 +301,14 @@ impl Cleanup<'_> {
     /// that member with the Node.
     async fn delete_if_stale(
         &self,
-        listed: &NodeSighting,
+        listed: &NodeObservation,
         members: &[Member],
     ) -> Result<bool, TaskError> {
         let name = &listed.name;
         if name == self.name || members.iter().any(|member| member.is_of(name)) {
             return Ok(false);
         }
-        match self.cluster.sight_node(name).await? {
+        match self.cluster.observe_node(name).await? {
             None => return Ok(true),
             Some(current) if current != *listed => return Ok(false),
             Some(_) => {}
@@ -351,7 +351,7 @@ impl Cleanup<'_> {
 
     /// Those of a restore on any server, while its cleanup is unfinished.
     async fn restored_accounts(&self) -> Result<AccountSet, TaskError> {
-        self.checkpoints.note_restored_data()?;
+        self.checkpoints.require_cleanup_if_restored()?;
         let restored = match self.own_record().await? {
             Some(own) => Some(own),
             None => self.shared_record().await?,

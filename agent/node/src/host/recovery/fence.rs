@@ -88,7 +88,7 @@ impl Fence<'_> {
             self.datastore.install_fence_drop_in(self.units).await?;
             return self.keep_stopped().await.map(Some);
         }
-        if self.datastore.has_fence_drop_in() && self.is_datastore_settled()? {
+        if self.datastore.has_fence_drop_in() && self.is_datastore_stable()? {
             self.datastore.remove_fence_drop_in(self.units).await?;
         }
 
@@ -97,7 +97,7 @@ impl Fence<'_> {
             return Ok(None);
         };
         let k3s = self.local_k3s().await?;
-        if !self.is_datastore_settled()? || data != self.datastore.id() {
+        if !self.is_datastore_stable()? || data != self.datastore.id() {
             return Ok(None);
         }
 
@@ -161,7 +161,7 @@ impl Fence<'_> {
     }
 
     /// Whether no restore, rejoin or undo is about to move the datastore.
-    fn is_datastore_settled(&self) -> Result<bool, TaskError> {
+    fn is_datastore_stable(&self) -> Result<bool, TaskError> {
         let durable = records::peek(self.root)?.durable;
         let checkpoint = self.checkpoints.stored()?;
         Ok(durable.operation.is_none()
@@ -171,7 +171,7 @@ impl Fence<'_> {
     /// systemd checks the fence only when it starts k3s.
     async fn keep_stopped(&self) -> Result<Condition, TaskError> {
         if self.service.is_k3s_running().await?
-            && self.is_datastore_settled()?
+            && self.is_datastore_stable()?
             && self.datastore.is_fenced()
         {
             self.service.stop_k3s().await?;

@@ -105,7 +105,7 @@ impl Undo<'_> {
             if datastore.is_resetting(self.units).await? {
                 return Ok(None);
             }
-            problem = self.settle(checkpoint).await?;
+            problem = self.commit_or_undo(checkpoint).await?;
         }
         if k3s.is_joining() && self.service.is_k3s_ready().await? {
             k3s.end_join(self.service.k3s_invocation().await?.as_deref())?;
@@ -116,7 +116,10 @@ impl Undo<'_> {
     }
 
     /// Continues with the checkpoint of an operation that has ended. It stays for as long as there is a problem to return.
-    async fn settle(&self, mut checkpoint: Checkpoint) -> Result<Option<String>, TaskError> {
+    async fn commit_or_undo(
+        &self,
+        mut checkpoint: Checkpoint,
+    ) -> Result<Option<String>, TaskError> {
         // The operator may have repaired k3s, and the cluster may have new data by now.
         let works = checkpoint.data != self.datastore.id() && self.service.is_k3s_ready().await?;
         if checkpoint.resolution() == Some(Resolution::KeepVoting) && self.k3s.is_etcd_only() {

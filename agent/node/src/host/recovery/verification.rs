@@ -128,21 +128,21 @@ impl Verification<'_> {
         if let Err(error) = fs::write(self.state_dir.path().join(SETTLING), "") {
             tracing::warn!("cannot record that the cluster is settling: {error}");
         }
-        self.note_members().await;
+        self.store_members().await;
         findings.extend(self.report_findings().await);
         Ok(TaskOutput::Committed(findings))
     }
 
     /// The periodic checks of a cluster whose API is ready.
     pub(in crate::host) async fn watch_cluster(&self) {
-        self.note_members().await;
+        self.store_members().await;
         let marker = self.state_dir.path().join(SETTLING);
         if marker.exists() && self.report_findings().await.is_empty() {
             let _ = fs::remove_file(marker);
         }
     }
 
-    async fn note_members(&self) {
+    async fn store_members(&self) {
         let failure = self.peers.remember_members(&self.checkpoints).await.err();
         self.problems.set(
             &kinds::HOUSEKEEPING_FAILED,

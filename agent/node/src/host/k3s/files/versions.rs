@@ -85,12 +85,12 @@ impl K3sFiles {
 
     /// The files that this invocation of k3s has read, if they were noted.
     pub(in crate::host) fn running_config(&self, invocation: &str) -> Option<ConfigFiles> {
-        let noted: RunningConfig = read_json(&self.0.path(RUNNING_CONFIG)).ok()?;
-        (noted.invocation == invocation).then_some(noted.files)
+        let recorded: RunningConfig = read_json(&self.0.path(RUNNING_CONFIG)).ok()?;
+        (recorded.invocation == invocation).then_some(recorded.files)
     }
 
-    /// Notes the files of a k3s that works. For one that has changed since the start, the previous note is the best guess.
-    pub(in crate::host) fn note_running_config(
+    /// Records the files of a k3s that works. For one that has changed since the start, the previous record is the best guess.
+    pub(in crate::host) fn record_running_config(
         &self,
         invocation: &str,
         started_at: SystemTime,
@@ -111,8 +111,8 @@ impl K3sFiles {
             });
         }
         let invocation = invocation.to_owned();
-        let noted = RunningConfig { invocation, files };
-        write_json(&record, &noted, Durability::ProgramEnd)
+        let recorded = RunningConfig { invocation, files };
+        write_json(&record, &recorded, Durability::ProgramEnd)
     }
 
     fn saved_config(&self, operation: &OperationId) -> PathBuf {
@@ -224,7 +224,7 @@ mod tests {
         put(&k3s, CONFIG, "token: old");
         let started_at = fs::metadata(k3s.0.path(CONFIG)).unwrap().modified();
         let started_at = started_at.unwrap();
-        k3s.note_running_config("first", started_at).unwrap();
+        k3s.record_running_config("first", started_at).unwrap();
 
         put(&k3s, CONFIG, "token: new");
         put(&k3s, &own, "debug: true");
@@ -232,7 +232,7 @@ mod tests {
         put(&k3s, MEMBERSHIP, "server: b");
         // All of these changes are newer than the second start too.
         let started_at = started_at - Duration::from_secs(1);
-        k3s.note_running_config("second", started_at).unwrap();
+        k3s.record_running_config("second", started_at).unwrap();
         assert!(k3s.running_config("first").is_none());
         let running = k3s.running_config("second").unwrap();
         for _ in 0..2 {
