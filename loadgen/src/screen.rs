@@ -25,7 +25,7 @@ use record::{Snapshot, replay};
 use scenario::internal::Scenario;
 use tokio::sync::watch;
 use tokio::time::Instant;
-use top::{FaultRequest, Replay, Screen, Terminal, Theme, UserCommand};
+use top::{FaultRequest, InjectionError, Replay, Screen, Terminal, Theme, UserCommand};
 
 use crate::cli::{ScreenChoice, ScreenOptions, TerminalOptions};
 use crate::faults::{self, FaultTracker};
@@ -99,7 +99,7 @@ pub(crate) fn spawn_live(
     let fault_control = run.fault_control();
     screen.offer_faults(match &fault_control {
         Ok(_) => Ok(injection::choices(&scenario)),
-        Err(reason) => Err(reason.to_string()),
+        Err(reason) => Err(InjectionError::Rejected(reason.to_string())),
     });
     let live = LiveSource {
         snapshots: run.snapshots(),

@@ -1,8 +1,11 @@
 //! The dialog in which the user picks or types a fault. This crate cannot parse one, so the caller describes or rejects the text.
 
+use std::fmt;
+
 use ratatui::text::Line;
 
 use crate::key::Key;
+use crate::screen::strip_controls;
 use crate::text::{line, wrapped};
 use crate::theme::{Theme, Tone};
 
@@ -36,6 +39,28 @@ pub enum FaultRequest {
     EndAll,
 }
 
+/// Why a fault cannot be injected.
+#[derive(Debug, Clone)]
+pub enum InjectionError {
+    Replay,
+    /// The caller has offered no faults.
+    Unsupported,
+    /// The run rejects this fault, or all faults, with this message.
+    Rejected(String),
+}
+
+impl fmt::Display for InjectionError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Replay => "a replay cannot be changed; inject faults in `loadgen run`",
+            Self::Unsupported => "this program cannot inject faults",
+            Self::Rejected(message) => message,
+        })
+    }
+}
+
+impl std::error::Error for InjectionError {}
+
 #[derive(Debug, Clone)]
 pub(crate) struct FaultDialog {
     /// Never empty.
@@ -45,7 +70,7 @@ pub(crate) struct FaultDialog {
     /// Until the user edits a choice, typing replaces it.
     is_edited: bool,
     /// The caller's response to the current text.
-    pub(crate) response: Option<Result<FaultPreview, String>>,
+    pub(crate) response: Option<Result<FaultPreview, InjectionError>>,
 }
 
 impl FaultDialog {
@@ -105,7 +130,11 @@ impl FaultDialog {
                 form.extend(rows(Tone::Plain, "Share", &preview.share));
                 form.extend(rows(Tone::Plain, "Duration", &preview.duration));
             }
-            Some(Err(error)) => form.extend(rows(Tone::Bad, "Error", error)),
+            Some(Err(error)) => form.extend(rows(
+                Tone::Bad,
+                "Error",
+                &strip_controls(&error.to_string()),
+            )),
             None => {
                 form.extend(rows(
                     Tone::Muted,

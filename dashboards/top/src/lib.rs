@@ -20,7 +20,7 @@ mod views;
 
 pub use fault::Fault;
 #[doc(hidden)]
-pub use fault_dialog::{FaultChoice, FaultPreview, FaultRequest};
+pub use fault_dialog::{FaultChoice, FaultPreview, FaultRequest, InjectionError};
 pub use key::Key;
 #[doc(hidden)]
 pub use outline::Outline;

@@ -11,7 +11,7 @@ use record::snapshot::Arrivals;
 use record::summary::finding_title;
 
 use crate::fault::Fault;
-use crate::fault_dialog::{FaultChoice, FaultDialog, FaultPreview, FaultRequest};
+use crate::fault_dialog::{FaultChoice, FaultDialog, FaultPreview, FaultRequest, InjectionError};
 use crate::history::History;
 use crate::key::Key;
 use crate::outline::Outline;
@@ -53,7 +53,7 @@ pub struct Screen {
     /// The scroll position of the help, if it is open.
     help: Option<Scroll>,
     /// The list of the fault dialog, or the reason why this run takes no faults.
-    fault_choices: Result<Vec<FaultChoice>, String>,
+    fault_choices: Result<Vec<FaultChoice>, InjectionError>,
     fault_dialog: Option<FaultDialog>,
     /// The request of the latest key. The released [`UserCommand`] has no variant for it.
     fault_request: Option<FaultRequest>,
@@ -96,9 +96,7 @@ impl Screen {
     pub fn for_replay(theme: Theme) -> Self {
         Screen {
             hide_log_until_end: true,
-            fault_choices: Err(
-                "a replay cannot be changed; inject faults in `loadgen run`".to_owned()
-            ),
+            fault_choices: Err(InjectionError::Replay),
             ..Screen::with_keys(theme, &views::REPLAY_KEYS)
         }
     }
@@ -109,7 +107,7 @@ impl Screen {
             key_hints,
             view: View::Overview,
             help: None,
-            fault_choices: Err("this program cannot inject faults".to_owned()),
+            fault_choices: Err(InjectionError::Unsupported),
             fault_dialog: None,
             fault_request: None,
             status: String::new(),
@@ -214,7 +212,7 @@ impl Screen {
 
     /// Sets the list of the fault dialog, or the reason why this run takes no faults.
     #[doc(hidden)]
-    pub fn offer_faults(&mut self, choices: Result<Vec<FaultChoice>, String>) {
+    pub fn offer_faults(&mut self, choices: Result<Vec<FaultChoice>, InjectionError>) {
         self.fault_choices = choices;
     }
 
@@ -226,9 +224,9 @@ impl Screen {
 
     /// Shows what the dialog's text would do, or why it was rejected.
     #[doc(hidden)]
-    pub fn describe_fault(&mut self, response: Result<FaultPreview, String>) {
+    pub fn describe_fault(&mut self, response: Result<FaultPreview, InjectionError>) {
         if let Some(dialog) = &mut self.fault_dialog {
-            dialog.response = Some(response.map_err(|error| strip_controls(&error)));
+            dialog.response = Some(response);
         }
     }
 
@@ -294,7 +292,7 @@ impl Screen {
 
     fn press_fault_key(&mut self, key: Key) {
         match self.fault_choices.clone() {
-            Err(reason) => self.show_message(&reason),
+            Err(error) => self.show_message(&error.to_string()),
             Ok(_) if key == Key::Char('e') => self.fault_request = Some(FaultRequest::EndAll),
             Ok(choices) => {
                 self.fault_dialog = FaultDialog::new(&choices);

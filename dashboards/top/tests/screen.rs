@@ -20,7 +20,7 @@ use record::series::Gauge;
 use record::snapshot::{Arrivals, GeneratorUsage, LastSync, Percentiles, Rate, RunEnd};
 use record::timeline::{Step, StepOutcome, StepStatus};
 use record::{Endpoint, Evaluation, Micros, Outcome, Quantity, Snapshot, Verdict};
-use top::{Fault, FaultChoice, FaultRequest, Key, Screen, Theme, UserCommand};
+use top::{Fault, FaultChoice, FaultRequest, InjectionError, Key, Screen, Theme, UserCommand};
 
 const COLORS: Theme = Theme {
     color: true,
@@ -1281,7 +1281,8 @@ fn typing_extends_or_replaces_the_chosen_fault() {
 #[test]
 fn fault_dialog_shows_its_text_at_every_size_and_a_long_error_at_80x24() {
     let mut screen = press_keys(with_fault_dialog(), "503");
-    screen.describe_fault(Err("a long error ".repeat(50) + "remedy"));
+    let message = "a long error ".repeat(50) + "remedy";
+    screen.describe_fault(Err(InjectionError::Rejected(message)));
     let output = render(&screen, 80, 24);
     assert!(output.contains("outage") && output.contains("remedy"));
     for (width, height) in [(22, 5), (40, 12), (60, 20), (200, 60)] {

@@ -9,7 +9,7 @@ use record::evaluation::grouped;
 use scenario::Share;
 use scenario::fault::RuleDuration;
 use scenario::internal::{Action, FaultChange, Scenario};
-use top::{FaultChoice, FaultPreview, FaultRequest, Screen};
+use top::{FaultChoice, FaultPreview, FaultRequest, InjectionError, Screen};
 
 use crate::text::pluralize;
 
@@ -89,7 +89,9 @@ pub(super) fn respond(
                     screen.close_fault_dialog();
                     screen.show_message("fault added; e ends it, q quits and saves the scenario");
                 }
-                Err(error) => screen.describe_fault(Err(error.to_string())),
+                Err(error) => {
+                    screen.describe_fault(Err(InjectionError::Rejected(error.to_string())));
+                }
             }
             changed.ok()
         }
