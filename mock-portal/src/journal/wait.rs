@@ -24,8 +24,8 @@ use super::{Entry, Journal, Match};
 pub use crate::deprecated::in_journal_wait::*;
 
 /// How long a request must be in flight to count for a wait that has not timed out.
-const HELD_TIME: Duration = Duration::from_secs(1);
-const HELD_POLL_INTERVAL: Duration = Duration::from_millis(250);
+const IN_FLIGHT_TIME_MIN: Duration = Duration::from_secs(1);
+const IN_FLIGHT_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The pending waits.
 #[derive(Debug, Default)]
@@ -207,12 +207,12 @@ impl PendingWait {
         let started_at = Instant::now();
         let (number, entry) = loop {
             let pause = timeout.saturating_sub(started_at.elapsed());
-            let until = Instant::now() + pause.min(HELD_POLL_INTERVAL);
+            let until = Instant::now() + pause.min(IN_FLIGHT_POLL_INTERVAL);
             let received = timeout_at(until, &mut self.receiver).await;
             match received {
                 Ok(Ok(ended)) => break ended,
                 Ok(Err(_)) => return Err(VerificationError::cleared()),
-                Err(_) if pause <= HELD_POLL_INTERVAL => {
+                Err(_) if pause <= IN_FLIGHT_POLL_INTERVAL => {
                     let expected = ExpectedCount {
                         at_least: count,
                         at_most: None,
@@ -225,8 +225,8 @@ impl PendingWait {
                     return expected.evaluate(found);
                 }
                 Err(_) => {
-                    if let Some(held) = self.last_held_match() {
-                        break held;
+                    if let Some(in_flight) = self.last_in_flight_match() {
+                        break in_flight;
                     }
                 }
             }
@@ -248,16 +248,16 @@ impl PendingWait {
         }
     }
 
-    /// Returns the awaited request if the held ones complete the count.
-    fn last_held_match(&self) -> Option<(u64, Entry)> {
+    /// Returns the awaited request if those in flight complete the count.
+    fn last_in_flight_match(&self) -> Option<(u64, Entry)> {
         let ring = self.journal.ring();
         let remaining = ring.waiters.remaining(&self.matching, self.id)?;
-        let mut held = ring.open.iter().filter(|(id, open)| {
+        let mut in_flight = ring.open.iter().filter(|(id, open)| {
             self.counts(**id, open)
-                && open.arrived.elapsed() >= HELD_TIME
+                && open.arrived.elapsed() >= IN_FLIGHT_TIME_MIN
                 && self.matching.matches(&open.entry)
         });
-        let (_, open) = held.nth(usize::try_from(remaining - 1).ok()?)?;
+        let (_, open) = in_flight.nth(usize::try_from(remaining - 1).ok()?)?;
         Some(open.snapshot())
     }
 }

@@ -15,7 +15,7 @@ use super::{Failure, print_bytes, print_json};
 /// The timeout of each wait call, and so the longest interval between two checks for held requests.
 const WAIT_SECONDS: u64 = 1;
 /// How long a request must be in flight for `--follow` to print it before it ends.
-const HELD_MICROSECONDS: u64 = 1_000_000;
+const SLOW_MICROSECONDS: u64 = 1_000_000;
 
 pub(super) fn run(options: Journal) -> Result<(), Failure> {
     match options.command {
@@ -40,7 +40,7 @@ fn show(options: Journal) -> Result<(), Failure> {
         );
     }
 
-    let mut held = BTreeSet::new();
+    let mut slow = BTreeSet::new();
     loop {
         let mut text = String::new();
         for entry in array_field(&page, "entries") {
@@ -57,13 +57,13 @@ fn show(options: Journal) -> Result<(), Failure> {
         // JSON output has each request once.
         if options.follow && !options.json {
             let open = client.get(&format!("/journal?in_flight=true&limit=1000{matching}"))?;
-            let now_held: BTreeSet<String> = array_field(&open, "entries")
+            let now_slow: BTreeSet<String> = array_field(&open, "entries")
                 .iter()
-                .filter(|entry| entry["latency_us"].as_u64() >= Some(HELD_MICROSECONDS))
+                .filter(|entry| entry["latency_us"].as_u64() >= Some(SLOW_MICROSECONDS))
                 .map(|entry| format_entry(entry, ""))
                 .collect();
-            text.extend(now_held.difference(&held).map(String::as_str));
-            held = now_held;
+            text.extend(now_slow.difference(&slow).map(String::as_str));
+            slow = now_slow;
         }
 
         let stdout_open = command_line::print_if_open(text.as_bytes());

@@ -200,11 +200,11 @@ impl Node {
             self.record.name = self
                 .portal
                 .free_name(&self.directory.base_name(), &self.record)?;
-            if let Some(place) = self.directory.set_aside()? {
+            if let Some(destination) = self.directory.set_aside()? {
                 let message = format!(
                     "\nThe node starts again with a new token, because the portal and the agent no longer share an identity.\n\
                      Its earlier files are in {}.\n\n",
-                    place.display()
+                    destination.display()
                 );
                 print_bytes(message.as_bytes())?;
             }
@@ -226,17 +226,17 @@ impl Node {
     }
 
     fn wait_for_stopped_agent(&self) -> anyhow::Result<AgentLock> {
-        let mut has_asked = false;
+        let mut has_prompted = false;
         loop {
             if let Some(lock) = self.directory.lock_agent()? {
                 return Ok(lock);
             }
-            if !has_asked {
+            if !has_prompted {
                 print_bytes(
                     b"\nThe portal does not know this node, as after a reset or a restart without --data.\n\
                       Stop the agent with Ctrl-C. The node then gets a new token.\n",
                 )?;
-                has_asked = true;
+                has_prompted = true;
             }
             pause();
         }

@@ -38,16 +38,16 @@ pub(super) fn unfinished_url(text: &str) -> Option<Range<usize>> {
 }
 
 fn keys(text: &str, is_secret: &dyn Fn(&str) -> bool) -> Vec<Range<usize>> {
-    let place = |part: &str| {
+    let range_of = |part: &str| {
         let start = part.as_ptr().addr() - text.as_ptr().addr();
         start..start + part.len()
     };
     let mut found = Vec::new();
     for word in text.split(|it| !is_key_char(it)) {
         // A key in base64 may have slashes, so the text between two identifiers is also tested as a whole.
-        let mut rest = place(word);
+        let mut rest = range_of(word);
         for part in word.split('/').filter(|it| is_opaque(it)) {
-            let range = place(part);
+            let range = range_of(part);
             if is_identifier(&text[..range.start], part, is_secret) {
                 found.push(rest.start..range.start);
                 rest.start = range.end;

@@ -149,12 +149,12 @@ impl Connection {
         timeout: RequestTimeout,
         observer: &mut (impl Observer + ?Sized),
     ) -> Result<RawResponse, Failure> {
-        let asks_for_gzip = ask_for_gzip(&mut request);
+        let is_gzip_requested = request_gzip(&mut request);
         self.usage.follows_own_close = self.idle_time().is_some_and(|it| it >= IDLE_TIMEOUT);
         let mut response = self
             .send_like_go(extensions, request, timeout, observer)
             .await?;
-        if asks_for_gzip && is_gzip(&response) {
+        if is_gzip_requested && is_gzip(&response) {
             let body = extensions.decompress(&response.body, self.shared.response_bytes_max)?;
             // Like Go, remove the headers that describe the compressed body.
             response.headers.remove(CONTENT_ENCODING);
@@ -270,14 +270,15 @@ impl Connection {
 }
 
 /// Adds `Accept-Encoding: gzip` where Go does. It decompresses only the responses to those requests.
-fn ask_for_gzip(request: &mut Request<Bytes>) -> bool {
+fn request_gzip(request: &mut Request<Bytes>) -> bool {
     let is_head = request.method() == Method::HEAD;
     let headers = request.headers_mut();
-    let asks = !is_head && !headers.contains_key(ACCEPT_ENCODING) && !headers.contains_key(RANGE);
-    if asks {
+    let is_requested =
+        !is_head && !headers.contains_key(ACCEPT_ENCODING) && !headers.contains_key(RANGE);
+    if is_requested {
         headers.insert(ACCEPT_ENCODING, GZIP);
     }
-    asks
+    is_requested
 }
 
 fn is_gzip(response: &RawResponse) -> bool {

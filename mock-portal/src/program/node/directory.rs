@@ -197,20 +197,21 @@ impl Directory {
         if !self.path.join("var").exists() {
             return Ok(None);
         }
-        let place = (1_u64..)
+        let destination = (1_u64..)
             .map(|number| self.path.join(format!("earlier-{number}")))
-            .find(|place| !place.exists())
+            .find(|destination| !destination.exists())
             .context("no name is free")?;
         let move_files = || -> io::Result<()> {
-            create_directory(&place)?;
+            create_directory(&destination)?;
             for name in ENROLLMENT_FILES {
-                agent_drive::files::set_aside(&self.path.join(name), &place.join(name))?;
+                agent_drive::files::set_aside(&self.path.join(name), &destination.join(name))?;
             }
             Ok(())
         };
-        move_files()
-            .with_context(|| format!("cannot move the node's files to {}", place.display()))?;
-        Ok(Some(place))
+        move_files().with_context(|| {
+            format!("cannot move the node's files to {}", destination.display())
+        })?;
+        Ok(Some(destination))
     }
 
     pub(super) fn write_stand_in_files(&self, record: &NodeRecord) -> anyhow::Result<()> {

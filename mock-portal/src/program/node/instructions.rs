@@ -50,7 +50,7 @@ impl Instructions {
 
     pub(super) fn text(&self, root: &Path, node: &NodeRecord) -> String {
         let name = &node.name;
-        let place = root.display();
+        let root_path = root.display();
         let directory = quote_path(root);
         let agent = format!("{} --root {directory}", quote_path(&root.join(TRIAL_AGENT)));
         let dialect = self.dialect_option();
@@ -68,7 +68,7 @@ impl Instructions {
         };
         format!(
             "\
-The node {name} is ready in {place}.
+The node {name} is ready in {root_path}.
 
 The agent is real. These parts are stand-ins:
   k3s               a script; it runs no containers, and a snapshot is a small sample file
