@@ -1,6 +1,7 @@
 //! `opensource-agent status` and the metrics.
 
 use std::fs;
+use std::process::Output;
 
 use serde_json::{Value, json};
 
@@ -9,9 +10,19 @@ use crate::lab::Lab;
 const METRICS: &str = "metrics/opensource-agent.prom";
 const LAST_RUN: &str = "run/opensource-agent/last-run.json";
 
+fn run_status(lab: &Lab) -> Output {
+    lab.command().env_clear().arg("status").output().unwrap()
+}
+
+#[track_caller]
+fn assert_healthy(lab: &Lab) {
+    let output = run_status(lab);
+    assert_eq!(output.status.code(), Some(0), "{output:?}");
+}
+
 #[track_caller]
 fn assert_status(lab: &Lab, code: i32, text: &str) {
-    let output = lab.command().env_clear().arg("status").output().unwrap();
+    let output = run_status(lab);
     let stdout = String::from_utf8_lossy(&output.stdout);
     assert!(
         output.status.code() == Some(code) && stdout.contains(text),
@@ -28,19 +39,37 @@ fn assert_metric(lab: &Lab, sample: &str) {
     );
 }
 
+/// A site that writes metrics.
+fn lab_after_first_run() -> Lab {
+    let lab = Lab::new();
+    lab.write("etc/environment", "METRICS_DIR=/metrics\n");
+    fs::create_dir(lab.path("metrics")).unwrap();
+    assert_eq!(lab.run().code, 0);
+    lab
+}
+
 // rule CHK-13
 #[test]
-fn status_and_metrics_follow_the_last_run() {
+fn status_is_unhealthy_before_the_first_run() {
+    assert_status(&Lab::new(), 3, "no run has finished since the boot");
+}
+
+// rule CHK-13
+#[test]
+fn missing_metrics_directory_does_not_fail_the_run() {
     let lab = Lab::new();
-    assert_status(&lab, 3, "no run has finished since the boot");
     lab.write("etc/environment", "METRICS_DIR=/metrics\n");
     let output = lab.run();
     assert!(
         output.code == 0 && output.stderr.contains("check METRICS_DIR"),
         "{output:?}"
     );
-    fs::create_dir(lab.path("metrics")).unwrap();
+}
 
+// rule CHK-13
+#[test]
+fn status_and_metrics_follow_the_last_run() {
+    let lab = lab_after_first_run();
     for (setting, cause) in [
         (("SITE_ID", "x"), "not a positive integer"),
         (("SITE_ID", "2"), "the Manager rejected the check-in"),
@@ -52,8 +81,12 @@ fn status_and_metrics_follow_the_last_run() {
         assert_status(&lab, 0, "active, last apply: success");
         assert_metric(&lab, "last_run_success 1");
     }
+}
 
-    // Neither a run in progress nor a second one changes the status.
+// rule CHK-13
+#[test]
+fn neither_a_run_in_progress_nor_a_second_one_changes_the_status() {
+    let lab = lab_after_first_run();
     let before = lab.files();
     let lock = fs::File::open(lab.path("var/lib/opensource-agent")).unwrap();
     lock.lock().unwrap();
@@ -62,15 +95,38 @@ fn status_and_metrics_follow_the_last_run() {
     let nginx = json!({"ok": true, "state": "active", "last_apply": "success"});
     assert_eq!(status["services"]["nginx"], nginx);
     assert_eq!(lab.files(), before);
-    lock.unlock().unwrap();
+}
 
+// rule CHK-13
+#[test]
+fn status_is_unhealthy_if_the_last_run_is_old() {
+    let lab = lab_after_first_run();
     let mut stored: Value = serde_json::from_str(&lab.read(LAST_RUN)).unwrap();
     stored["uptime_seconds"] = json!(stored["uptime_seconds"].as_i64().unwrap() - 180);
     lab.write(LAST_RUN, &stored.to_string());
     assert_status(&lab, 3, "no run has finished for");
-    lab.write(LAST_RUN, "{");
-    assert_status(&lab, 1, "");
+}
 
+// rule CHK-13
+#[test]
+fn damaged_status_is_an_error_until_the_next_run() {
+    let lab = lab_after_first_run();
+    lab.write(LAST_RUN, "{");
+    let output = run_status(&lab);
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(
+        output.status.code() == Some(1) && stderr.contains(&format!("cannot read /{LAST_RUN}")),
+        "{output:?}"
+    );
+
+    lab.run();
+    assert_healthy(&lab);
+}
+
+// rule CHK-13
+#[test]
+fn status_and_metrics_name_a_failed_change_and_its_next_attempt() {
+    let lab = lab_after_first_run();
     lab.write("dnsmasq-refuses", "");
     lab.configure_site(|site| site["dhcp_range"] = json!("10.0.0.100,10.0.0.150"));
     lab.run();
@@ -136,7 +192,7 @@ fn duty_that_keeps_failing_is_reported_until_it_works() {
     lab.write("etc/environment", "METRICS_DIR=/metrics\n");
     for _ in 0..2 {
         lab.run();
-        assert_status(&lab, 0, "");
+        assert_healthy(&lab);
     }
     lab.run();
     assert_status(&lab, 3, "check METRICS_DIR");
@@ -158,7 +214,7 @@ fn duty_that_keeps_failing_is_reported_until_it_works() {
 
     fs::remove_dir(&log).unwrap();
     lab.run();
-    assert_status(&lab, 0, "");
+    assert_healthy(&lab);
     lab.run();
     assert_eq!(lab.report()["nginx"]["lastApply"], "success");
 }
@@ -184,6 +240,6 @@ fn udp_limit_is_reported_for_15_minutes() {
     drops[0][1] = json!(drops[0][1].as_i64().unwrap() - 901);
     lab.write(record, &drops.to_string());
     lab.run();
-    assert_status(&lab, 0, "");
+    assert_healthy(&lab);
     assert_eq!(lab.report()["nginx"]["lastApply"], "success");
 }
