@@ -12,8 +12,8 @@ use protocol::time::Timestamp;
 use record::Micros;
 use record::result::Protocol;
 use record::timeline::StepOutcome;
-use scenario::OperationSpec;
 use scenario::internal::{Action, Expectation, Injection, Scenario, TimelineEntry};
+use scenario::{DocumentSpec, OperationSpec, Population, SiteSpec};
 
 pub use super::ledger::{AgentView, OperationSummary};
 use super::ledger::{Ledger, QueuedOperation, save_for};
@@ -147,6 +147,31 @@ pub fn initial_actions(scenario: &Scenario) -> impl Iterator<Item = Action> + us
     }])
 }
 
+/// Revokes the enrolled ones among `agents`, which are listed by population.
+async fn revoke(
+    populations: &[Population],
+    agents: &[Vec<u64>],
+    backend: &mut (impl PortalControl + FleetControl),
+) -> Result<StepResult, WorkerLost> {
+    let pbx = populations
+        .iter()
+        .zip(agents)
+        .filter(|(it, _)| it.protocol == Protocol::Pbx);
+    let mut step = StepResult {
+        targets: pbx.map(|(_, it)| it.len() as u64).sum(),
+        failures: Vec::new(),
+    };
+    let identities = backend.expect_revocation(agents.to_vec()).await?;
+    step.reached(identities.len() as u64, "enrolled");
+
+    let failures = backend.revoke(identities.clone()).await?;
+    if failures.is_empty() {
+        backend.confirm_revocation(identities).await?;
+    }
+    step.failures.extend(failures);
+    Ok(step)
+}
+
 impl Interpreter {
     pub fn new(selection: Selection, part: usize) -> Self {
         Self {
@@ -183,8 +208,10 @@ impl Interpreter {
             self.announce(scenario, entry, StepPhase::Beginning, &agents, backend)
                 .await?;
         }
+
+        let is_first_part = self.is_first_part;
         let mut count_once = |result: ControlResult| {
-            if self.is_first_part || result.is_err() {
+            if is_first_part || result.is_err() {
                 step.count(result);
             }
         };
@@ -193,46 +220,14 @@ impl Interpreter {
                 document,
                 population,
             } => {
-                self.documents_set += 1;
-                let template = Arc::new(Template::new(document, self.documents_set));
-                let only = *population;
-                let clusters = self.selection.cluster_ids(only);
-                let request = SetClusterDocuments {
-                    clusters: clusters.concat(),
-                    template: Arc::clone(&template),
-                };
-                let results = backend.set_documents(request).await?;
-                let generations = step.count_grouped(results, &clusters);
-                backend.expect_documents(template, generations).await?;
-                if let Some(only) = only {
-                    backend
-                        .skip_document(self.selection.others(populations, only))
-                        .await?;
-                }
+                step = self
+                    .set_document(populations, document, *population, backend)
+                    .await?;
             }
-            Action::SetSite {
-                site: spec,
-                population,
-            } => {
-                let only = *population;
-                let mut sites = self.selection.sites(populations);
-                for (index, sites) in sites.iter_mut().enumerate() {
-                    sites.retain(|_| only.is_none_or(|only| only == index));
-                }
-                let results = backend
-                    .describe_sites(DescribeSites {
-                        sites: sites.concat(),
-                        spec: *spec,
-                    })
+            Action::SetSite { site, population } => {
+                step = self
+                    .set_site(populations, *site, *population, backend)
                     .await?;
-                backend
-                    .expect_snapshots(step.count_grouped(results, &sites))
-                    .await?;
-                if let Some(only) = only {
-                    backend
-                        .skip_document(self.selection.others(populations, only))
-                        .await?;
-                }
             }
             Action::Operation(operation) => {
                 let earlier = self.ledger.queued.len();
@@ -243,20 +238,7 @@ impl Interpreter {
                     backend.announce_step(notice).await?;
                 }
             }
-            Action::Revoke { .. } => {
-                let pbx = populations
-                    .iter()
-                    .zip(&agents)
-                    .filter(|(it, _)| it.protocol == Protocol::Pbx);
-                step.targets = pbx.map(|(_, it)| it.len() as u64).sum();
-                let identities = backend.expect_revocation(agents.clone()).await?;
-                step.reached(identities.len() as u64, "enrolled");
-                let failures = backend.revoke(identities.clone()).await?;
-                if failures.is_empty() {
-                    backend.confirm_revocation(identities).await?;
-                }
-                step.failures.extend(failures);
-            }
+            Action::Revoke { .. } => step = revoke(populations, &agents, backend).await?,
             Action::Crash {
                 lasts: duration, ..
             } => {
@@ -282,21 +264,7 @@ impl Interpreter {
             }
             Action::Inject(injection) => {
                 let injection = resolve_names(injection, populations);
-                // A rule replaces any rule of its name, including one on the other side.
-                match self.counts_at_repeats.entry(injection.rule.name.clone()) {
-                    Entry::Vacant(first) => _ = first.insert(Vec::new()),
-                    Entry::Occupied(counts) => counts
-                        .into_mut()
-                        .push(backend.injection_count(&injection.rule.name).await?),
-                }
-                let name = Some(injection.rule.name.as_str());
-                count_once(if injection.rule.fault.site().is_at_node() {
-                    let _unknown_name = backend.clear(name).await?;
-                    backend.inject_at_nodes(injection).await?
-                } else {
-                    backend.clear_at_nodes(name).await?;
-                    backend.inject(injection).await?
-                });
+                count_once(self.inject(injection, backend).await?);
             }
             Action::Clear(name) => {
                 let at_nodes = backend.clear_at_nodes(name.as_deref()).await?;
@@ -304,11 +272,91 @@ impl Interpreter {
                 count_once(if at_nodes > 0 { Ok(()) } else { at_portal });
             }
         }
+
         if let Some(entry) = entry {
             self.announce(scenario, entry, StepPhase::End, &agents, backend)
                 .await?;
         }
         Ok(step)
+    }
+
+    /// Sets the document of all clusters, or of those in the population `only`.
+    async fn set_document(
+        &mut self,
+        populations: &[Population],
+        document: &DocumentSpec,
+        only: Option<usize>,
+        backend: &mut (impl PortalControl + FleetControl),
+    ) -> Result<StepResult, WorkerLost> {
+        self.documents_set += 1;
+        let template = Arc::new(Template::new(document, self.documents_set));
+        let clusters = self.selection.cluster_ids(only);
+        let request = SetClusterDocuments {
+            clusters: clusters.concat(),
+            template: Arc::clone(&template),
+        };
+        let results = backend.set_documents(request).await?;
+
+        let mut step = StepResult::default();
+        let generations = step.count_grouped(results, &clusters);
+        backend.expect_documents(template, generations).await?;
+        if let Some(only) = only {
+            backend
+                .skip_document(self.selection.others(populations, only))
+                .await?;
+        }
+        Ok(step)
+    }
+
+    /// Describes all sites, or those of the population `only`.
+    async fn set_site(
+        &self,
+        populations: &[Population],
+        spec: SiteSpec,
+        only: Option<usize>,
+        backend: &mut (impl PortalControl + FleetControl),
+    ) -> Result<StepResult, WorkerLost> {
+        let mut sites = self.selection.sites(populations);
+        for (index, sites) in sites.iter_mut().enumerate() {
+            sites.retain(|_| only.is_none_or(|only| only == index));
+        }
+        let request = DescribeSites {
+            sites: sites.concat(),
+            spec,
+        };
+        let results = backend.describe_sites(request).await?;
+
+        let mut step = StepResult::default();
+        let tags = step.count_grouped(results, &sites);
+        backend.expect_snapshots(tags).await?;
+        if let Some(only) = only {
+            backend
+                .skip_document(self.selection.others(populations, only))
+                .await?;
+        }
+        Ok(step)
+    }
+
+    /// Adds a fault rule, at the nodes or at the portal.
+    async fn inject(
+        &mut self,
+        injection: Injection,
+        backend: &mut (impl PortalControl + FleetControl),
+    ) -> Result<ControlResult, WorkerLost> {
+        let name = injection.rule.name.as_str();
+        match self.counts_at_repeats.entry(name.to_owned()) {
+            Entry::Vacant(first) => _ = first.insert(Vec::new()),
+            Entry::Occupied(counts) => counts.into_mut().push(backend.injection_count(name).await?),
+        }
+
+        // A rule replaces any rule of its name, including one on the other side.
+        if injection.rule.fault.site().is_at_node() {
+            let _unknown_name = backend.clear(Some(name)).await?;
+            backend.inject_at_nodes(injection).await
+        } else {
+            backend.clear_at_nodes(Some(name)).await?;
+            backend.inject(injection).await
+        }
     }
 
     /// Announces a step to the expectations whose trigger it is or ends. `share` has the agents of a crash or a revocation.
@@ -422,6 +470,6 @@ impl Interpreter {
         }
         Ok(self
             .ledger
-            .settle(scenario, &self.selection, at_portal, agents))
+            .summarize(scenario, &self.selection, at_portal, agents))
     }
 }

@@ -2,18 +2,19 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use protocol::id::OperationId;
+use agent_core::limits::Limits;
+use protocol::id::{ClusterId, OperationId};
 use protocol::pbx::operation::OperationKind;
 use record::agents::AgentName;
 use record::fleet::{Kind, OperationEnd};
 use record::internal::StalledOperations;
 use record::{Fleet, Micros};
-use scenario::ServerSelector;
 use scenario::internal::Scenario;
+use scenario::{Population, ServerSelector};
 
 use super::selection::Selection;
 use crate::content::audit::{Audit, StoredResult};
-use crate::content::queue::{Queued, REPLICA_LAG};
+use crate::content::queue::{Queued, Queues, REPLICA_LAG};
 use crate::content::{CheckResults, Findings};
 use crate::targets::control::{ControlResult, Lookup, NewOperation};
 
@@ -31,6 +32,22 @@ pub(super) struct QueuedOperation {
     pub(super) id: OperationId,
     pub(super) request: NewOperation,
     pub(super) at: Micros,
+}
+
+impl QueuedOperation {
+    fn queue_entry(&self, lookup: &ControlResult<Lookup>) -> Queued<'_> {
+        Queued {
+            id: &self.id,
+            kind: self.request.kind.as_str(),
+            cluster: &self.request.cluster,
+            target: self.request.target.as_ref(),
+            at: self.at,
+            end: match lookup {
+                Ok(Lookup::Found(record, _)) => Some(record.end),
+                _ => None,
+            },
+        }
+    }
 }
 
 /// Operations from the agents' point of view at the end of the run.
@@ -103,21 +120,28 @@ impl Ledger {
         }
     }
 
+    /// Whether the adapter lacks the call: the portal hands out operations, but no lookup ever finds one.
+    fn lacks_lookups(&self, at_portal: &[ControlResult<Lookup>], audit: &Audit) -> bool {
+        !self.has_lookups
+            && !at_portal
+                .iter()
+                .any(|it| matches!(it, Ok(Lookup::Found(..))))
+            && self.queued[self.expected_lost..]
+                .iter()
+                .any(|it| audit.was_received(&it.id))
+    }
+
     /// Compares the portal's view of each queued operation with its agent's.
-    pub(super) fn settle(
+    pub(super) fn summarize(
         &self,
         scenario: &Scenario,
         selection: &Selection,
         at_portal: Vec<ControlResult<Lookup>>,
-        agents: AgentView,
+        mut agents: AgentView,
     ) -> OperationSummary {
-        let queued = &self.queued;
-        let mut audit = Audit::new(agents.content);
-        let accepted: BTreeMap<_, _> = agents
-            .accepted
-            .iter()
-            .map(|(id, _, end)| (id, *end))
-            .collect();
+        let mut audit = Audit::new(std::mem::take(&mut agents.content));
+        let progress = AgentProgress::new(&agents, &self.queued);
+        let lacks_lookups = self.lacks_lookups(&at_portal, &audit);
         let clusters: BTreeMap<_, _> = scenario
             .populations
             .iter()
@@ -128,82 +152,46 @@ impl Ledger {
                     .map(move |servers| (&servers.cluster, (population, servers)))
             })
             .collect();
-        let busy: BTreeSet<_> = queued
-            .iter()
-            .filter(|it| agents.active.contains(&it.id))
-            .map(|it| &it.request.cluster)
-            .collect();
-        // If the portal hands out operations but no lookup ever finds one, the adapter lacks the call.
-        let lacks_lookups = !self.has_lookups
-            && !at_portal
-                .iter()
-                .any(|it| matches!(it, Ok(Lookup::Found(..))))
-            && queued[self.expected_lost..]
-                .iter()
-                .any(|it| audit.was_received(&it.id));
+
         let mut summary = OperationSummary::default();
-        for (index, (QueuedOperation { id, request, at }, lookup)) in
-            queued.iter().zip(at_portal).enumerate()
-        {
+        for (index, (operation, lookup)) in self.queued.iter().zip(at_portal).enumerate() {
+            let QueuedOperation { id, request, .. } = operation;
             let (population, servers) = clusters[&request.cluster];
-            audit.check_queue(&Queued {
-                id,
-                kind: request.kind.as_str(),
-                cluster: &request.cluster,
-                target: request.target.as_ref(),
-                at: *at,
-                end: match &lookup {
-                    Ok(Lookup::Found(record, _)) => Some(record.end),
-                    _ => None,
-                },
-            });
-            let was_offered = audit.was_received(id) || accepted.contains_key(id);
-            // Agents back off after an error, so a few errors can keep a correct portal from offering it.
-            let had_no_sync = agents.at.since(*at) <= REPLICA_LAG
-                && audit.queues.has_had_no_sync(&request.cluster, *at);
+            let first_server = servers.node(ServerSelector::First);
+
+            audit.check_queue(&operation.queue_entry(&lookup));
+            let at_agent = progress.accepted.get(id).copied();
+            let was_offered = audit.was_received(id) || at_agent.is_some();
+            let needs_more_time = progress.needs_more_time(operation, population, &audit.queues);
             let mut audit = audit.operation(id, &request.cluster);
             audit.check_delivery(&request.body());
-            let (record, stored) = match lookup {
-                Ok(Lookup::Found(record, stored)) => (Some(record), Some(stored)),
+
+            let mut state = FinalState::without_record(at_agent);
+            match lookup {
+                Ok(Lookup::Found(record, stored)) => {
+                    state.end = record.end;
+                    state.finals = record.finals;
+                    state.conflicts = record.different_repeats;
+                    state.is_cut_off = record.end == OperationEnd::Unfinished && needs_more_time;
+                    if !state.is_cut_off {
+                        state.result = audit.check_stored(record.end, &stored);
+                        if state.has_agent_finished() {
+                            summary.finals.push((id.clone(), record.finals));
+                        }
+                    }
+                }
                 Ok(Lookup::NotFound(_)) if !lacks_lookups => {
                     if index >= self.expected_lost {
-                        audit.record_forgotten(
-                            request
-                                .target
-                                .as_ref()
-                                .unwrap_or(servers.node(ServerSelector::First)),
-                        );
+                        audit.record_forgotten(request.target.as_ref().unwrap_or(first_server));
                     }
-                    (None, None)
                 }
                 Ok(Lookup::NotFound(error)) | Err(error) => {
                     summary.errors.push(error.to_string());
                     continue;
                 }
-            };
-            let at_agent = accepted.get(id).copied();
-            let finished = at_agent.filter(|end| *end != OperationEnd::Unfinished);
-            let end = record
-                .as_ref()
-                .map(|record| record.end)
-                .or(finished)
-                .unwrap_or(OperationEnd::Unfinished);
-            let pickup = Micros::from_ms(
-                2 * agent_core::limits::Limits::REAL
-                    .scaled(population.tempo)
-                    .sync_interval_ms,
-            );
-            let is_cut_off = end == OperationEnd::Unfinished
-                && record.is_some()
-                && match at_agent {
-                    Some(_) => agents.active.contains(id),
-                    None => {
-                        busy.contains(&request.cluster)
-                            || agents.at.since(*at) <= pickup
-                            || had_no_sync
-                    }
-                };
-            if end == OperationEnd::Unfinished && !is_cut_off {
+            }
+
+            if state.end == OperationEnd::Unfinished && !state.is_cut_off {
                 let stalled = StalledOperations {
                     kind: request.kind.as_str().to_owned(),
                     population: population.name.clone(),
@@ -213,55 +201,130 @@ impl Ledger {
                 };
                 stalled.add_to(&mut summary.stalled);
             }
-            let (finals, conflicts) = record
-                .as_ref()
-                .map_or((0, 0), |record| (record.finals, record.different_repeats));
-            if finished.is_some() && record.is_some() && !is_cut_off {
-                summary.finals.push((id.clone(), finals));
-            }
-            let result = match stored {
-                Some(stored) if !is_cut_off => audit.check_stored(end, &stored),
-                _ => StoredResult::Intact,
-            };
-            let kind = Kind::from(&request.kind);
             let server = || AgentName {
                 cluster: request.cluster.to_string(),
-                node: servers.node(ServerSelector::First).to_string(),
+                node: first_server.to_string(),
             };
+            let count = |fleet: &mut Fleet| state.count_in(fleet, &request.kind, server);
             summary
                 .fleet
-                .count_for(scenario.metrics_scope(population), |fleet| {
-                    fleet.operation(&request.kind, end);
-                    fleet.cut_off[kind] += u64::from(is_cut_off);
-                    // The collector has already named an agent that knows of its own failure.
-                    if end != OperationEnd::Succeeded
-                        && at_agent.is_none_or(|end| end == OperationEnd::Succeeded)
-                    {
-                        fleet.unsuccessful[kind][end].record(Micros::ZERO, server);
-                    }
-                    match (finals, conflicts, result) {
-                        (0, ..) => {
-                            fleet.results.missing += u64::from(finished.is_some() && !is_cut_off);
-                            // The collector names an agent that finished it.
-                            if finished.is_none() && !is_cut_off {
-                                fleet.not_once.record(Micros::ZERO, server);
-                            }
-                        }
-                        (1, 0, StoredResult::Intact) => fleet.results.once += 1,
-                        (1, 0, StoredResult::NotShown) => {}
-                        (1, 0, StoredResult::Lost) => {
-                            fleet.results.missing += 1;
-                            fleet.not_once.record(Micros::ZERO, server);
-                        }
-                        (1, ..) => {
-                            fleet.results.repeated += 1;
-                            fleet.not_once.record(Micros::ZERO, server);
-                        }
-                        _ => fleet.results.repeated += 1,
-                    }
-                });
+                .count_for(scenario.metrics_scope(population), count);
         }
+
         summary.content = audit.finish();
         summary
+    }
+}
+
+/// An [`AgentView`], indexed by operation and by cluster.
+struct AgentProgress<'a> {
+    view: &'a AgentView,
+    accepted: BTreeMap<&'a OperationId, OperationEnd>,
+    /// The clusters that have an active operation.
+    busy: BTreeSet<&'a ClusterId>,
+}
+
+impl<'a> AgentProgress<'a> {
+    fn new(view: &'a AgentView, queued: &'a [QueuedOperation]) -> Self {
+        let accepted = view.accepted.iter().map(|(id, _, end)| (id, *end));
+        let active = queued.iter().filter(|it| view.active.contains(&it.id));
+        Self {
+            view,
+            accepted: accepted.collect(),
+            busy: active.map(|it| &it.request.cluster).collect(),
+        }
+    }
+
+    /// Whether the end of the run explains that an operation is unfinished: it is still active, or its agent has had no chance to accept it.
+    fn needs_more_time(
+        &self,
+        operation: &QueuedOperation,
+        population: &Population,
+        queues: &Queues,
+    ) -> bool {
+        if self.accepted.contains_key(&operation.id) {
+            return self.view.active.contains(&operation.id);
+        }
+
+        let cluster = &operation.request.cluster;
+        let waited = self.view.at.since(operation.at);
+        let limits = Limits::REAL.scaled(population.tempo);
+        // Agents back off after an error, so a few errors can keep a correct portal from offering it.
+        let had_no_sync = waited <= REPLICA_LAG && queues.has_had_no_sync(cluster, operation.at);
+        self.busy.contains(cluster)
+            || waited <= Micros::from_ms(2 * limits.sync_interval_ms)
+            || had_no_sync
+    }
+}
+
+/// The state of one queued operation at the end of the run.
+struct FinalState {
+    /// Its state at the portal, or at its agent if the portal has forgotten it.
+    end: OperationEnd,
+    /// `None` if no agent accepted it.
+    at_agent: Option<OperationEnd>,
+    /// Whether it is unfinished only because the run ended.
+    is_cut_off: bool,
+    /// The number of final events that the portal stored.
+    finals: u64,
+    /// The number of events that were sent again with different content.
+    conflicts: u64,
+    result: StoredResult,
+}
+
+impl FinalState {
+    /// The state of an operation that the portal has no record of.
+    fn without_record(at_agent: Option<OperationEnd>) -> Self {
+        Self {
+            end: at_agent.unwrap_or(OperationEnd::Unfinished),
+            at_agent,
+            is_cut_off: false,
+            finals: 0,
+            conflicts: 0,
+            result: StoredResult::Intact,
+        }
+    }
+
+    fn has_agent_finished(&self) -> bool {
+        self.at_agent
+            .is_some_and(|end| end != OperationEnd::Unfinished)
+    }
+
+    /// Counts the operation and its result. The rankings name `server` for it.
+    fn count_in(
+        &self,
+        fleet: &mut Fleet,
+        kind: &OperationKind,
+        server: impl Fn() -> AgentName + Copy,
+    ) {
+        fleet.operation(kind, self.end);
+        let kind = Kind::from(kind);
+        fleet.cut_off[kind] += u64::from(self.is_cut_off);
+        // The collector has already named an agent that knows of its own failure.
+        if self.end != OperationEnd::Succeeded
+            && self
+                .at_agent
+                .is_none_or(|end| end == OperationEnd::Succeeded)
+        {
+            fleet.unsuccessful[kind][self.end].record(Micros::ZERO, server);
+        }
+
+        match (self.finals, self.conflicts, self.result) {
+            (0, ..) if self.is_cut_off => {}
+            // The collector names an agent that finished it.
+            (0, ..) if self.has_agent_finished() => fleet.results.missing += 1,
+            (0, ..) => fleet.not_once.record(Micros::ZERO, server),
+            (1, 0, StoredResult::Intact) => fleet.results.once += 1,
+            (1, 0, StoredResult::NotShown) => {}
+            (1, 0, StoredResult::Lost) => {
+                fleet.results.missing += 1;
+                fleet.not_once.record(Micros::ZERO, server);
+            }
+            (1, ..) => {
+                fleet.results.repeated += 1;
+                fleet.not_once.record(Micros::ZERO, server);
+            }
+            _ => fleet.results.repeated += 1,
+        }
     }
 }
