@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::hash::{BuildHasher as _, RandomState};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -138,97 +138,27 @@ impl ValidatedTarget {
         external: &ExternalOptions,
         scenario: &Scenario,
     ) -> Result<Self, NotStarted> {
-        let usage = |error: String| NotStarted::Usage(vec![error]);
-        let agents = scenario.agents();
         let mut client = external.client.load().map_err(usage)?;
         let control_headers = ControlHeaders::read(&external.control_headers).map_err(usage)?;
-        let (option, protocol, base) = if portal.is_manager {
-            (
-                "--manager",
-                Protocol::CheckIn,
-                BaseUrl::parse_manager(&portal.url),
-            )
-        } else {
-            (
-                "--portal",
-                Protocol::Pbx,
-                BaseUrl::parse(&portal.url, client.dialect()),
-            )
-        };
-        let base = base.map_err(|error| usage(format!("{option}: {error}")))?;
+        let base = parse_address(portal, &client)?;
         client.locate_dialect(&base);
-        let mut populations = scenario.populations.iter();
-        if let Some(other) = populations.find(|it| it.protocol != protocol) {
-            return Err(usage(format!(
-                "{option}: population `{}` uses `{}`, which this target does not serve; run it separately, or against the \
-                 embedded portal",
-                other.name,
-                other.protocol.label()
-            )));
-        }
-        if !base.is_loopback() && !options.owns_target {
-            return Err(usage(format!(
-                "{option}: {base} is not a loopback address. If you are authorized to load-test it, add --i-own-this-target"
-            )));
-        }
-        let control_url = match &external.control {
-            Some(ControlSource::Url(url)) => Some(url.clone()),
-            Some(ControlSource::Command(_)) if !external.control_headers.is_empty() => {
-                let error = "--control-header: a `cmd:` adapter gets no headers; pass the value \
-                             in its environment";
-                return Err(usage(error.to_owned()));
-            }
-            _ => None,
-        };
-        for (option, url) in [
-            ("--control", control_url),
-            ("--proxy", client.proxy().map_err(usage)?),
-        ] {
-            if let Some(url) = url.filter(|url| !url.is_loopback() && !options.owns_target) {
-                return Err(usage(format!(
-                    "{option}: {url} is not on this machine; if you are authorized to load-test it, add --i-own-this-target"
-                )));
-            }
-        }
-        if !portal.is_manager
-            && portal.tokens.is_none()
-            && external.control.is_none()
-            && portal.identities.is_none()
-        {
-            return Err(usage(
-                "--portal: an external portal needs tokens to enroll with (--tokens or --control), or agents that are enrolled \
-                 (--identities)"
-                    .to_owned(),
-            ));
-        }
+
+        check_protocol(portal, scenario)?;
+        check_ownership(portal, &base, &client, options, external)?;
+        check_enrollment_source(portal, external)?;
+
+        // The errors of the identities, the tokens and the release keys are reported together.
         let identities = match &portal.identities {
             None => Ok(None),
             Some(identities_dir) => Identities::open(identities_dir)
                 .and_then(|identities| Ok(Some((identities, Identities::lock(identities_dir)?))))
                 .map_err(|error| format!("--identities: {error}")),
         };
-        let api_key = match &portal.api_key {
-            None => None,
-            Some(file) => {
-                let text = std::fs::read_to_string(file).map_err(|error| {
-                    preflight_failed(format!("--api-key-file: {}: {error}", file.display()))
-                })?;
-                let key = text.trim().to_owned();
-                if key.is_empty() || !key.bytes().all(|byte| byte.is_ascii_graphic()) {
-                    let error = format!(
-                        "--api-key-file: {}: the file contains no key",
-                        file.display()
-                    );
-                    return Err(preflight_failed(error));
-                }
-                agent_drive::secrets::add_credential(&key);
-                Some(key)
-            }
-        };
+        let api_key = portal.api_key.as_deref().map(read_api_key).transpose()?;
         let tokens = match &portal.tokens {
             None => Ok(Vec::new()),
             Some(tokens) => tokens
-                .read_with(agents, &portal.token_command, &client)
+                .read_with(scenario.agents(), &portal.token_command, &client)
                 .map_err(|error| format!("--tokens: {error}")),
         };
         let release_keys = match &portal.release_key {
@@ -237,6 +167,7 @@ impl ValidatedTarget {
                 read_release_keys(file).map_err(|error| format!("--release-key: {error}"))
             }
         };
+
         match (tokens, identities, release_keys) {
             (Ok(tokens), Ok(identities), Ok(release_keys)) => {
                 let (identities, directory_lock) = identities.unzip();
@@ -268,9 +199,7 @@ impl ValidatedTarget {
             }
         }
     }
-}
 
-impl ValidatedTarget {
     /// Reaches the target and its adapter.
     pub async fn probe(
         &mut self,
@@ -350,10 +279,120 @@ impl ValidatedTarget {
     }
 }
 
+fn usage(error: String) -> NotStarted {
+    NotStarted::Usage(vec![error])
+}
+
+/// The option that named the target.
+fn option_name(portal: &ExternalPortal) -> &'static str {
+    if portal.is_manager {
+        "--manager"
+    } else {
+        "--portal"
+    }
+}
+
+fn parse_address(portal: &ExternalPortal, client: &Client) -> Result<BaseUrl, NotStarted> {
+    let base = if portal.is_manager {
+        BaseUrl::parse_manager(&portal.url)
+    } else {
+        BaseUrl::parse(&portal.url, client.dialect())
+    };
+    base.map_err(|error| usage(format!("{}: {error}", option_name(portal))))
+}
+
+/// Rejects a population whose protocol the target does not serve.
+fn check_protocol(portal: &ExternalPortal, scenario: &Scenario) -> Result<(), NotStarted> {
+    let served = if portal.is_manager {
+        Protocol::CheckIn
+    } else {
+        Protocol::Pbx
+    };
+    if let Some(other) = scenario.populations.iter().find(|it| it.protocol != served) {
+        return Err(usage(format!(
+            "{}: population `{}` uses `{}`, which this target does not serve; run it separately, or against the \
+             embedded portal",
+            option_name(portal),
+            other.name,
+            other.protocol.label()
+        )));
+    }
+    Ok(())
+}
+
+/// Requires `--i-own-this-target` if the target, its adapter or the proxy is on another machine. Also rejects headers for a `cmd:` adapter.
+fn check_ownership(
+    portal: &ExternalPortal,
+    base: &BaseUrl,
+    client: &Client,
+    options: &Options,
+    external: &ExternalOptions,
+) -> Result<(), NotStarted> {
+    if !base.is_loopback() && !options.owns_target {
+        return Err(usage(format!(
+            "{}: {base} is not a loopback address. If you are authorized to load-test it, add --i-own-this-target",
+            option_name(portal)
+        )));
+    }
+
+    let control_url = match &external.control {
+        Some(ControlSource::Url(url)) => Some(url.clone()),
+        Some(ControlSource::Command(_)) if !external.control_headers.is_empty() => {
+            let error = "--control-header: a `cmd:` adapter gets no headers; pass the value \
+                         in its environment";
+            return Err(usage(error.to_owned()));
+        }
+        _ => None,
+    };
+    for (option, url) in [
+        ("--control", control_url),
+        ("--proxy", client.proxy().map_err(usage)?),
+    ] {
+        if let Some(url) = url.filter(|url| !url.is_loopback() && !options.owns_target) {
+            return Err(usage(format!(
+                "{option}: {url} is not on this machine; if you are authorized to load-test it, add --i-own-this-target"
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Rejects a portal for which the agents have neither tokens nor identities.
+fn check_enrollment_source(
+    portal: &ExternalPortal,
+    external: &ExternalOptions,
+) -> Result<(), NotStarted> {
+    if !portal.is_manager
+        && portal.tokens.is_none()
+        && external.control.is_none()
+        && portal.identities.is_none()
+    {
+        return Err(usage(
+            "--portal: an external portal needs tokens to enroll with (--tokens or --control), or agents that are enrolled \
+             (--identities)"
+                .to_owned(),
+        ));
+    }
+    Ok(())
+}
+
+/// Reads a Manager's API key, and registers it for redaction.
+fn read_api_key(file: &Path) -> Result<String, NotStarted> {
+    let failed =
+        |reason: &str| preflight_failed(format!("--api-key-file: {}: {reason}", file.display()));
+    let text = std::fs::read_to_string(file).map_err(|error| failed(&error.to_string()))?;
+    let key = text.trim();
+    if key.is_empty() || !key.bytes().all(|byte| byte.is_ascii_graphic()) {
+        return Err(failed("the file contains no key"));
+    }
+    agent_drive::secrets::add_credential(key);
+    Ok(key.to_owned())
+}
+
 /// Rejects a `--duration` that is too short for a step or an expectation that is not skipped.
 fn check_duration(scenario: &Scenario, unavailable: &Unavailable) -> Result<(), NotStarted> {
     let checked = scenario.skips(unavailable).check_duration();
-    checked.map_err(|errors| NotStarted::Usage(vec![errors.to_string()]))
+    checked.map_err(|errors| usage(errors.to_string()))
 }
 
 /// The capabilities that the target lacks.
@@ -405,6 +444,7 @@ fn describe_failure(failure: &Failure) -> String {
 async fn wait_until_reachable(transport: &Transport, within: Duration) -> Result<(), NotStarted> {
     let clock = SystemClock::start();
     let deadline = Monotonic::from_ms(u64::try_from(within.as_millis()).unwrap_or(u64::MAX));
+
     let mut last_error = String::new();
     let mut unreadable = None;
     let attempts = async {
@@ -432,6 +472,7 @@ async fn wait_until_reachable(transport: &Transport, within: Duration) -> Result
                 .await;
         }
     };
+
     let reached = tokio::select! {
         biased;
         () = attempts => true,
@@ -440,6 +481,7 @@ async fn wait_until_reachable(transport: &Transport, within: Duration) -> Result
     if reached {
         return Ok(());
     }
+
     let (problem, error) = match unreadable {
         Some(error) => ("sent no readable response", error),
         None => ("did not respond", last_error),
@@ -471,6 +513,7 @@ async fn assign_tokens(
         let specs = (range.first..range.end()).map(load);
         stored_agents.push(specs.collect::<Result<Vec<_>, _>>()?);
     }
+
     if let Some(issuer) = issuer {
         let mut new = Vec::new();
         for ((population, range), stored_agents) in scenario
@@ -497,6 +540,7 @@ async fn assign_tokens(
         line.server_id
             .get_or_insert_with(|| AgentSeed::from_token(scenario.seed, &line.token).server_id());
     }
+
     let stored_nodes: BTreeSet<_> = stored_agents
         .iter()
         .flatten()
@@ -508,6 +552,7 @@ async fn assign_tokens(
         |token: &TokenLine| !stored_nodes.contains(&(&token.cluster_id, &token.node_name));
     let tokens: Vec<TokenLine> = tokens.into_iter().filter(is_unused).collect();
     let available = tokens.len();
+
     let mut tokens = tokens.into_iter();
     let mut shortfall = 0;
     let mut populations = Vec::new();
@@ -529,6 +574,7 @@ async fn assign_tokens(
     if shortfall == 0 {
         return Ok(populations);
     }
+
     let agents: u64 = ranges.iter().map(|it| it.count).sum();
     let max_agents = scenario.agents() - shortfall;
     Err(preflight_failed(format!(
