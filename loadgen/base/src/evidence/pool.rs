@@ -69,15 +69,6 @@ pub fn build_pool(
         rank: (position, String::new()),
         exchanges: of_agent(agent, None),
     }));
-    let mut samples = BTreeMap::<Topic, Vec<&StoredCapture>>::new();
-    for stored in &captures {
-        let topic = if stored.has_failed() {
-            Topic::Failed(stored.endpoint, stored.status())
-        } else {
-            Topic::Slow(stored.endpoint)
-        };
-        samples.entry(topic).or_default().push(stored);
-    }
 
     groups.extend(over_limit.iter().map(|(excess, stored)| {
         let problem = format!("the {} request had {excess}", stored.endpoint);
@@ -90,42 +81,50 @@ pub fn build_pool(
             exchanges: vec![record(stored, Some(problem))],
         }
     }));
-    for (topic, mut samples) in samples {
-        match topic {
-            Topic::Slow(_) => {
-                samples.sort_by_key(|it| Reverse(it.capture.duration));
-            }
-            _ => samples.sort_by_key(|it| it.capture.at),
-        }
-        groups.extend(
-            (0..)
-                .zip(samples)
-                .take(GROUPS_PER_TOPIC)
-                .map(|(position, stored)| {
-                    let endpoint = stored.endpoint;
-                    let duration = stored.capture.duration;
-                    // The first failure of each kind ranks before any second one.
-                    let (rank, problem) = match (&topic, stored.status()) {
-                        (Topic::Slow(_), _) => {
-                            (slowest_first(duration), format!("took {duration}"))
-                        }
-                        (_, Some(status)) => (position, format!("failed with HTTP {status}")),
-                        (_, None) => (position, "got no response".to_owned()),
-                    };
-                    ExchangeGroup {
-                        topic: topic.clone(),
-                        rank: (rank, stored.capture.at.to_string()),
-                        exchanges: vec![record(
-                            stored,
-                            Some(format!("the {endpoint} request {problem}")),
-                        )],
-                    }
-                }),
-        );
-    }
+    groups.extend(sample_groups(&captures, record));
 
     groups.retain(|it| !it.exchanges.is_empty());
     ExchangePool::new(groups)
+}
+
+/// One group for each of the first failed and the slowest requests of each topic.
+fn sample_groups(
+    captures: &[Arc<StoredCapture>],
+    record: impl Fn(&StoredCapture, Option<String>) -> RecordedExchange,
+) -> Vec<ExchangeGroup> {
+    let mut samples = BTreeMap::<Topic, Vec<&StoredCapture>>::new();
+    for stored in captures {
+        let topic = if stored.has_failed() {
+            Topic::Failed(stored.endpoint, stored.status())
+        } else {
+            Topic::Slow(stored.endpoint)
+        };
+        samples.entry(topic).or_default().push(stored);
+    }
+
+    let mut groups = Vec::new();
+    for (topic, mut samples) in samples {
+        match topic {
+            Topic::Slow(_) => samples.sort_by_key(|it| Reverse(it.capture.duration)),
+            _ => samples.sort_by_key(|it| it.capture.at),
+        }
+        for (position, stored) in (0..).zip(samples).take(GROUPS_PER_TOPIC) {
+            let duration = stored.capture.duration;
+            // The first failure of each kind ranks before any second one.
+            let (rank, problem) = match (&topic, stored.status()) {
+                (Topic::Slow(_), _) => (slowest_first(duration), format!("took {duration}")),
+                (_, Some(status)) => (position, format!("failed with HTTP {status}")),
+                (_, None) => (position, "got no response".to_owned()),
+            };
+            let problem = format!("the {} request {problem}", stored.endpoint);
+            groups.push(ExchangeGroup {
+                topic: topic.clone(),
+                rank: (rank, stored.capture.at.to_string()),
+                exchanges: vec![record(stored, Some(problem))],
+            });
+        }
+    }
+    groups
 }
 
 /// The rank of a request with this duration.

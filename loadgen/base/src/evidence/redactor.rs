@@ -1,12 +1,13 @@
 //! Removes secrets from a captured exchange. A value is shown only if it is known to be public, or explains a failure.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use agent_drive::secrets::{
     REDACTED, SecretSet, is_sensitive_name, redact, redact_known, redact_start,
 };
 use agent_drive::{RawResponse, Transport};
-use http::{HeaderMap, HeaderName};
+use http::HeaderName;
 use protocol::dialect::{Dialect, Message};
 use protocol::endpoint::{Endpoint, route};
 use protocol::internal::HeaderField;
@@ -84,33 +85,10 @@ impl Redactor {
         }
         let mask = Mask(known);
 
-        let (base, shared) = if capture.is_control {
-            (CONTROL_URL.to_owned(), Default::default())
+        let base = if capture.is_control {
+            CONTROL_URL.to_owned()
         } else {
-            (
-                redact(&self.transport.base().to_string()),
-                self.transport.headers(),
-            )
-        };
-        let own = capture.headers.iter();
-        let has_id = |value: &str| {
-            capture
-                .request_id
-                .as_ref()
-                .is_some_and(|it| value.contains(it))
-        };
-        let own = own.filter(|(name, value)| {
-            !shared.contains_key(*name) || value.to_str().is_ok_and(has_id)
-        });
-        let request_headers = shared.iter().chain(own).map(|(name, value)| {
-            let text = value.to_str().ok().filter(|_| !value.is_sensitive());
-            self.header(name, text, capture, &mask)
-        });
-        let response_headers = |headers: &HeaderMap| {
-            let redacted = headers.iter().map(|(name, value)| {
-                self.header(name, value.to_str().ok(), capture, &response_mask)
-            });
-            redacted.collect::<Vec<_>>().into_iter()
+            redact(&self.transport.base().to_string())
         };
         RecordedExchange {
             at: capture.at,
@@ -118,31 +96,16 @@ impl Redactor {
             sender: sender.to_owned(),
             method: capture.method.to_string(),
             url: base + &redact_known(&mask_url(&capture.path)),
-            request: RecordedMessage::new(
-                request_headers,
-                &mask.body(&capture.body, &sent, &self.checked),
-                capture.body.len(),
-            ),
+            request: self.request_message(capture, &sent, &mask),
             status: response.map(|it| it.status),
             response: response.map_or_else(RecordedMessage::default, |response| {
-                let RawResponse {
-                    status,
-                    headers,
-                    body,
-                } = response;
-                let whole = rejection.and_then(|it| it.body(*status, body));
-                let shown = whole.unwrap_or_else(|| match error_text(*status, body) {
-                    Some(text) if text.len() < body.trim_ascii().len() => {
-                        format!(
-                            "{} (from a page of {} bytes)",
-                            response_mask.text(text),
-                            body.len()
-                        )
-                    }
-                    Some(text) => response_mask.text(text),
-                    None => response_mask.body(body, &received, &self.checked),
-                });
-                RecordedMessage::new(response_headers(headers), &shown, body.len())
+                self.response_message(
+                    capture,
+                    response,
+                    &received,
+                    &response_mask,
+                    rejection.as_ref(),
+                )
             }),
             error: capture.response.as_ref().err().map(|it| mask.text(it)),
             request_id: capture.request_id.clone(),
@@ -151,6 +114,55 @@ impl Redactor {
             http_version: capture.is_http2.then_some(HttpVersion::Http2),
             compressed_bytes: capture.compressed_bytes.map(|it| it as u64),
         }
+    }
+
+    fn request_message(&self, capture: &Capture, values: &Values, mask: &Mask) -> RecordedMessage {
+        let shared = if capture.is_control {
+            Arc::default()
+        } else {
+            self.transport.headers()
+        };
+        let has_id = |value: &str| {
+            capture
+                .request_id
+                .as_ref()
+                .is_some_and(|it| value.contains(it))
+        };
+        let own = capture.headers.iter().filter(|(name, value)| {
+            !shared.contains_key(*name) || value.to_str().is_ok_and(has_id)
+        });
+        let headers = shared.iter().chain(own).map(|(name, value)| {
+            let text = value.to_str().ok().filter(|_| !value.is_sensitive());
+            self.header(name, text, capture, mask)
+        });
+
+        let shown = mask.body(&capture.body, values, &self.checked);
+        RecordedMessage::new(headers, &shown, capture.body.len())
+    }
+
+    fn response_message(
+        &self,
+        capture: &Capture,
+        response: &RawResponse,
+        values: &Values,
+        mask: &Mask,
+        rejection: Option<&RejectionMask>,
+    ) -> RecordedMessage {
+        let body = &response.body;
+        let whole = rejection.and_then(|it| it.body(response.status, body));
+        let shown = whole.unwrap_or_else(|| match error_text(response.status, body) {
+            Some(text) if text.len() < body.trim_ascii().len() => {
+                format!("{} (from a page of {} bytes)", mask.text(text), body.len())
+            }
+            Some(text) => mask.text(text),
+            None => mask.body(body, values, &self.checked),
+        });
+
+        let headers = response
+            .headers
+            .iter()
+            .map(|(name, value)| self.header(name, value.to_str().ok(), capture, mask));
+        RecordedMessage::new(headers, &shown, body.len())
     }
 
     /// Hides everything that the request's own record hides, if the portal responded with a 4xx status.
@@ -274,6 +286,7 @@ impl Redactor {
 mod tests {
     use agent_drive::client::ClientOptions;
     use agent_drive::{BaseUrl, Exchange, RawResponse, TimeoutMode};
+    use http::HeaderMap;
     use protocol::time::Timestamp;
     use record::Micros;
     use record::internal::RECORDED_BODY_BYTES_MAX;

@@ -245,7 +245,6 @@ fn next_row(
 
 fn read_csv(text: &str, tokens: &mut Tokens) -> Result<(), TokenFileError> {
     let text = text.replace("\r\n", "\n").replace('\r', "\n");
-    let name_of = |cell: &str| cell.trim().to_lowercase().replace([' ', '-'], "_");
     let is_token = |cell: &str| cell.trim().eq_ignore_ascii_case("token");
     let mut row = csv::StringRecord::new();
     let mut preamble_error = None;
@@ -269,38 +268,9 @@ fn read_csv(text: &str, tokens: &mut Tokens) -> Result<(), TokenFileError> {
                 }
             }
         }
-        let header: Vec<String> = row.iter().map(name_of).collect();
-        let mut columns = Vec::new();
-        for name in FIELDS {
-            let mut matching = (0..header.len()).filter(|column| header[*column] == name);
-            columns.extend(matching.next().map(|column| (name, column)));
-            if matching.next().is_some() {
-                return Err(TokenFileError::DuplicateColumn { name });
-            }
-        }
-        let header_clause = invisible_clause("the header", &header.concat());
-        while let Some(position) = next_row(&mut reader, &mut row)? {
-            let is_header = row.len() == header.len()
-                && row
-                    .iter()
-                    .zip(&header)
-                    .all(|(cell, name)| name_of(cell) == *name);
-            if is_header || row.iter().all(|cell| cell.trim().is_empty()) {
-                continue;
-            }
-            let cells = columns.iter().filter_map(|(name, column)| {
-                Some(((*name).to_owned(), Value::from(row.get(*column)?)))
-            });
-            let fields = Value::Object(cells.collect::<Map<String, Value>>());
-            tokens
-                .push(position, &fields)
-                .map_err(|error| TokenFileError::CsvRow {
-                    error: Box::new(error),
-                    hint: header_clause.clone(),
-                })?;
-        }
-        return Ok(());
+        return read_csv_rows(&mut reader, row, tokens);
     }
+
     Err(preamble_error.unwrap_or_else(|| {
         let mut clauses = text
             .lines()
@@ -312,6 +282,47 @@ fn read_csv(text: &str, tokens: &mut Tokens) -> Result<(), TokenFileError> {
             .unwrap_or_default();
         TokenFileError::UnknownFormat { hint }
     }))
+}
+
+/// Reads the records that follow the header, which is in `row`.
+fn read_csv_rows(
+    reader: &mut csv::Reader<Limited<'_>>,
+    mut row: csv::StringRecord,
+    tokens: &mut Tokens,
+) -> Result<(), TokenFileError> {
+    let name_of = |cell: &str| cell.trim().to_lowercase().replace([' ', '-'], "_");
+    let header: Vec<String> = row.iter().map(name_of).collect();
+    let mut columns = Vec::new();
+    for name in FIELDS {
+        let mut matching = (0..header.len()).filter(|column| header[*column] == name);
+        columns.extend(matching.next().map(|column| (name, column)));
+        if matching.next().is_some() {
+            return Err(TokenFileError::DuplicateColumn { name });
+        }
+    }
+
+    let header_clause = invisible_clause("the header", &header.concat());
+    while let Some(position) = next_row(reader, &mut row)? {
+        let is_header = row.len() == header.len()
+            && row
+                .iter()
+                .zip(&header)
+                .all(|(cell, name)| name_of(cell) == *name);
+        if is_header || row.iter().all(|cell| cell.trim().is_empty()) {
+            continue;
+        }
+        let cells = columns.iter().filter_map(|(name, column)| {
+            Some(((*name).to_owned(), Value::from(row.get(*column)?)))
+        });
+        let fields = Value::Object(cells.collect::<Map<String, Value>>());
+        tokens
+            .push(position, &fields)
+            .map_err(|error| TokenFileError::CsvRow {
+                error: Box::new(error),
+                hint: header_clause.clone(),
+            })?;
+    }
+    Ok(())
 }
 
 /// Reads one token from its fields. Other fields are ignored.
