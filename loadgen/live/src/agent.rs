@@ -193,6 +193,30 @@ impl PopulationContext {
         )))
     }
 
+    fn portal(
+        &self,
+        external: Option<&Arc<Interception>>,
+        spec: &Arc<AgentSpec>,
+        node: &Node,
+        recorder: &AgentRecorder,
+    ) -> CachingPortal {
+        let transport = self.transport_for(spec);
+        let portal = HttpPortal::new(
+            &transport,
+            self.spoken.clone(),
+            node.clone(),
+            recorder.clone(),
+        )
+        .with_reply_cache()
+        .for_node(&spec.cluster, &spec.node)
+        .intercepted_by(self.interceptor(external, spec, Some(node), recorder));
+        CachingPortal {
+            portal,
+            node: node.clone(),
+            shelf: self.shelf.clone(),
+        }
+    }
+
     fn node(&self, spec: &Arc<AgentSpec>, cluster: Arc<Mutex<SimCluster>>) -> Node {
         let clock = self.clock_for(spec);
         let mut host = SimHost::new(self.kind.server(spec), cluster);
@@ -368,39 +392,20 @@ async fn run_boots(
         let mut outages = context.outages.clone();
         outages.mark_unchanged();
         let boot_time = context.kind.boot_time(&spec.lineage, boot);
-        // A `boot_delay` rule applies if it is active when the boot would complete, as in virtual time.
-        let mut is_booting = !std::mem::take(&mut is_restart);
-        let mut up_at = if is_booting {
-            down_at + boot_time
-        } else {
-            down_at + node.restart_time()
+        let up_at = wait_until_up(
+            presence,
+            spec,
+            node,
+            &mut outages,
+            down_at,
+            boot_time,
+            is_restart,
+        )
+        .await;
+        let Some(up_at) = up_at else {
+            return;
         };
-        loop {
-            tokio::select! {
-                biased;
-                is_alive = presence.sleep_unless_stopped(up_at) => {
-                    if !is_alive {
-                        return;
-                    }
-                    if !std::mem::take(&mut is_booting) {
-                        break;
-                    }
-                    match node.boot_delay() {
-                        Duration::ZERO => break,
-                        delay => up_at += delay,
-                    }
-                }
-                // A power cut aborts the boot in progress, and the node boots again afterwards.
-                duration = Outage::wait_for_next(&mut outages, spec.index) => {
-                    let now = context.since_start();
-                    // An outage that ends before the current one has no effect.
-                    down_at = down_at.max(now + duration);
-                    node.crash(crash_remnants(spec), down_at - now);
-                    up_at = down_at + boot_time;
-                    is_booting = true;
-                }
-            }
-        }
+        is_restart = false;
         if node.dies_at_start() {
             // The agent crash-loops until the rollback timer restores the previous binary.
             tokio::select! {
@@ -412,26 +417,10 @@ async fn run_boots(
             is_restart = true;
             continue;
         }
+
         let recorder = recorder.with_start_delay(context.delay_since(up_at));
         let world = World {
-            portal: Port(Box::new(CachingPortal {
-                portal: HttpPortal::new(
-                    &context.transport_for(spec),
-                    context.spoken.clone(),
-                    node.clone(),
-                    recorder.clone(),
-                )
-                .with_reply_cache()
-                .for_node(&spec.cluster, &spec.node)
-                .intercepted_by(context.interceptor(
-                    external,
-                    spec,
-                    Some(node),
-                    &recorder,
-                )),
-                node: node.clone(),
-                shelf: context.shelf.clone(),
-            })),
+            portal: Port(Box::new(context.portal(external, spec, node, &recorder))),
             host: Port(node.clone()),
             store: Port(node.clone()),
             clock: node.clone(),
@@ -447,11 +436,13 @@ async fn run_boots(
             seed,
             world,
         );
+
         // The span adds the node name to the agent's log events.
         let span = tracing::error_span!(target: "agent_drive", "agent", node = %spec.node);
         let stop = pin!(presence.end());
         let stop = presence.unless_draining(on_wake(stop)).map(drop);
         let running = Box::pin(driver.run(stop).instrument(span));
+
         // Boxed, so that only an agent with a planned crash needs memory for its timer.
         let planned_crash: OptionFuture<_> =
             crash_at.map(|at| Box::pin(context.sleep_until(at))).into();
@@ -473,6 +464,7 @@ async fn run_boots(
             },
             interruption = on_wake(interruption) => interruption,
         };
+
         let mut outage_duration = Duration::ZERO;
         match interruption {
             Interruption::Crash => {
@@ -488,6 +480,53 @@ async fn run_boots(
         }
         recorder.set_state(Gauge::Down);
         down_at = context.since_start() + outage_duration;
+    }
+}
+
+/// Waits until a node that went down at `down_at` has booted, or has restarted its agent. Returns the time at which that was due, or
+/// `None` if the agent is stopped first.
+async fn wait_until_up(
+    presence: &Presence<'_>,
+    spec: &AgentSpec,
+    node: &Node,
+    outages: &mut watch::Receiver<Outage>,
+    mut down_at: Duration,
+    boot_time: Duration,
+    is_restart: bool,
+) -> Option<Duration> {
+    // A `boot_delay` rule applies if it is active when the boot would complete, as in virtual time.
+    let mut is_booting = !is_restart;
+    let mut up_at = if is_booting {
+        down_at + boot_time
+    } else {
+        down_at + node.restart_time()
+    };
+
+    loop {
+        tokio::select! {
+            biased;
+            is_alive = presence.sleep_unless_stopped(up_at) => {
+                if !is_alive {
+                    return None;
+                }
+                if !std::mem::take(&mut is_booting) {
+                    return Some(up_at);
+                }
+                match node.boot_delay() {
+                    Duration::ZERO => return Some(up_at),
+                    delay => up_at += delay,
+                }
+            }
+            // A power cut aborts the boot in progress, and the node boots again afterwards.
+            duration = Outage::wait_for_next(outages, spec.index) => {
+                let now = presence.context.since_start();
+                // An outage that ends before the current one has no effect.
+                down_at = down_at.max(now + duration);
+                node.crash(crash_remnants(spec), down_at - now);
+                up_at = down_at + boot_time;
+                is_booting = true;
+            }
+        }
     }
 }
 

@@ -84,32 +84,7 @@ impl Assembly<'_> {
                 ready.lab_url
             ));
 
-            let mut rosters = Vec::new();
-            for (population, agents) in self.scenario.populations.iter().zip(self.ranges(number)) {
-                let mut request = MakeTokens::of(population, agents);
-                request.accepts_any_image = self
-                    .scenario
-                    .processes
-                    .populations
-                    .contains(&population.name);
-                let tokens = match (agents.count, population.protocol) {
-                    (0, _) => Vec::new(),
-                    (count, Protocol::CheckIn) => vec![None; count as usize],
-                    (_, Protocol::Pbx) => portal
-                        .send(request)
-                        .await
-                        .map_err(preflight_failed)?
-                        .map_err(preflight_failed)?
-                        .into_iter()
-                        .map(Some)
-                        .collect(),
-                };
-                rosters.push(Roster {
-                    first: agents.first,
-                    tokens,
-                });
-            }
-
+            let rosters = self.make_rosters(number, &portal).await?;
             // The agents add the dialect's base path themselves.
             let root = ready.base_url.strip_suffix(dialect.base_path());
             let address = TargetAddress {
@@ -137,6 +112,40 @@ impl Assembly<'_> {
             shards.push(shard);
         }
         Ok(shards)
+    }
+
+    /// The agents of shard `number`, with tokens from its embedded portal.
+    async fn make_rosters(
+        &self,
+        number: usize,
+        portal: &SharedWorker<EmbeddedPortal>,
+    ) -> Result<Vec<Roster>, NotStarted> {
+        let mut rosters = Vec::new();
+        for (population, agents) in self.scenario.populations.iter().zip(self.ranges(number)) {
+            let mut request = MakeTokens::of(population, agents);
+            request.accepts_any_image = self
+                .scenario
+                .processes
+                .populations
+                .contains(&population.name);
+            let tokens = match (agents.count, population.protocol) {
+                (0, _) => Vec::new(),
+                (count, Protocol::CheckIn) => vec![None; count as usize],
+                (_, Protocol::Pbx) => portal
+                    .send(request)
+                    .await
+                    .map_err(preflight_failed)?
+                    .map_err(preflight_failed)?
+                    .into_iter()
+                    .map(Some)
+                    .collect(),
+            };
+            rosters.push(Roster {
+                first: agents.first,
+                tokens,
+            });
+        }
+        Ok(rosters)
     }
 
     /// Builds shards that share an external target.

@@ -22,6 +22,7 @@ use fleet_base::usage::{ThreadGroup, check_thread_capacity, has_loopback_range, 
 use protocol::dialect::Dialect;
 use record::exposition::Exposition;
 use record::internal::{Dashboard, ProgressPeriod, RunResult};
+use record::result::IndexRange;
 use record::shard::ShardId;
 use record::timeline::{Capability, Unavailable};
 use record::{Decision, Snapshot};
@@ -76,6 +77,24 @@ pub fn prepare_run(
     prepare_part(scenario, options, target, &dialect, ShardId::WHOLE, None)
 }
 
+/// What the agents in `ranges` need from this machine.
+fn requirements(
+    scenario: &Scenario,
+    options: &Options,
+    ranges: &[IndexRange],
+    target: Option<&ValidatedTarget>,
+) -> Requirements {
+    Requirements {
+        embedded: target.is_none(),
+        loopback: target.is_none_or(|it| it.is_loopback) && has_loopback_range(),
+        split: match &options.shards {
+            None => Split::Never,
+            Some(Sharding { count, .. }) => count.map_or(Split::AsNeeded, Split::Into),
+        },
+        ..Requirements::for_ranges(&scenario.populations, ranges)
+    }
+}
+
 /// Prepares the agents that belong to `part` of the fleet. Without a `target`, they use `dialect` with an embedded portal.
 pub(super) fn prepare_part(
     scenario: Scenario,
@@ -88,17 +107,7 @@ pub(super) fn prepare_part(
     let sent = target.as_ref().map_or(dialect, |it| it.client.dialect());
     register_credentials(sent, &scenario);
     let ranges = split(&scenario.populations, part.index, part.count);
-    let is_loopback = target.as_ref().is_none_or(|target| target.is_loopback);
-    let requirements = Requirements {
-        embedded: target.is_none(),
-        loopback: is_loopback && has_loopback_range(),
-        split: match &options.shards {
-            None => Split::Never,
-            Some(Sharding { count, .. }) => count.map_or(Split::AsNeeded, Split::Into),
-        },
-        ..Requirements::for_ranges(&scenario.populations, &ranges)
-    };
-
+    let requirements = requirements(&scenario, &options, &ranges, target.as_ref());
     let available = preflight::available_resources();
     let mut resources = fit_scenario(&scenario, requirements, available);
     if !resources.missing.is_empty() {
@@ -119,8 +128,10 @@ pub(super) fn prepare_part(
 
     let mut messages = resources.told.clone();
     // A run against a Manager has its own message about addresses.
-    let is_manager = target.as_ref().is_some_and(|it| it.address.is_manager);
-    if is_loopback && !has_loopback_range() && !is_manager {
+    let is_local_portal = target
+        .as_ref()
+        .is_none_or(|it| it.is_loopback && !it.address.is_manager);
+    if is_local_portal && !has_loopback_range() {
         let note = "all agents connect from 127.0.0.1, so limits and faults by address apply to \
                     them together";
         messages.push(note.to_owned());

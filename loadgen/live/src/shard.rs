@@ -199,13 +199,27 @@ impl Shard {
             offending_captures: Vec::new(),
             scenario: setup.scenario,
         };
-        let scenario = Arc::clone(&shard.scenario);
+
+        shard.add_agents(setup.rosters, &context, identities.as_ref())?;
+        shard.start_recording(&Dialect::default());
+        let ready = shard.clusters.clone();
+        Ok((shard, ready))
+    }
+
+    /// Creates the collectors, and registers the agents of `rosters` with them.
+    fn add_agents(
+        &mut self,
+        rosters: Vec<Roster>,
+        context: &Context,
+        identities: Option<&Identities>,
+    ) -> Result<(), SetupError> {
+        let scenario = Arc::clone(&self.scenario);
         let mut collector_by_cluster = BTreeMap::new();
         // One collector per worker thread and scope: more would cost memory without reducing contention.
         let workers = tokio::runtime::Handle::current().metrics().num_workers();
         let mut first_collector_by_scope = BTreeMap::new();
         for (population_index, (population, roster)) in
-            scenario.populations.iter().zip(setup.rosters).enumerate()
+            scenario.populations.iter().zip(rosters).enumerate()
         {
             let scope = scenario.metrics_scope(population);
             let first_collector = *first_collector_by_scope.entry(scope).or_insert_with(|| {
@@ -215,8 +229,8 @@ impl Shard {
                             .with_prometheus_export(),
                     ))
                 };
-                shard.collectors.extend((0..workers).map(new_collector));
-                shard.collectors.len() - workers
+                self.collectors.extend((0..workers).map(new_collector));
+                self.collectors.len() - workers
             });
 
             let limits = Arc::new(Limits::REAL.scaled(population.tempo));
@@ -226,7 +240,7 @@ impl Shard {
                 let site = site_of(&scenario.populations, population_index, index);
                 let spec = match population.protocol {
                     Protocol::Pbx => {
-                        agent_spec(scenario.seed, population, index, token, identities.as_ref())?
+                        agent_spec(scenario.seed, population, index, token, identities)?
                     }
                     Protocol::CheckIn => AgentSpec::on_site(scenario.seed, population, index, site)
                         .map_err(SetupError::Name)?,
@@ -240,13 +254,13 @@ impl Shard {
                     .entry((scope, cluster))
                     .or_insert((first_collector + number % workers, number));
                 ClusterServers::add_agent(&mut clusters, &spec);
-                let slot = shard.register(&limits, &spec, collector, cluster);
-                lock(&shard.collectors[collector]).set_population(slot.index, &population.name);
+                let slot = self.register(&limits, &spec, collector, cluster);
+                lock(&self.collectors[collector]).set_population(slot.index, &population.name);
                 if expects_rejection(population, index) {
-                    lock(&shard.collectors[collector]).expect_rejection(slot.index);
+                    lock(&self.collectors[collector]).expect_rejection(slot.index);
                 }
                 slots.push(slot);
-                shard.pending.push(PendingAgent {
+                self.pending.push(PendingAgent {
                     site,
                     population: population_index,
                     spec: Arc::new(spec),
@@ -255,13 +269,10 @@ impl Shard {
                 });
             }
 
-            shard.slots.push(slots);
-            shard.clusters.push(clusters);
+            self.slots.push(slots);
+            self.clusters.push(clusters);
         }
-
-        shard.start_recording(&Dialect::default());
-        let ready = shard.clusters.clone();
-        Ok((shard, ready))
+        Ok(())
     }
 
     fn register(

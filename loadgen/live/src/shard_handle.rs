@@ -5,7 +5,9 @@ use std::sync::Arc;
 use agent_core::port::Clock as _;
 use agent_drive::SystemClock;
 use fleet_base::content::queue::REPLICA_LAG;
-use fleet_base::content::{NO_SECRET_LEAK, RESPONSE_INVARIANTS, violated_by_faults};
+use fleet_base::content::{
+    Findings, Invariant, NO_SECRET_LEAK, RESPONSE_INVARIANTS, violated_by_faults,
+};
 use fleet_base::metrics::report::PartReport;
 use fleet_base::targets::embedded::{Count, CpuTime, EmbeddedPortal};
 use fleet_base::targets::external::cancellation::Cancellation;
@@ -167,31 +169,23 @@ impl ShardHandle {
             mut content,
         } = match target {
             Target::Embedded(portal) => {
+                let mut backend = Backend {
+                    agents,
+                    portal,
+                    clock,
+                };
                 interpreter
-                    .settle(
-                        scenario,
-                        view,
-                        &mut Backend {
-                            agents,
-                            portal,
-                            clock,
-                        },
-                        async |_| false,
-                    )
+                    .settle(scenario, view, &mut backend, async |_| false)
                     .await?
             }
             Target::External(portal) => {
+                let mut backend = Backend {
+                    agents,
+                    portal,
+                    clock,
+                };
                 interpreter
-                    .settle(
-                        scenario,
-                        view,
-                        &mut Backend {
-                            agents,
-                            portal,
-                            clock,
-                        },
-                        wait_for_replicas,
-                    )
+                    .settle(scenario, view, &mut backend, wait_for_replicas)
                     .await?
             }
         };
@@ -220,14 +214,7 @@ impl ShardHandle {
 
         if let Target::Embedded(portal) = target {
             let counters = stable_counters(portal, clock).await?;
-            // A rule that the user added during the run can be of any kind.
-            let rules = scenario.fault_rules();
-            let is_known = |name: &String| rules.iter().any(|it| it.rule.name == *name);
-            content.discard(&if counters.struck.keys().all(is_known) {
-                violated_by_faults(scenario)
-            } else {
-                RESPONSE_INVARIANTS.to_vec()
-            });
+            content.discard(&violated_on_purpose(scenario, &counters));
             report.portal = Some(counters);
             report.portal_cpu_us = Some(portal.send(CpuTime).await?);
         }
@@ -242,25 +229,38 @@ impl ShardHandle {
             .notes
             .extend(header_error.map(|it| format!("{it}; the previous headers were kept")));
 
-        // Agents store a document as they received it, so they cannot be blamed for a secret that it has in clear.
-        if content.has_clear_secret {
-            for leaks in report
-                .shard
-                .referees
-                .iter_mut()
-                .filter(|it| it.number == NO_SECRET_LEAK)
-            {
-                leaks.breaches = 0;
-                leaks.broken.clear();
-            }
-        }
-        report.shard.referees.extend(content.reports());
-        report.details.content_violations = content.by_kind.clone();
-        report.notes.extend(content.notes());
-        report.unchecked_content = content.has_unchecked();
+        add_content_findings(&mut report, &content);
         late_errors.extend(errors.into_iter().map(|it| (Capability::Operation, it)));
         Ok((report, late_errors))
     }
+}
+
+/// The invariants that the embedded portal may have violated because of a fault rule.
+fn violated_on_purpose(scenario: &Scenario, counters: &PortalCounters) -> Vec<Invariant> {
+    // A rule that the user added during the run can be of any kind.
+    let rules = scenario.fault_rules();
+    let is_known = |name: &String| rules.iter().any(|it| it.rule.name == *name);
+    if counters.struck.keys().all(is_known) {
+        violated_by_faults(scenario)
+    } else {
+        RESPONSE_INVARIANTS.to_vec()
+    }
+}
+
+fn add_content_findings(report: &mut PartReport, content: &Findings) {
+    // Agents store a document as they received it, so they cannot be blamed for a secret that it has in clear.
+    if content.has_clear_secret {
+        let invariants = report.shard.referees.iter_mut();
+        for leaks in invariants.filter(|it| it.number == NO_SECRET_LEAK) {
+            leaks.breaches = 0;
+            leaks.broken.clear();
+        }
+    }
+
+    report.shard.referees.extend(content.reports());
+    report.details.content_violations = content.by_kind.clone();
+    report.notes.extend(content.notes());
+    report.unchecked_content = content.has_unchecked();
 }
 
 /// The first agents of each ranking, among which a failed expectation chooses those that it names.

@@ -92,19 +92,9 @@ pub(super) fn check(options: Options) -> Result<Exit, Usage> {
 
     let mut ids = Vec::new();
     for pattern in &options.case {
-        let matches = |id: &&str| {
-            pattern
-                .strip_suffix('*')
-                .map_or(id == pattern, |it| id.starts_with(it))
-        };
         let count = ids.len();
-        ids.extend(
-            cases
-                .iter()
-                .map(|it| it.id)
-                .filter(matches)
-                .map(str::to_owned),
-        );
+        let matching = cases.iter().filter(|it| matches_pattern(it.id, pattern));
+        ids.extend(matching.map(|it| it.id.to_owned()));
         if ids.len() == count {
             return Err(unknown("--case", pattern));
         }
@@ -154,28 +144,7 @@ pub(super) fn check(options: Options) -> Result<Exit, Usage> {
         Err(NotStarted::Preflight(errors)) => return Ok(not_started(errors, json)),
     };
 
-    let is_limited = has_command && settings.jobs < cases.len();
-    let order = if is_limited {
-        format!("{} at a time", settings.jobs)
-    } else if has_command {
-        "side by side".to_owned()
-    } else {
-        "in turn".to_owned()
-    };
-    let estimate = if is_limited {
-        String::new()
-    } else {
-        let minutes = estimated_minutes(protocol, tempo, has_command).ceil();
-        format!(
-            "; a whole check takes about {}",
-            pluralize(minutes as u64, "minute")
-        )
-    };
-    print_diagnostic(&format!(
-        "running {} {order}{estimate}",
-        pluralize(cases.len() as u64, "case")
-    ));
-
+    print_diagnostic(&announcement(&settings, cases.len(), has_command));
     let is_complete = runtime.block_on(async {
         tokio::select! {
             biased;
@@ -194,6 +163,30 @@ pub(super) fn check(options: Options) -> Result<Exit, Usage> {
     } else {
         interrupted("interrupted before the last case ended", json)
     })
+}
+
+/// Whether a value of `--case` selects the case `id`.
+fn matches_pattern(id: &str, pattern: &str) -> bool {
+    pattern
+        .strip_suffix('*')
+        .map_or(id == pattern, |prefix| id.starts_with(prefix))
+}
+
+/// The line that says how many cases run, in which order, and for how long.
+fn announcement(settings: &SuiteOptions, count: usize, has_command: bool) -> String {
+    let cases = pluralize(count as u64, "case");
+    if has_command && settings.jobs < count {
+        return format!("running {cases} {} at a time", settings.jobs);
+    }
+
+    let order = if has_command {
+        "side by side"
+    } else {
+        "in turn"
+    };
+    let minutes = estimated_minutes(settings.protocol, settings.tempo, has_command).ceil();
+    let estimate = pluralize(minutes as u64, "minute");
+    format!("running {cases} {order}; a whole check takes about {estimate}")
 }
 
 /// The approximate duration of all cases of a protocol.

@@ -62,6 +62,19 @@ impl Coordinator {
         }
     }
 
+    /// Publishes the sum of the shards' Prometheus metrics.
+    async fn publish_metrics(&mut self) {
+        let mut parts = self
+            .broadcast(async |shard| shard.agents.send(Scrape).await)
+            .await;
+        // Adding is costly, and most runs have one shard.
+        let mut total = parts.pop().unwrap_or_default();
+        for part in &parts {
+            total.add(part);
+        }
+        self.metrics.send_replace(total);
+    }
+
     async fn sample(&mut self, second: u64, snapshot: &watch::Sender<Snapshot>) {
         let at = self.now();
         let mut sample = ShardSample::default();
@@ -72,15 +85,7 @@ impl Coordinator {
             sample.add(&part);
         }
         if self.metrics.receiver_count() > 0 {
-            let mut parts = self
-                .broadcast(async |shard| shard.agents.send(Scrape).await)
-                .await;
-            // Adding is costly, and most runs have one shard.
-            let mut total = parts.pop().unwrap_or_default();
-            for part in &parts {
-                total.add(part);
-            }
-            self.metrics.send_replace(total);
+            self.publish_metrics().await;
         }
 
         let should_evaluate =
