@@ -2,7 +2,6 @@
 //!
 //! Tokens come from a file, a command's output or an HTTP endpoint. Errors never quote them.
 
-use std::error::Error;
 use std::fmt::Display;
 use std::fs::File;
 use std::io::{self, Read};
@@ -14,6 +13,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use agent_drive::client::Client;
+use agent_drive::internal::error_chain;
 use agent_drive::secrets::{self, mask_command};
 use protocol::internal::{MOCK_KEY_HEADING, PemKey, key_file_text};
 use protocol::sign::{SigningPublicKey, VerifyingKey};
@@ -266,13 +266,6 @@ impl From<reqwest::Error> for FetchError {
     fn from(error: reqwest::Error) -> Self {
         Self::Http(error.without_url())
     }
-}
-
-/// Joins the error's chain of causes, because the outer errors are too general to help.
-fn error_chain(error: &reqwest::Error) -> String {
-    let causes = std::iter::successors(Some(error as &dyn Error), |error| (*error).source());
-    let causes: Vec<String> = causes.map(|cause| cause.to_string()).collect();
-    causes.join(": ")
 }
 
 /// An HTTP client for the token URL. It follows no redirect and reaches loopback without the proxy.
