@@ -28,7 +28,7 @@ use scenario::node::{Cost, NodeModel};
 use scenario::population::Arrival;
 use scenario::portal::PortalSpec;
 use scenario::{Population, Share};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep};
 
 use super::assembly::Assembly;
 use super::cpu_demand::{self, Costs, Machine};
@@ -212,7 +212,7 @@ impl Trial {
         let deadline = Instant::now() + START_TIMEOUT;
         // An agent applies its first document between its first two syncs.
         let started = loop {
-            sleep_until(Instant::now() + POLL_PERIOD).await;
+            sleep(POLL_PERIOD).await;
             let reading = self.read().await?;
             if reading.healthy >= STARTED_HEALTHY_MIN && reading.syncs >= STARTED_SYNCS_MIN {
                 break reading;
@@ -221,7 +221,7 @@ impl Trial {
                 return Err(TrialError::TooSlow);
             }
         };
-        sleep_until(Instant::now() + SYNC_PERIOD).await;
+        sleep(SYNC_PERIOD).await;
         let end = self.read().await?;
         if end.syncs == started.syncs {
             return Err(TrialError::TooSlow);

@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tokio::task::spawn_blocking;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 
 const PERIOD: Duration = Duration::from_millis(20);
 /// About as many durable writes as one step of an agent makes, and the pause between such series.
@@ -79,7 +79,7 @@ impl Stalls {
                 self.lock().due = None;
                 written??;
                 self.add(Instant::now(), began.elapsed());
-                sleep_until(Instant::now() + DISK_PERIOD).await;
+                sleep(DISK_PERIOD).await;
             }
         };
         let Err(error): io::Result<std::convert::Infallible> = measured.await;

@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 use tokio::sync::Mutex;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::sleep;
 
 use super::cancellation::Cancellation;
 use super::error::{CallFailure, OpenError};
@@ -171,7 +171,7 @@ impl Adapter {
             previous_failure = Some(reason);
             tokio::select! {
                 () = cancellation.cancelled() => {}
-                () = sleep_until(Instant::now() + Duration::from_millis(delay)) => {}
+                () = sleep(Duration::from_millis(delay)) => {}
             }
         }
     }

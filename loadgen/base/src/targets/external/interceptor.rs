@@ -26,7 +26,7 @@ use record::internal::ResponseSource;
 use record::{Micros, Outcome};
 use scenario::fault::kind::Document;
 use scenario::internal::Fault;
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::inspector::{Finding, Inspector};
 use super::request_ids::RequestIds;
@@ -222,7 +222,7 @@ impl<S: Signer> AgentInterceptor<S> {
 
         let mut delay = Micros::ZERO;
         while let Some(wait) = passage.next_wait(started_at.elapsed(), now()) {
-            timeout(time_left(), sleep_until(Instant::now() + wait))
+            timeout(time_left(), sleep(wait))
                 .await
                 .map_err(|_| injected(Outcome::TimedOutAnswer))?;
             delay = started_at.elapsed().into();
