@@ -154,7 +154,7 @@ impl Assembly<'_> {
         validated: &ValidatedTarget,
         connected: &ConnectedTarget,
     ) -> Result<Vec<ShardHandle>, NotStarted> {
-        keep_clusters_whole((0..self.resources.parts()).map(|number| {
+        check_clusters_are_whole((0..self.resources.parts()).map(|number| {
             let shard_tokens = self.ranges(number).into_iter().zip(&connected.tokens);
             shard_tokens.flat_map(|(agents, tokens)| within(tokens, agents).iter().flatten())
         }))?;
@@ -297,7 +297,7 @@ fn within<T>(all: &[T], range: IndexRange) -> &[T] {
 }
 
 /// Rejects a cluster whose tokens are in several shards. Its servers would not see each other, and each would lead.
-pub(super) fn keep_clusters_whole<'a>(
+pub(super) fn check_clusters_are_whole<'a>(
     shards: impl Iterator<Item = impl IntoIterator<Item = &'a TokenLine>>,
 ) -> Result<(), NotStarted> {
     let mut shard_of = BTreeMap::new();

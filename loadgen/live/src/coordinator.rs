@@ -347,11 +347,11 @@ impl Coordinator {
             .broadcast(async |shard| shard.perform(&scenario, action, None, clock).await)
             .await;
         let outcome = StepResult::combine(self.now(), &results);
-        self.note_rejection(&outcome);
+        self.record_rejection(&outcome);
         outcome
     }
 
-    fn note_rejection(&mut self, outcome: &StepOutcome) {
+    fn record_rejection(&mut self, outcome: &StepOutcome) {
         let reason = outcome.why.first();
         self.notes
             .extend(reason.map(|reason| format!("timeline: {reason}")));

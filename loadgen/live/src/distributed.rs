@@ -35,7 +35,7 @@ pub(super) use self::exchange::{MessageError, ReportSum, Summable};
 #[doc(hidden)]
 pub use self::merge::merge_shards;
 pub use self::peers::{Peers, Progress};
-use super::assembly::keep_clusters_whole;
+use super::assembly::check_clusters_are_whole;
 use super::capacity::{Plan, Settings};
 use super::run::{
     ExternalOptions, ExternalPortal, NotStarted, Options, PreparedRun, Run, prepare_part,
@@ -265,7 +265,7 @@ fn divide(
                 .collect()
         })
         .collect();
-    keep_clusters_whole(shards.iter())?;
+    check_clusters_are_whole(shards.iter())?;
     Ok(shards)
 }
 

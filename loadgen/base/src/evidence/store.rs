@@ -163,7 +163,7 @@ impl Store {
             return;
         }
         let slowest = self.slowest.entry(endpoint).or_default();
-        keep_slowest(slowest, stored, |it| it.capture.duration);
+        retain_slowest(slowest, stored, |it| it.capture.duration);
     }
 
     /// Ends the agent's request, and keeps its capture for each limit that it exceeded.
@@ -185,14 +185,14 @@ impl Store {
         };
         for excess in excesses {
             let slowest = self.over_limit.entry(excess.expectation).or_default();
-            keep_slowest(slowest, (excess, Arc::clone(&stored)), |(excess, _)| {
+            retain_slowest(slowest, (excess, Arc::clone(&stored)), |(excess, _)| {
                 excess.measured
             });
         }
     }
 
     /// The agent's latest exchange, which is then kept as a notable one.
-    pub(crate) fn keep_latest(&mut self, agent: usize) -> Option<Source> {
+    pub(crate) fn retain_latest(&mut self, agent: usize) -> Option<Source> {
         let number = self.latest.get(agent).copied().filter(|it| *it > 0)?;
         let is_latest = |it: &Arc<StoredCapture>| it.number == number;
         if let Some(position) = self.recent.captures.iter().rposition(is_latest) {
@@ -266,7 +266,7 @@ impl Store {
         let known = self.checks.get(name).map_or(0, |it| it.failed);
         if let Err(cause) = outcome
             && known < GROUPS_PER_TOPIC as u64
-            && let Some(source) = self.keep_latest(agent)
+            && let Some(source) = self.retain_latest(agent)
         {
             let cause = source.cite(cause);
             // The padded time makes the first failure sort first.
@@ -297,7 +297,7 @@ impl Store {
 }
 
 /// Adds `candidate` to a list of the slowest few, if it is one of them.
-fn keep_slowest<T>(slowest: &mut Vec<T>, candidate: T, duration: impl Fn(&T) -> Micros) {
+fn retain_slowest<T>(slowest: &mut Vec<T>, candidate: T, duration: impl Fn(&T) -> Micros) {
     let position = slowest.partition_point(|it| duration(it) >= duration(&candidate));
     if position < GROUPS_PER_TOPIC {
         slowest.insert(position, candidate);

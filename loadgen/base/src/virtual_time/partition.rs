@@ -350,7 +350,7 @@ impl<'a> Partition<'a> {
         result
     }
 
-    fn settle_operations(&mut self) -> OperationSummary {
+    fn summarize_operations(&mut self) -> OperationSummary {
         let mut content = CheckResults::default();
         for collector in self.collectors_mut() {
             collector.content.finish(&mut content);
@@ -397,7 +397,7 @@ impl<'a> Partition<'a> {
             stalled,
             mut content,
             ..
-        } = self.settle_operations();
+        } = self.summarize_operations();
         content.discard(&violated_by_faults(self.scenario));
         self.notes.extend(content.notes());
 

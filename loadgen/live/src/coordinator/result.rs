@@ -18,7 +18,7 @@ use crate::user_requests::Interrupt;
 
 impl Coordinator {
     /// Marks the last step that used a capability as failed, so that the expectations which depend on it neither pass nor fail.
-    fn note_late_errors(&mut self, capability: Capability, errors: &[(Capability, String)]) {
+    fn record_late_errors(&mut self, capability: Capability, errors: &[(Capability, String)]) {
         let errors: Vec<_> = errors
             .iter()
             .filter(|(failed, _)| *failed == capability)
@@ -77,7 +77,7 @@ impl Coordinator {
             .await;
         let (parts, errors): (Vec<_>, Vec<_>) = reports.into_iter().unzip();
         for capability in [Capability::Operation, Capability::Release] {
-            self.note_late_errors(capability, &errors.concat());
+            self.record_late_errors(capability, &errors.concat());
         }
 
         let mut result = RunResult::new(

@@ -219,7 +219,7 @@ impl Coordinator {
             ));
         }
         if let Some(FinishedStep { outcome, .. }) = finished {
-            self.note_rejection(&outcome);
+            self.record_rejection(&outcome);
             Arc::make_mut(&mut self.timeline)[step.number].became = StepStatus::Done(outcome);
             snapshot.send_modify(|snapshot| snapshot.timeline = Arc::clone(&self.timeline));
         }

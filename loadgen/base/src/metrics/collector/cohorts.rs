@@ -204,10 +204,10 @@ impl MetricsCollector {
             for (index, agent) in self.agents.iter().enumerate() {
                 let is_member = cohort.has(index);
                 let has_given_up = agent.set_up && agent.is_lost();
-                let kept_state = cohort.state_of_lost_agents.filter(|_| has_given_up);
+                let state_if_lost = cohort.state_of_lost_agents.filter(|_| has_given_up);
                 let matches = |gauge| {
                     if is_member {
-                        agent.matches_gauge(gauge) || kept_state == Some(gauge)
+                        agent.matches_gauge(gauge) || state_if_lost == Some(gauge)
                     } else {
                         gauge == Gauge::Waiting
                     }

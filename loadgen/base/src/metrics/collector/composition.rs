@@ -14,8 +14,8 @@ const POINTS_MAX: u64 = 2_000;
 const POINT_SECONDS_MAX: u64 = 3_600;
 
 impl MetricsCollector {
-    /// Notes the version in a request, if it has changed.
-    pub(super) fn note_version(&mut self, index: usize, version: &AgentVersion, at: Micros) {
+    /// Records the version in a request, if it has changed.
+    pub(super) fn record_version(&mut self, index: usize, version: &AgentVersion, at: Micros) {
         let second = self.rounded_second(at);
         let previous = self.histories.version(index);
         if previous == Some(version) {
@@ -35,8 +35,8 @@ impl MetricsCollector {
         self.remember_milestone(index, &text, at);
     }
 
-    /// Notes the `clock_offset_ms` in a report.
-    pub(super) fn note_clock_correction(&mut self, index: usize, offset_ms: i64, at: Micros) {
+    /// Records the `clock_offset_ms` in a report.
+    pub(super) fn record_clock_correction(&mut self, index: usize, offset_ms: i64, at: Micros) {
         let seconds = (offset_ms / 1_000).clamp(i32::MIN.into(), i32::MAX.into()) as i32;
         let previous = self.agents[index].clock_correction.replace(seconds);
         if previous == Some(seconds) {

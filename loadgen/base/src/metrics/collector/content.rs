@@ -15,7 +15,7 @@ use crate::plan::population::AgentSpec;
 
 impl MetricsCollector {
     /// Stores the exchange of the agent's request in flight.
-    pub(crate) fn keep_exchange(
+    pub(crate) fn store_exchange(
         &mut self,
         index: usize,
         spec: &Arc<AgentSpec>,
@@ -70,7 +70,7 @@ impl MetricsCollector {
         index: usize,
         check: impl FnOnce(&mut Checker) -> T,
     ) -> T {
-        self.content.set_source(self.evidence.keep_latest(index));
+        self.content.set_source(self.evidence.retain_latest(index));
         let outcome = check(&mut self.content);
         self.content.set_source(None);
         outcome

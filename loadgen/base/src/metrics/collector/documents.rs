@@ -58,7 +58,7 @@ impl MetricsCollector {
     }
 
     /// Marks the documents that a report names as applied, rejected or failed.
-    pub(super) fn note_document_result(&mut self, index: usize, report: &DocumentReport) {
+    pub(super) fn record_document_result(&mut self, index: usize, report: &DocumentReport) {
         let has_failed = match report.result {
             // A stale document is not one that the agent is expected to apply.
             DocumentResult::Applied | DocumentResult::Pending | DocumentResult::StaleDocument => {

@@ -91,13 +91,13 @@ impl MetricsCollector {
 
         match request {
             Request::Enroll(request) => {
-                self.note_version(index, &request.agent_version, run_time(now));
+                self.record_version(index, &request.agent_version, run_time(now));
                 self.agents[index].updates.report(&request.agent_version);
             }
             Request::Sync(report) => {
-                self.note_version(index, &report.agent_version, run_time(now));
-                self.note_clock_correction(index, report.clock_offset_ms, run_time(now));
-                self.note_document_result(index, &report.document);
+                self.record_version(index, &report.agent_version, run_time(now));
+                self.record_clock_correction(index, report.clock_offset_ms, run_time(now));
+                self.record_document_result(index, &report.document);
                 self.agents[index].updates.report(&report.agent_version);
                 self.effects.on_update(&self.agents[index].updates);
                 self.effects.on_report(index, report);

@@ -389,7 +389,7 @@ impl<S: Signer> AgentInterceptor<S> {
                 }
                 Finding::UnknownField(name) => collector.fleet.responses.unknown_field(&name),
                 Finding::Violation(violation, example) => {
-                    let source = collector.evidence.keep_latest(index);
+                    let source = collector.evidence.retain_latest(index);
                     collector.violation(index, violation, &example, source);
                 }
             });
