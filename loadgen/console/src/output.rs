@@ -61,14 +61,14 @@ fn lock_buffer() -> MutexGuard<'static, Option<LineBuffer>> {
 /// Replaces control characters, so that untrusted text from a file or a portal is one line and
 /// cannot control the terminal.
 pub fn one_line(text: &str) -> String {
-    let printable = |char: char| {
+    let replace_control = |char: char| {
         if char.is_control() {
             char::REPLACEMENT_CHARACTER
         } else {
             char
         }
     };
-    text.chars().map(printable).collect()
+    text.chars().map(replace_control).collect()
 }
 
 /// Prints a diagnostic line to stderr, or buffers it. Write errors are ignored, because they cannot
