@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use fleet::credentials::TokenCommand;
 use tokio::runtime::Runtime;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::sleep;
 
 use crate::interrupts::Interrupts;
 use crate::output::print_diagnostic;
@@ -24,7 +24,7 @@ pub fn prepare<T: Send + 'static>(
     let command = token_command.clone();
     let (_, runtime) = &listener;
     let announcement = runtime.spawn(async move {
-        sleep_until(Instant::now() + ANNOUNCE_AFTER).await;
+        sleep(ANNOUNCE_AFTER).await;
         print_diagnostic(if command.is_running() {
             "preparing: waiting for the --tokens command"
         } else {
