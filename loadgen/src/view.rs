@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use console::Usage;
 use console::output::{print_diagnostic, print_line};
-use console::run::{Interrupts, evaluation_lines_with};
+use console::run::{Interrupts, check_lines};
 use fleet::usage::check_thread_capacity;
 use record::evaluation::grouped;
 use record::internal::RunResult;
@@ -51,7 +51,7 @@ fn show_dashboard(config: ScreenConfig, result: &Arc<RunResult>) -> io::Result<O
         let stop = Arc::clone(&stop);
         runtime.spawn_blocking(move || {
             let mut log = overview(&result);
-            log.extend(evaluation_lines_with(&result, &result.details));
+            log.extend(check_lines(&result));
             log.extend(verdict(&result));
             replay_result(config, &result, &log, &stop)
         })
@@ -85,7 +85,7 @@ fn to_lines(result: &RunResult, style: Theme) -> Vec<String> {
     lines.extend(record::summary::sparklines(&result.series));
     lines.extend(record::summary::errors(result));
     lines.extend(record::summary::histories(result));
-    lines.extend(evaluation_lines_with(result, &result.details));
+    lines.extend(check_lines(result));
     lines.extend(result.details.content_violations.lines(&result.referees));
     lines.extend(console::findings::with_incidents(&result.details));
     lines

@@ -17,14 +17,12 @@ s/\bfaults_internal\b/applied_faults/g
 s/\bfinish_internal\b/finish_task/g
 s/\bfollow_internal\b/follow_run/g
 s/\bhistory_internal\b/for_node/g
-s/\bhtml_internal\b/html_with_details/g
 s/\binject_internal\b/add_rule/g
 s/\binput_internal\b/on_input/g
 s/\binspect_internal\b/inspect_state/g
 s/\binterrupt_internal\b/interrupt_task/g
 s/\bjoin_internal\b/add_to/g
 s/\bmail_internal\b/mail_config/g
-s/\bmarkdown_internal\b/markdown_with_details/g
 s/\bmerge_internal\b/merge_shards/g
 s/\bparse_internal\b/to_scenario/g
 s/\bperform_internal\b/perform_task/g
@@ -61,3 +59,6 @@ s/\(run_prepared_by(.*options\.run,\) frontend)/\1 Default::default(), frontend)
 s/^\( *\)result\.details\.traffic\.clone(),$/\1\&result.details,/
 # The hidden scenario's parser also takes `--ramp`.
 s/\(parse_redacted("s", &scenario\.text,\) Default::default())/\1 scenario.adjustments())/
+# The hidden reports take the complete result.
+s/console::reports::html_internal(&result, &result\.details)/console::reports::Format::Html.render(\&result)/
+s/\bmarkdown_internal(&result, &result\.details)/markdown_report(\&result)/

@@ -15,3 +15,7 @@ s/\(run_prepared_by(.*options\.run,\) frontend)/\1 Default::default(), frontend)
 s/^\( *\)result\.details\.traffic\.clone(),$/\1\&result.details,/
 # The hidden scenario's parser also takes `--ramp`.
 s/\(parse_redacted("s", &scenario\.text,\) Default::default())/\1 scenario.adjustments())/
+# The hidden reports take the complete result.
+s/console::reports::html_with_details(&result, &result\.details)/console::reports::Format::Html.render(\&result)/
+s/\bmarkdown_with_details(&result, &result\.details)/markdown_report(\&result)/
+s/\bof_run_with_details(&result, &result\.details)/run_suite(\&result)/

@@ -11,3 +11,7 @@ s/\(parse_redacted("s", &scenario\.text,\) Default::default())/\1 scenario.adjus
 s/health\.is_applied\b/health.unapplied().is_none()/
 # Each folder of the hidden S3 stand-in has its own nodes.
 s/s3(vec!\[folder\], vec!\[root\])/s3(vec![(folder, vec![root])])/
+# The hidden reports take the complete result.
+s/console::reports::html_with_details(&result, &result\.details)/console::reports::Format::Html.render(\&result)/
+s/\bmarkdown_with_details(&result, &result\.details)/markdown_report(\&result)/
+s/\bof_run_with_details(&result, &result\.details)/run_suite(\&result)/

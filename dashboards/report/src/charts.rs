@@ -7,12 +7,12 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use record::capacity::{Capacity, Measurement};
-use record::internal::{Composition, Details, Incident, pluralize};
+use record::internal::{Incident, RunResult, pluralize};
 use record::latencies::LatencyKind;
 use record::micros::Window;
 use record::series::Gauge;
 use record::summary::finding_title;
-use record::{Endpoint, Label as _, Micros, Outcome, RunResult};
+use record::{Endpoint, Label as _, Micros, Outcome};
 use serde_json::Value;
 
 use crate::marks::{Kind, Mark};
@@ -88,7 +88,8 @@ impl<'a> TimeCharts<'a> {
     }
 
     /// The response time of each endpoint that has any, the busiest first, with the findings that concern it.
-    pub(crate) fn by_endpoint(&self, details: &Details) -> Vec<Value> {
+    pub(crate) fn by_endpoint(&self) -> Vec<Value> {
+        let details = &self.result.details;
         let successes = |endpoint| self.result.account.endpoint(endpoint).successes();
         let mut endpoints = Endpoint::ALL.to_vec();
         endpoints.sort_by_key(|it| Reverse(successes(*it)));
@@ -111,7 +112,7 @@ impl<'a> TimeCharts<'a> {
     }
 
     /// Requests, errors, agent states, versions and clock offsets, and the generator's lateness.
-    pub(crate) fn load(&self, composition: &Composition) -> Vec<Value> {
+    pub(crate) fn load(&self) -> Vec<Value> {
         let series = &self.result.series;
         let requests = self.result.account.total().started;
         let steps: Vec<_> = series.steps(self.run).collect();
@@ -140,7 +141,7 @@ impl<'a> TimeCharts<'a> {
             ),
             self.states(&steps),
         ];
-        for (title, groups) in composition.charts() {
+        for (title, groups) in self.result.details.composition.charts() {
             let newest = groups.len().saturating_sub(COLORS.len());
             let lines = groups[newest..].iter().map(|(name, sizes)| Line {
                 name,

@@ -13,8 +13,9 @@ mod run;
 mod selection;
 mod steps;
 
+use record::internal::RunResult;
 use record::timeline::StepStatus;
-use record::{Decision, Endpoint, Histogram, Micros, Quantity, RunResult, Verdict, requests};
+use record::{Decision, Endpoint, Histogram, Micros, Quantity, Verdict, requests};
 use serde::Serialize;
 
 use self::steps::Steps;
@@ -24,6 +25,7 @@ pub use self::{
     limits::{Limits, Statistic},
     run::{ComparedRun, LoadComparison},
 };
+pub use crate::deprecated::compare;
 use crate::distribution;
 use crate::tables::is_virtual;
 
@@ -95,15 +97,6 @@ struct Estimate {
     value: f64,
     low: f64,
     high: f64,
-}
-
-/// Compares the measurement windows of two runs.
-pub fn compare(baseline: &RunResult, candidate: &RunResult) -> Comparison {
-    let compared = BaselineComparison::new(&[baseline], candidate, &[]);
-    let mut comparison = compared.comparison;
-    // A `Comparison` has no other way to keep such a candidate from passing.
-    comparison.incomparable.extend(compared.steps.describe());
-    comparison
 }
 
 fn unreliability(name: &str, run: &RunResult) -> Option<String> {

@@ -2,7 +2,8 @@
 
 use record::evaluation::grouped;
 use record::histogram::Histogram;
-use record::{Endpoint, Micros, Quantity, RunResult};
+use record::internal::RunResult;
+use record::{Endpoint, Micros, Quantity};
 use serde_json::{Value, json};
 
 const BINS_MAX: u64 = 12;

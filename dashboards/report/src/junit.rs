@@ -3,32 +3,29 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use record::internal::Details;
-use record::{RunResult, Verdict};
+use record::Verdict;
+use record::internal::RunResult;
 use serde_json::json;
 
 use crate::{findings, tables, text};
 
-/// One test for the verdict, so that an overloaded or interrupted run is never green, and one per check.
-pub fn of_run(result: &RunResult) -> String {
-    of_run_with_details(result, &Details::default())
-}
+pub use crate::deprecated::of_run;
 
 /// Like [`of_run`], with a skipped test for each expected failure, and the findings as the output of the verdict.
 #[doc(hidden)]
-pub fn of_run_with_details(result: &RunResult, details: &Details) -> String {
-    let checks = tables::checks(result, details).into_iter().map(|check| {
-        match (check.verdict, result.verdict) {
+pub fn run_suite(result: &RunResult) -> String {
+    let checks = tables::checks(result, &result.details)
+        .into_iter()
+        .map(|check| match (check.verdict, result.verdict) {
             (Verdict::NoData, Verdict::Pass) => (check.name, Verdict::Skipped, check.detail),
             _ => (check.name, check.verdict, check.detail),
-        }
-    });
+        });
     render(
         &result.run.scenario,
         &[result.run.window.until.into()],
         std::iter::once(("verdict".to_owned(), result.verdict, result.reason.clone()))
             .chain(checks),
-        &findings::plain(details),
+        &findings::plain(&result.details),
     )
 }
 

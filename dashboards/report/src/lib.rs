@@ -1,4 +1,4 @@
-//! Renders a [`RunResult`] as HTML, JUnit XML, Markdown or CSV, and [compares](compare) two results. This crate does no I/O.
+//! Renders a [`record::RunResult`] as HTML, JUnit XML, Markdown or CSV, and [compares](compare) two results. This crate does no I/O.
 //!
 //! Start with the `result.json` of a run, and pass it to [`html`], [`markdown`], [`csv()`] or [`junit::of_run`]:
 //!
@@ -19,6 +19,7 @@ mod charts;
 pub mod compare;
 #[doc(hidden)]
 pub mod conformance;
+mod deprecated;
 mod distribution;
 mod evidence;
 mod faults;
@@ -35,12 +36,13 @@ mod text;
 
 use std::collections::BTreeMap;
 
-use record::RunResult;
-use record::internal::{Conclusion, Details};
+use record::internal::{Conclusion, RunResult};
 use record::micros::Window;
 use serde_json::json;
 
-pub use spreadsheet::{csv, csv_with_details};
+pub use deprecated::{csv, html, html_with_descriptions, markdown};
+#[doc(hidden)]
+pub use spreadsheet::csv_report;
 
 /// A period during which a fault was active.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -51,28 +53,15 @@ pub struct FaultBand {
     pub window: Window,
 }
 
-/// A self-contained page. Its one inline script makes the charts interactive, and is not needed to read them.
-pub fn html(result: &RunResult, faults: &[FaultBand]) -> String {
-    html_with_descriptions(result, faults, &BTreeMap::new())
-}
-
-/// Like [`html`], with a description of each fault's effect by the fault's name.
-pub fn html_with_descriptions(
-    result: &RunResult,
-    faults: &[FaultBand],
-    descriptions: &BTreeMap<String, String>,
-) -> String {
-    html_with_details(result, &Details::default(), faults, descriptions)
-}
-
+/// The page of [`html_with_descriptions`], with findings, evidence and the other details.
 #[doc(hidden)]
-pub fn html_with_details(
+pub fn html_report(
     result: &RunResult,
-    details: &Details,
     faults: &[FaultBand],
     descriptions: &BTreeMap<String, String>,
 ) -> String {
-    let Conclusion { sentence, remarks } = conclusion(result, details);
+    let details = &result.details;
+    let Conclusion { sentence, remarks } = conclusion(result);
     let time_charts = charts::TimeCharts::new(result, faults);
     text::markup(
         include_str!("report.html"),
@@ -82,37 +71,33 @@ pub fn html_with_details(
             "verdict": result.verdict,
             "reason": sentence,
             "remarks": remarks,
-            "overview": time_charts.overview(details),
+            "overview": time_charts.overview(),
             "about": tables::about(result),
             "totals": tables::totals(result),
-            "observed": time_charts.observed(details),
+            "observed": time_charts.observed(),
             "omitted_observed": details.observed.omitted_targets,
             "findings": findings::for_html(details),
-            "responses": time_charts.by_endpoint(details),
+            "responses": time_charts.by_endpoint(),
             "histories": histories::by_expectation(result),
             "evidence": evidence::by_check(details),
-            "problems": tables::problems(result, details),
-            "charts": time_charts.load(&details.composition),
+            "problems": tables::problems(result),
+            "charts": time_charts.load(),
             "capacity": result.capacity.as_ref().map(charts::by_agents),
             "steps": tables::capacity(result),
             "faults": faults::table(faults, descriptions),
             "bins": distribution::bins(&distribution::successes(result, None)),
             "percentiles": charts::by_percentile(result),
             "window": tables::window(result),
-            "tables": tables::details(result, details),
+            "tables": tables::details(result),
             "script": script::with_hash(),
         }),
     )
 }
 
-/// The report's tables, for a pull request or a CI summary.
-pub fn markdown(result: &RunResult) -> String {
-    markdown_with_details(result, &Details::default())
-}
-
+/// The text of [`markdown`], with findings and the other details.
 #[doc(hidden)]
-pub fn markdown_with_details(result: &RunResult, details: &Details) -> String {
-    let Conclusion { sentence, remarks } = conclusion(result, details);
+pub fn markdown_report(result: &RunResult) -> String {
+    let Conclusion { sentence, remarks } = conclusion(result);
     let remarks: String = remarks
         .iter()
         .map(|it| format!("- {}\n\n", text::markdown(it)))
@@ -124,9 +109,9 @@ pub fn markdown_with_details(result: &RunResult, details: &Details) -> String {
         "# {}: {scenario}\n\n**Reason:** {reason}\n\n{remarks}{about}\n",
         result.verdict.capitals()
     );
-    page += &findings::markdown(details);
-    let mut all = vec![tables::problems(result, details), tables::capacity(result)];
-    all.extend(tables::details(result, details));
+    page += &findings::markdown(&result.details);
+    let mut all = vec![tables::problems(result), tables::capacity(result)];
+    all.extend(tables::details(result));
     for table in all.into_iter().filter(|table| !table.rows.is_empty()) {
         page += &format!(
             "\n## {}\n\n| {} |\n|{}\n",
@@ -143,9 +128,13 @@ pub fn markdown_with_details(result: &RunResult, details: &Details) -> String {
 }
 
 /// The results of 0.4.0 and earlier have only their reason.
-fn conclusion(result: &RunResult, details: &Details) -> Conclusion {
-    details.conclusion.clone().unwrap_or_else(|| Conclusion {
-        sentence: result.reason.clone(),
-        remarks: Vec::new(),
-    })
+fn conclusion(result: &RunResult) -> Conclusion {
+    result
+        .details
+        .conclusion
+        .clone()
+        .unwrap_or_else(|| Conclusion {
+            sentence: result.reason.clone(),
+            remarks: Vec::new(),
+        })
 }

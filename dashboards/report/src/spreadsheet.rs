@@ -1,19 +1,13 @@
 //! The CSV report: one value per row, with unformatted numbers.
 
-use record::internal::Details;
+use record::internal::{Details, RunResult};
 use record::statistics::Distribution;
-use record::{Label as _, RunResult, requests};
+use record::{Label as _, requests};
 
 use crate::{tables, text};
 
-/// Columns: `section`, `name`, `field` and `value`.
-pub fn csv(result: &RunResult) -> String {
-    csv_with_details(result, &Details::default())
-}
-
-/// Like [`csv()`], with a row for each finding.
-#[doc(hidden)]
-pub fn csv_with_details(result: &RunResult, details: &Details) -> String {
+/// Like [`csv()`](crate::csv()), with a row for each finding.
+pub fn csv_report(result: &RunResult) -> String {
     // Quotes also protect cells in spreadsheets that split at semicolons.
     let mut writer = csv::WriterBuilder::new()
         .quote_style(csv::QuoteStyle::NonNumeric)
@@ -30,7 +24,7 @@ pub fn csv_with_details(result: &RunResult, details: &Details) -> String {
     if let Some(agents) = result.capacity.as_ref().and_then(|it| it.agents) {
         row("run", &result.run.scenario, "capacity", &agents);
     }
-    for finding in &details.findings {
+    for finding in &result.details.findings {
         row("finding", finding.kind.label(), "text", &finding.text);
     }
     for (number, step) in (1..).zip(result.capacity.iter().flat_map(|it| &it.steps)) {
@@ -48,7 +42,7 @@ pub fn csv_with_details(result: &RunResult, details: &Details) -> String {
             row("capacity", &name, "p99_us", &response.p99.0);
         }
     }
-    for check in tables::checks(result, &Default::default()) {
+    for check in tables::checks(result, &Details::default()) {
         row("check", &check.name, "verdict", &check.verdict);
         row("check", &check.name, "measured", &check.detail);
     }

@@ -5,12 +5,10 @@ use std::cmp::Reverse;
 use record::capacity::Measurement;
 use record::evaluation::grouped;
 use record::fleet::OperationEnd;
-use record::internal::{Details, LoggedRequest, VIRTUAL_START, pluralize};
+use record::internal::{Details, LoggedRequest, RunResult, VIRTUAL_START, pluralize};
 use record::responses::ErrorKind;
 use record::timeline::StepStatus;
-use record::{
-    Label as _, Micros, Outcome, Quantity, RunResult, Verdict, invariant, requests, summary,
-};
+use record::{Label as _, Micros, Outcome, Quantity, Verdict, invariant, requests, summary};
 use serde::Serialize;
 
 use crate::evidence;
@@ -93,7 +91,8 @@ pub(crate) struct Check {
     pub(crate) detail: String,
 }
 
-/// All checks, the failed ones first.
+/// All checks, the failed ones first. `details` adds the expected failures and the kinds of content violations, which the CSV
+/// report leaves out.
 pub(crate) fn checks(result: &RunResult, details: &Details) -> Vec<Check> {
     // The generator's own lateness may have caused such a failure.
     let unless_overloaded = |verdict| match (verdict, result.verdict) {
@@ -163,8 +162,8 @@ pub(crate) fn checks(result: &RunResult, details: &Details) -> Vec<Check> {
     checks
 }
 
-fn check_table(title: &'static str, result: &RunResult, details: &Details, passed: bool) -> Table {
-    let checks = checks(result, details)
+fn check_table(title: &'static str, result: &RunResult, passed: bool) -> Table {
+    let checks = checks(result, &result.details)
         .into_iter()
         .filter(|it| (it.verdict == Verdict::Pass) == passed);
     Table::new(
@@ -175,8 +174,8 @@ fn check_table(title: &'static str, result: &RunResult, details: &Details, passe
     .with_toned_results()
 }
 
-pub(crate) fn problems(result: &RunResult, details: &Details) -> Table {
-    check_table("Checks that did not pass", result, details, false)
+pub(crate) fn problems(result: &RunResult) -> Table {
+    check_table("Checks that did not pass", result, false)
 }
 
 /// The steps of a capacity search; empty for any other run.
@@ -224,7 +223,8 @@ pub(crate) fn about(result: &RunResult) -> String {
     )
 }
 
-pub(crate) fn details(result: &RunResult, details: &Details) -> Vec<Table> {
+pub(crate) fn details(result: &RunResult) -> Vec<Table> {
+    let details = &result.details;
     let steps = result.timeline.iter().map(|step| {
         let (at, status) = match &step.became {
             StepStatus::Done(execution) => (execution.at, execution.to_string()),
@@ -253,7 +253,7 @@ pub(crate) fn details(result: &RunResult, details: &Details) -> Vec<Table> {
             (column == "Status" && !is_complete).then_some(Tone::Warn)
         }),
         generator(result),
-        check_table("Passed checks", result, details, true),
+        check_table("Passed checks", result, true),
         Table::new(
             "Notes",
             ["Note"],

@@ -54,7 +54,7 @@ pub(crate) mod in_read {
 }
 
 pub(crate) mod in_run {
-    pub use super::results_and_scenarios::{conclude, report};
+    pub use super::results_and_scenarios::{conclude, evaluation_lines, print_notes, report};
     pub use crate::run::SignalEffect as Wanted;
     #[deprecated(since = "0.2.0", note = "use `raise_interrupt`")]
     pub fn end(
@@ -102,11 +102,11 @@ pub(crate) mod in_run {
         saved: Option<crate::run::SavedResult>,
         decision: record::Decision,
     ) -> record::Decision {
-        crate::run::print_notes(result, saved, decision)
+        print_notes(result, saved, decision)
     }
     #[deprecated(since = "0.2.0", note = "use `evaluation_lines`")]
     pub fn judged(result: &record::RunResult) -> Vec<String> {
-        crate::run::evaluation_lines(result)
+        evaluation_lines(result)
     }
     #[deprecated(since = "0.2.0", note = "use `report_write_failure`")]
     pub fn unwritten(

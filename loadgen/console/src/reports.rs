@@ -7,10 +7,11 @@ use std::path::{Path, PathBuf};
 use agent_drive::files::{Durability, replace};
 use agent_drive::secrets::{add_own_path, scrub};
 use clap::ValueEnum;
-use record::RunResult;
-use record::internal::{Details, har};
+use record::internal::{RunResult, har};
 use report::FaultBand;
 use scenario::internal::Scenario;
+
+pub use crate::deprecated::results_and_scenarios::html;
 
 /// The HTML report's file name.
 pub const HTML: &str = "report.html";
@@ -34,16 +35,16 @@ pub enum Format {
 
 impl Format {
     /// The report, without the user's credentials.
-    pub fn render(self, result: &record::internal::RunResult) -> String {
-        let details = &result.details;
+    pub fn render(self, result: &RunResult) -> String {
         scrub(&match self {
-            Self::Html => html_with_details(result, details),
-            Self::Junit => report::junit::of_run_with_details(result, details),
-            Self::Markdown => report::markdown_with_details(result, details),
-            Self::Csv => report::csv_with_details(result, details),
+            Self::Html => html_report(result),
+            Self::Junit => report::junit::run_suite(result),
+            Self::Markdown => report::markdown_report(result),
+            Self::Csv => report::csv_report(result),
             Self::Har => {
                 // A file keeps its last exchanges, and the first failure matters most.
-                let exchanges = details
+                let exchanges = result
+                    .details
                     .failures
                     .iter()
                     .rev()
@@ -55,21 +56,16 @@ impl Format {
 }
 
 /// The HTML report, with the scenario's faults as bands.
-pub fn html(result: &RunResult) -> String {
-    html_with_details(result, &Details::default())
-}
-
-#[doc(hidden)]
-pub fn html_with_details(result: &RunResult, details: &Details) -> String {
+pub(crate) fn html_report(result: &RunResult) -> String {
     let (bands, descriptions) = Scenario::of_run(&result.run)
         .map(|it| (fault_bands(&it, result), descriptions(&it)))
         .unwrap_or_default();
-    report::html_with_details(result, details, &bands, &descriptions)
+    report::html_report(result, &bands, &descriptions)
 }
 
 /// Writes the reports and a HAR file for each failed check, whose paths it adds to `har_files`.
 pub(crate) fn write(
-    result: &record::internal::RunResult,
+    result: &RunResult,
     directory: &Path,
     har_files: &mut Vec<PathBuf>,
 ) -> io::Result<()> {

@@ -17,9 +17,10 @@ use fleet::run::{ExternalOptions, NotStarted, Options, Run};
 use fleet::usage::check_thread_capacity;
 use fleet::worker::Program;
 use record::capacity::Capacity;
+use record::internal::{Panic, RunResult};
 use record::result::RunInfo;
 use record::timeline::{Step, StepStatus};
-use record::{Decision, Exit, Findings, Micros, RunResult, decide, summary};
+use record::{Decision, Exit, Findings, Micros, decide, summary};
 use scenario::internal::Scenario;
 use serde_json::{Value, json};
 use tokio::runtime::{Builder, Runtime};
@@ -197,7 +198,7 @@ where
 /// Prints a run's summary and verdict, or with `json` one object.
 #[doc(hidden)]
 pub fn conclude_run(
-    result: &record::internal::RunResult,
+    result: &RunResult,
     saved: Option<SavedResult>,
     decision: Decision,
     json: bool,
@@ -213,7 +214,7 @@ pub fn conclude_run(
 /// Prints the notes and the findings to stderr, and returns the object for `--json`.
 #[doc(hidden)]
 pub fn summary_json(
-    result: &record::internal::RunResult,
+    result: &RunResult,
     saved: Option<SavedResult>,
     decision: Decision,
 ) -> (Value, Exit) {
@@ -221,7 +222,7 @@ pub fn summary_json(
         .as_ref()
         .and_then(SavedResult::path)
         .map(Path::to_owned);
-    let decision = print_notes(result, saved, decision);
+    let decision = print_notes_and_paths(result, saved, decision);
     let mut output = decision_json(&decision, file.as_deref());
     if let Some(capacity) = &result.capacity {
         output["capacity"] = json!(capacity);
@@ -328,7 +329,7 @@ pub fn interrupted_before_start(json: bool) -> Exit {
 
 /// Prints the verdict of a check whose outcomes a panic has made unreliable.
 #[doc(hidden)]
-pub fn panicked(panics: &[record::internal::Panic], json: bool) -> Exit {
+pub fn panicked(panics: &[Panic], json: bool) -> Exit {
     let findings = Findings {
         overloaded: panics.iter().map(ToString::to_string).collect(),
         ..Findings::default()
@@ -437,7 +438,7 @@ pub fn print_steps(timeline: &[Step], printed: &mut BTreeSet<usize>) {
 /// programs is already redacted.
 fn without_credentials(result: String) -> String {
     let scrubbed = scrub(&result);
-    if scrubbed != result && record::internal::RunResult::read(scrubbed.as_bytes()).is_ok() {
+    if scrubbed != result && RunResult::read(scrubbed.as_bytes()).is_ok() {
         scrubbed
     } else {
         result
@@ -446,7 +447,7 @@ fn without_credentials(result: String) -> String {
 
 /// The content of `result.json`.
 #[doc(hidden)]
-pub fn result_json(result: &record::internal::RunResult) -> String {
+pub fn result_json(result: &RunResult) -> String {
     without_credentials(result.to_text()) + "\n"
 }
 
@@ -463,7 +464,7 @@ pub struct SavedResult {
 impl SavedResult {
     /// Writes the result file and its reports to `out`.
     #[doc(hidden)]
-    pub fn save(result: &record::internal::RunResult, out: &Path) -> Self {
+    pub fn save(result: &RunResult, out: &Path) -> Self {
         let file = out.join(RESULT);
         add_own_path(&file);
         // A result that appeared since this run started belongs to a concurrent run.
@@ -533,7 +534,7 @@ impl SavedResult {
 
 /// The requests, the histories and the evaluations of a run.
 #[doc(hidden)]
-pub fn summary_lines(result: &record::internal::RunResult) -> Vec<String> {
+pub fn summary_lines(result: &RunResult) -> Vec<String> {
     let requests = match result.capacity {
         None => summary::requests(result),
         Some(_) => summary::errors(result),
@@ -542,7 +543,7 @@ pub fn summary_lines(result: &record::internal::RunResult) -> Vec<String> {
         requests,
         result.details.clients.lines(),
         summary::brief_histories(result),
-        evaluation_lines_with(result, &result.details),
+        check_lines(result),
         result.details.content_violations.lines(&result.referees),
     ]
     .concat()
@@ -550,7 +551,11 @@ pub fn summary_lines(result: &record::internal::RunResult) -> Vec<String> {
 
 /// Prints the notes, the sparklines and the result's path to stderr. Returns the decision, which changes
 /// if the result was not written.
-pub fn print_notes(result: &RunResult, saved: Option<SavedResult>, decision: Decision) -> Decision {
+pub(crate) fn print_notes_and_paths(
+    result: &RunResult,
+    saved: Option<SavedResult>,
+    decision: Decision,
+) -> Decision {
     for note in &result.notes {
         print_wrapped_diagnostic(&format!("note: {note}"));
     }
@@ -567,19 +572,11 @@ pub fn print_notes(result: &RunResult, saved: Option<SavedResult>, decision: Dec
 }
 
 /// The steps of a capacity search, a line for each expectation, and the invariants.
-pub fn evaluation_lines(result: &RunResult) -> Vec<String> {
-    evaluation_lines_with(result, &record::internal::Details::default())
-}
-
-/// Like [`evaluation_lines`], with the sentences that `details` have for some expectations.
 #[doc(hidden)]
-pub fn evaluation_lines_with(
-    result: &RunResult,
-    details: &record::internal::Details,
-) -> Vec<String> {
+pub fn check_lines(result: &RunResult) -> Vec<String> {
     let steps = result.capacity.iter().flat_map(Capacity::table);
     steps
-        .chain(summary::expectations_with(result, details))
+        .chain(summary::expectations_with(result, &result.details))
         .chain(summary::invariants(result))
         .collect()
 }

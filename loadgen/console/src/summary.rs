@@ -11,7 +11,7 @@ use scenario::internal::{Expectation, Scenario};
 use crate::findings;
 use crate::layout::Layout;
 use crate::output::{print_line, print_wrapped_diagnostic, print_wrapped_line};
-use crate::run::{SavedResult, print_notes, summary_lines};
+use crate::run::{SavedResult, print_notes_and_paths, summary_lines};
 
 /// The column at which the full summary's expectations start.
 const FULL_INDENT: usize = 8;
@@ -79,7 +79,7 @@ pub fn print_summary(
         for line in summary_lines(result) {
             print(layout.rows(&line, FULL_INDENT));
         }
-        decision = print_notes(result, saved, decision);
+        decision = print_notes_and_paths(result, saved, decision);
         print(findings::in_full(&result.details, layout));
     }
     print_conclusion(&conclusion(result, &decision), &decision);

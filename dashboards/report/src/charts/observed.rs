@@ -2,8 +2,7 @@
 
 use record::Micros;
 use record::internal::{
-    Details, OBSERVED_STEPS_MAX, ObservedSeries, ObservedTarget, PROCESS_CPU, PROCESS_FILES,
-    PROCESS_MEMORY,
+    OBSERVED_STEPS_MAX, ObservedSeries, ObservedTarget, PROCESS_CPU, PROCESS_FILES, PROCESS_MEMORY,
 };
 use record::micros::Window;
 use serde_json::{Value, json};
@@ -28,8 +27,8 @@ struct Scale {
 
 impl TimeCharts<'_> {
     /// A section for each URL. The charts have the marks of the overview, whose labels serve them too.
-    pub(crate) fn observed(&self, details: &Details) -> Vec<Value> {
-        let marks = &self.overview_marks(details);
+    pub(crate) fn observed(&self) -> Vec<Value> {
+        let marks = &self.overview_marks();
         let section = |target: &ObservedTarget| {
             let points = self.steps_of(target);
             let charts = by_metric(&target.series)
@@ -42,7 +41,13 @@ impl TimeCharts<'_> {
                 "charts": charts.collect::<Vec<_>>(),
             })
         };
-        details.observed.targets.iter().map(section).collect()
+        self.result
+            .details
+            .observed
+            .targets
+            .iter()
+            .map(section)
+            .collect()
     }
 
     /// The periods of the target's values, up to the end of the run.

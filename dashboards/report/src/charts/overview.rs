@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use record::internal::{Details, INCIDENTS_SHOWN, Problem};
+use record::internal::{INCIDENTS_SHOWN, Problem};
 use record::micros::Window;
 use record::{Label as _, Outcome};
 use serde_json::{Value, json};
@@ -20,13 +20,13 @@ const OUTCOME_LINES_MAX: usize = COLORS.len() - 2;
 
 impl TimeCharts<'_> {
     /// Empty for the results of 0.4.0 and earlier.
-    pub(crate) fn overview(&self, details: &Details) -> Vec<Value> {
-        let sent = &details.sent;
+    pub(crate) fn overview(&self) -> Vec<Value> {
+        let sent = &self.result.details.sent;
         if sent.is_empty() {
             return Vec::new();
         }
         let points = sent.steps(self.run);
-        let marks = self.overview_marks(details);
+        let marks = self.overview_marks();
         let mut outcomes = sent.counts_by_outcome(&points);
         outcomes.sort_by_key(|(name, counts)| {
             (
@@ -77,10 +77,10 @@ impl TimeCharts<'_> {
         vec![rates, times]
     }
 
-    pub(super) fn overview_marks(&self, details: &Details) -> Vec<Mark> {
+    pub(super) fn overview_marks(&self) -> Vec<Mark> {
         let mut marks = self.marks.clone();
         // An incident at another endpoint would only repeat the label of its problem.
-        for Problem { index, main, .. } in Problem::gather(&details.incidents)
+        for Problem { index, main, .. } in Problem::gather(&self.result.details.incidents)
             .into_iter()
             .take(INCIDENTS_SHOWN)
         {

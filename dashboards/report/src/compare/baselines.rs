@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use record::{Decision, Endpoint, Quantity, RunResult};
+use record::internal::RunResult;
+use record::{Decision, Endpoint, Quantity};
 
 use super::outliers::{Outlier, remove_outliers};
 use super::run::ComparedRun;
@@ -26,15 +27,6 @@ pub struct BaselineComparison {
 }
 
 impl BaselineComparison {
-    /// Like [`Self::of_runs`], for results without their details.
-    pub fn new(baselines: &[&RunResult], candidate: &RunResult, also: &[Statistic]) -> Self {
-        let baselines: Vec<_> = baselines
-            .iter()
-            .map(|result| ComparedRun::without_details(result))
-            .collect();
-        Self::of_runs(&baselines, ComparedRun::without_details(candidate), also)
-    }
-
     /// Compares the default statistics and those in `also`.
     pub fn of_runs(
         baselines: &[ComparedRun<'_>],
@@ -109,6 +101,12 @@ impl BaselineComparison {
 
     pub fn decide(&self, limits: &Limits) -> Decision {
         limits.decide(&self.comparison, self.baselines, self.steps)
+    }
+
+    /// Marks a candidate with incomplete steps as incomparable, because a [`Comparison`] has no other way to keep it from passing.
+    pub(crate) fn into_comparison(mut self) -> Comparison {
+        self.comparison.incomparable.extend(self.steps.describe());
+        self.comparison
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use record::RunResult;
+use record::internal::RunResult;
 use record::timeline::StepStatus;
 
 static NO_STEPS: BTreeSet<usize> = BTreeSet::new();
@@ -17,24 +17,21 @@ pub enum LoadComparison {
     Unknown(String),
 }
 
-/// The parts of a result that a comparison uses.
+/// A result, with what the caller knows about it.
 #[derive(Debug, Clone, Copy)]
 pub struct ComparedRun<'a> {
     pub(super) result: &'a RunResult,
     /// The name by which warnings refer to it.
     pub(super) file: Option<&'a str>,
-    cancelled_steps: &'a BTreeSet<usize>,
     /// Without it, a baseline must have the same scenario text as the candidate.
     pub(super) load: Option<&'a LoadComparison>,
 }
 
 impl<'a> ComparedRun<'a> {
-    pub fn new(result: &'a record::internal::RunResult, file: &'a str) -> Self {
+    pub fn new(result: &'a RunResult, file: &'a str) -> Self {
         Self {
-            result: &result.released,
             file: Some(file),
-            cancelled_steps: &result.details.cancelled_steps,
-            load: None,
+            ..Self::unnamed(result)
         }
     }
 
@@ -47,11 +44,10 @@ impl<'a> ComparedRun<'a> {
         }
     }
 
-    pub(super) fn without_details(result: &'a RunResult) -> Self {
+    pub(crate) fn unnamed(result: &'a RunResult) -> Self {
         Self {
             result,
             file: None,
-            cancelled_steps: &NO_STEPS,
             load: None,
         }
     }
@@ -61,7 +57,7 @@ impl<'a> ComparedRun<'a> {
         if self.result.interrupted || self.result.stopped.is_some() {
             &NO_STEPS
         } else {
-            self.cancelled_steps
+            &self.result.details.cancelled_steps
         }
     }
 

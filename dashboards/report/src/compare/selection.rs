@@ -107,7 +107,8 @@ fn remove_failed(used: &mut Vec<Baseline<'_>>) -> Vec<String> {
 
 fn is_same(one: ComparedRun<'_>, other: ComparedRun<'_>) -> bool {
     // In virtual time, different runs have the same start.
-    one.result.run == other.result.run && (!is_virtual(other.result) || one.result == other.result)
+    one.result.run == other.result.run
+        && (!is_virtual(other.result) || one.result.released == other.result.released)
 }
 
 fn add_new(messages: &mut Vec<String>, mut more: Vec<String>) {

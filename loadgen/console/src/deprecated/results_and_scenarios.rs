@@ -7,7 +7,8 @@ use scenario::Scenario;
 
 use crate::options::{PaceOptions, ScenarioOptions};
 use crate::read::{LoadError, load_from};
-use crate::run::{SavedResult, conclude_run, print_summary};
+use crate::reports::html_report;
+use crate::run::{SavedResult, check_lines, conclude_run, print_notes_and_paths, print_summary};
 
 /// Loads and validates the scenario, and applies the command-line overrides.
 pub fn scenario(options: &ScenarioOptions) -> Result<Scenario, LoadError> {
@@ -40,6 +41,22 @@ pub fn conclude(
 /// Prints a run's summary and verdict as text.
 pub fn report(result: &RunResult, saved: Option<SavedResult>, decision: Decision) -> Exit {
     print_summary(&result.clone().into(), saved, decision)
+}
+
+/// The HTML report, with the scenario's faults as bands.
+pub fn html(result: &RunResult) -> String {
+    html_report(&result.clone().into())
+}
+
+/// Prints the notes, the sparklines and the result's path to stderr. Returns the decision, which changes
+/// if the result was not written.
+pub fn print_notes(result: &RunResult, saved: Option<SavedResult>, decision: Decision) -> Decision {
+    print_notes_and_paths(&result.clone().into(), saved, decision)
+}
+
+/// The steps of a capacity search, a line for each expectation, and the invariants.
+pub fn evaluation_lines(result: &RunResult) -> Vec<String> {
+    check_lines(&result.clone().into())
 }
 
 impl SavedResult {

@@ -1,0 +1,3 @@
+# The hidden reports take the complete result.
+s/\bevaluation_lines_with(\(&\?result\), &result\.details)/check_lines(\1)/
+s/\bevaluation_lines_with\b/check_lines/
