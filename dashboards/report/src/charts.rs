@@ -121,6 +121,7 @@ impl<'a> TimeCharts<'a> {
             Some(length) if length > Micros::from_seconds(1) => format!(" (means over {length})"),
             _ => String::new(),
         };
+
         let rates = Endpoint::ALL.iter().map(|endpoint| {
             let started = |bucket| series.started_in(bucket, *endpoint);
             self.rate(endpoint.label(), &points, started)
@@ -141,6 +142,7 @@ impl<'a> TimeCharts<'a> {
             ),
             self.states(&steps),
         ];
+
         for (title, groups) in self.result.details.composition.charts() {
             let newest = groups.len().saturating_sub(COLORS.len());
             let lines = groups[newest..].iter().map(|(name, sizes)| Line {
@@ -158,6 +160,7 @@ impl<'a> TimeCharts<'a> {
                 &self.marks,
             ));
         }
+
         if !is_virtual(self.result) {
             let kind = LatencyKind::Lateness;
             charts.push(self.percentiles("Generator lateness", kind, requests, &self.marks));
@@ -373,6 +376,7 @@ pub(crate) fn by_agents(capacity: &Capacity) -> Vec<Value> {
         line("generator lateness, p99", &|it| it.lateness_p99.map(micros)),
     ];
     let errors = vec![line("errors", &|it| Some(it.error_share? * 100.0))];
+
     let largest = sizes.keys().last().map_or(1, |agents| *agents.max(&1));
     let end = AGENTS_HEADROOM * largest as f64;
     let beyond = |agents: u64| {
@@ -383,6 +387,7 @@ pub(crate) fn by_agents(capacity: &Capacity) -> Vec<Value> {
         )
     };
     let marks: Vec<_> = capacity.upper_bound.map(beyond).into_iter().collect();
+
     let chart = |title: &str, unit, meaning, lines: Vec<Line<'_>>| {
         let plot = Plot {
             title: title.to_owned(),

@@ -131,6 +131,7 @@ fn setup_differences(baseline: ComparedRun<'_>, candidate: ComparedRun<'_>) -> C
     let completed_all_steps = [baseline, candidate]
         .iter()
         .all(|run| run.incomplete_steps().is_empty());
+
     let scenario = scenario_difference(baseline, candidate);
     let baseline = baseline.result;
     let candidate = candidate.result;
@@ -141,6 +142,7 @@ fn setup_differences(baseline: ComparedRun<'_>, candidate: ComparedRun<'_>) -> C
         let b = get(candidate);
         (a != b).then(|| format!("{property}: {a} in the baseline, {b} in the candidate"))
     };
+
     let incomparable = [
         differs("capacity", |result| match &result.capacity {
             None => "not searched".to_owned(),
@@ -159,10 +161,7 @@ fn setup_differences(baseline: ComparedRun<'_>, candidate: ComparedRun<'_>) -> C
             if is_given { "given" } else { "not given" }.to_owned()
         }),
         differs("duration", |it| it.run.window.until.to_string()),
-        differs("--tempo", |result| {
-            let tempo = result.run.overrides.get("--tempo");
-            tempo.map_or("not given", String::as_str).to_owned()
-        }),
+        differs("--tempo", |it| override_of(it, "--tempo")),
         differs("time", |it| {
             if is_virtual(it) { "virtual" } else { "real" }.to_owned()
         }),
@@ -185,6 +184,7 @@ fn setup_differences(baseline: ComparedRun<'_>, candidate: ComparedRun<'_>) -> C
         .filter(|_| !completed_all_steps || !has_same_text),
         unreliability("baseline", baseline),
     ];
+
     let warnings = [
         differs("target", |result| {
             result
@@ -193,10 +193,7 @@ fn setup_differences(baseline: ComparedRun<'_>, candidate: ComparedRun<'_>) -> C
                 .clone()
                 .unwrap_or_else(|| "the mock portal".to_owned())
         }),
-        differs("--client", |result| {
-            let client = result.run.overrides.get("--client");
-            client.map_or("not given", String::as_str).to_owned()
-        }),
+        differs("--client", |it| override_of(it, "--client")),
         differs("generator CPUs", |result| {
             result
                 .run
@@ -210,11 +207,18 @@ fn setup_differences(baseline: ComparedRun<'_>, candidate: ComparedRun<'_>) -> C
             it.run.versions.values().cloned().collect()
         }),
     ];
+
     Comparison {
         incomparable: incomparable.into_iter().flatten().collect(),
         warnings: warnings.into_iter().flatten().collect(),
         rows: Vec::new(),
     }
+}
+
+/// The value of a command-line option in a run.
+fn override_of(result: &RunResult, option: &str) -> String {
+    let value = result.run.overrides.get(option);
+    value.map_or("not given", String::as_str).to_owned()
 }
 
 fn difference(

@@ -33,6 +33,7 @@ pub fn html(verdict: Verdict, reason: &str, about: &str, cases: &[CaseReport<'_>
         });
         Table::new(title, ["Result", "Case", "Requirement"], rows).with_toned_results()
     };
+
     let failures = cases
         .iter()
         .filter_map(|case| Some((case, case.evidence.as_ref()?)));
@@ -49,6 +50,7 @@ pub fn html(verdict: Verdict, reason: &str, about: &str, cases: &[CaseReport<'_>
             "exchanges": exchanges,
         }));
     }
+
     text::markup(
         include_str!("report.html"),
         &json!({

@@ -97,6 +97,7 @@ impl Plot<'_> {
         if lines.is_empty() {
             return json!({"title": self.title});
         }
+
         let all_values: Vec<_> = lines
             .iter()
             .flat_map(|(it, _)| &it.values)
@@ -107,6 +108,7 @@ impl Plot<'_> {
             let Paths { path, dots } = self.paths(line, &range);
             json!({"name": line.name, "stroke": stroke, "path": path, "dots": dots})
         });
+
         let values = lines.iter().map(|(line, _)| {
             line.values
                 .iter()
@@ -121,6 +123,7 @@ impl Plot<'_> {
             "lines": values.collect::<Value>(),
             "marks": self.marks,
         });
+
         json!({
             "title": self.title,
             "end": self.end,

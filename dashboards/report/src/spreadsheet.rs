@@ -18,6 +18,7 @@ pub fn csv_report(result: &RunResult) -> String {
             .expect("rows have equal lengths");
     };
     row("section", "name", "field", &"value");
+
     row("run", &result.run.scenario, "verdict", &result.verdict);
     row("run", &result.run.scenario, "reason", &result.reason);
     row("run", &result.run.scenario, "agents", &result.fleet.agents);
@@ -27,6 +28,7 @@ pub fn csv_report(result: &RunResult) -> String {
     for finding in &result.details.findings {
         row("finding", finding.kind.label(), "text", &finding.text);
     }
+
     for (number, step) in (1..).zip(result.capacity.iter().flat_map(|it| &it.steps)) {
         let name = format!("step {number}");
         row("capacity", &name, "agents", &step.agents);
@@ -42,10 +44,12 @@ pub fn csv_report(result: &RunResult) -> String {
             row("capacity", &name, "p99_us", &response.p99.0);
         }
     }
+
     for check in tables::checks(result, &Details::default()) {
         row("check", &check.name, "verdict", &check.verdict);
         row("check", &check.name, "measured", &check.detail);
     }
+
     for (endpoint, statistics) in result
         .figures
         .endpoints
@@ -62,6 +66,7 @@ pub fn csv_report(result: &RunResult) -> String {
             row("endpoint", name, field, &time);
         }
     }
+
     for totals in requests::whole_run(result) {
         let name = totals.endpoint.label();
         row("whole_run", name, "requests", &totals.requests);
@@ -70,6 +75,7 @@ pub fn csv_report(result: &RunResult) -> String {
             row("whole_run", name, field, &time);
         }
     }
+
     for tables::ErrorRow {
         key,
         count,
@@ -80,6 +86,7 @@ pub fn csv_report(result: &RunResult) -> String {
         row("error", &key, "count", &count);
         row("error", &key, "example", &example);
     }
+
     String::from_utf8_lossy(&writer.into_inner().expect("writing to memory cannot fail"))
         .into_owned()
 }

@@ -8,7 +8,9 @@ use record::fleet::OperationEnd;
 use record::internal::{Details, LoggedRequest, RunResult, VIRTUAL_START, pluralize};
 use record::responses::ErrorKind;
 use record::timeline::StepStatus;
-use record::{Label as _, Micros, Outcome, Quantity, Verdict, invariant, requests, summary};
+use record::{
+    Evaluation, Label as _, Micros, Outcome, Quantity, Verdict, invariant, requests, summary,
+};
 use serde::Serialize;
 
 use crate::evidence;
@@ -99,6 +101,7 @@ pub(crate) fn checks(result: &RunResult, details: &Details) -> Vec<Check> {
         (Verdict::Fail, Verdict::Overloaded) => Verdict::Overloaded,
         _ => verdict,
     };
+
     let expected = details.failures.iter().filter_map(|failure| {
         let reason = failure.expected.as_ref()?;
         Some(Check {
@@ -115,22 +118,9 @@ pub(crate) fn checks(result: &RunResult, details: &Details) -> Vec<Check> {
     let expectations = result.expectations.iter().map(|expectation| Check {
         verdict: unless_overloaded(expectation.verdict),
         name: expectation.text.clone(),
-        detail: format!(
-            "{}{} ({}){}",
-            expectation
-                .violated_duty()
-                .map(|duty| format!("{duty}: "))
-                .unwrap_or_default(),
-            expectation
-                .formatted_value()
-                .unwrap_or_else(|| "no data".to_owned()),
-            expectation.place,
-            expectation
-                .violation()
-                .map(|violation| format!(", violated {violation}"))
-                .unwrap_or_default()
-        ),
+        detail: describe_evaluation(expectation),
     });
+
     let invariants = result
         .referees
         .iter()
@@ -153,6 +143,7 @@ pub(crate) fn checks(result: &RunResult, details: &Details) -> Vec<Check> {
                     .unwrap_or_default()
             ),
         });
+
     let mut checks: Vec<_> = violations
         .chain(expectations)
         .chain(invariants)
@@ -160,6 +151,25 @@ pub(crate) fn checks(result: &RunResult, details: &Details) -> Vec<Check> {
         .collect();
     checks.sort_by_key(|it| it.verdict != Verdict::Fail);
     checks
+}
+
+/// The measured value and its period, with the duty and the details of a violation.
+fn describe_evaluation(expectation: &Evaluation) -> String {
+    format!(
+        "{}{} ({}){}",
+        expectation
+            .violated_duty()
+            .map(|duty| format!("{duty}: "))
+            .unwrap_or_default(),
+        expectation
+            .formatted_value()
+            .unwrap_or_else(|| "no data".to_owned()),
+        expectation.place,
+        expectation
+            .violation()
+            .map(|violation| format!(", violated {violation}"))
+            .unwrap_or_default()
+    )
 }
 
 fn check_table(title: &'static str, result: &RunResult, passed: bool) -> Table {
@@ -280,6 +290,7 @@ fn request_log(title: &'static str, requests: &[LoggedRequest], details: &Detail
             .map(|cluster| format!(" in {cluster}"));
         let check = evidence::failed_check(details, &request.trace.request_id)
             .map(|check| format!("; failed the check: {check}"));
+
         [
             request.trace.at.to_string(),
             format!("{}{}{id}", request.node, cluster.unwrap_or_default()),
@@ -294,6 +305,7 @@ fn request_log(title: &'static str, requests: &[LoggedRequest], details: &Detail
             or_dash(request.trace.portal_request_id.as_ref()),
         ]
     });
+
     Table::new(
         title,
         [
@@ -338,6 +350,7 @@ fn operations(result: &RunResult) -> Table {
             or_dash((!agents.is_empty()).then(|| agents.join(", "))),
         ]
     });
+
     let columns = [
         "Kind",
         "Assigned",
@@ -485,6 +498,7 @@ pub(crate) fn errors(result: &RunResult) -> Vec<ErrorRow> {
             if kind.injected { " (injected)" } else { "" }
         )
     };
+
     let mut errors: Vec<_> = result
         .fleet
         .responses
@@ -504,6 +518,7 @@ pub(crate) fn errors(result: &RunResult) -> Vec<ErrorRow> {
             example: error.occurrences.example.clone().unwrap_or_default(),
         })
         .collect();
+
     // Results of version 0.1.0 have only counts.
     if errors.is_empty() {
         for (endpoint, line) in result.account.by_endpoint() {
@@ -520,6 +535,7 @@ pub(crate) fn errors(result: &RunResult) -> Vec<ErrorRow> {
             );
         }
     }
+
     errors.sort_by_key(|error| Reverse(error.count));
     errors
 }

@@ -252,10 +252,12 @@ impl Screen {
             }
             return None;
         }
+
         // While the user types a filter, letters are text instead of commands.
         if self.view == View::Agents && self.browser.is_typing() && self.press_in_browser(key) {
             return None;
         }
+
         let is_replay = self.key_hints.is_replay();
         match key {
             Key::Char('q') => return Some(UserCommand::Quit),

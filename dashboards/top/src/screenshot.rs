@@ -89,6 +89,7 @@ fn draw_run(svg: &mut String, run: &[Cell], left: usize, top: usize) {
     if background != BACKGROUND {
         rectangle(svg, (left, top), (width, CELL_HEIGHT), background);
     }
+
     if level(first).is_some() {
         return draw_bars(svg, run, left, top, foreground);
     }
@@ -109,6 +110,18 @@ fn draw_run(svg: &mut String, run: &[Cell], left: usize, top: usize) {
         }
         return;
     }
+
+    draw_text(svg, run, left, top, foreground, bold);
+}
+
+fn draw_text(
+    svg: &mut String,
+    run: &[Cell],
+    left: usize,
+    top: usize,
+    foreground: &str,
+    bold: bool,
+) {
     let text: String = run.iter().map(Cell::symbol).collect();
     // Browsers collapse repeated spaces, so each phrase is an element of its own.
     let mut column = 0;

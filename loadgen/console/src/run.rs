@@ -155,6 +155,7 @@ where
         Ok(listener) => listener,
         Err(problem) => return Ok(not_started(vec![problem], json)),
     };
+
     let destination = match (out, frontend.keeps_results) {
         (Some(out), _) => Destination::Explicit(out),
         (None, true) => Destination::Generated,
@@ -179,9 +180,11 @@ where
         Err(NotStarted::Usage(errors)) => return Err(Usage(errors.join("\n"))),
         Err(NotStarted::Preflight(problems)) => return Ok(not_started(problems, json)),
     };
+
     let screen = out.as_deref().and_then(|out| (frontend.show)(&run, out));
     runtime.block_on(observe(mode, &run, &mut interrupts));
     let (result, decision) = run.wait_for_result();
+
     // Save before joining the dashboard thread, which a stalled terminal may block forever.
     let saved = out.as_deref().map(|out| {
         let mut saved = SavedResult::save(&result, out);

@@ -27,6 +27,7 @@ impl TimeCharts<'_> {
         }
         let points = sent.steps(self.run);
         let marks = self.overview_marks();
+
         let mut outcomes = sent.counts_by_outcome(&points);
         outcomes.sort_by_key(|(name, counts)| {
             (
@@ -40,6 +41,7 @@ impl TimeCharts<'_> {
                 (0..points.len()).map(|point| rare.iter().map(|(_, counts)| counts[point]).sum());
             outcomes.push(("other".to_owned(), sums.collect()));
         }
+
         let rates: Vec<_> = outcomes
             .iter()
             .map(|(name, counts)| Line {
@@ -58,6 +60,7 @@ impl TimeCharts<'_> {
                 .map(|it| sent.quantile(*it, quantile).map(micros))
                 .collect(),
         });
+
         let mut rates = self.plot_outcomes(
             "Requests sent per second, by outcome".to_owned(),
             &points,
@@ -71,6 +74,7 @@ impl TimeCharts<'_> {
             times.into(),
             &marks,
         );
+
         // One set of labels serves both.
         rates["lanes"] = marks::wide_lanes(&marks, self.run.until.as_seconds(), LANES_MAX);
         times["lanes"] = json!({"rows": []});

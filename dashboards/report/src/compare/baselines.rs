@@ -40,6 +40,7 @@ impl BaselineComparison {
             let baselines = used.iter().map(|baseline| baseline.run.result);
             baselines.chain([candidate.result])
         };
+
         let mut add_row = |endpoint, statistic, of: &dyn Fn(&RunResult) -> Option<Estimate>| {
             let Some(candidate) = of(candidate.result) else {
                 return;
@@ -64,6 +65,7 @@ impl BaselineComparison {
                 ranges.push(range);
             }
         };
+
         if runs().any(enrolls_in_warm_up) {
             for (name, quantile) in WHOLE_RUN {
                 add_row(Endpoint::Enroll, name, &|it| {
@@ -82,6 +84,7 @@ impl BaselineComparison {
                 }
             }
         }
+
         let describe_outlier = |baseline: &Baseline<'_>| {
             let rows = outliers.get(&baseline.number)?.join(", ");
             Some(baseline.warning(&format!("is an outlier, and is left out of {rows}")))
@@ -91,6 +94,7 @@ impl BaselineComparison {
             .extend(used.iter().filter_map(describe_outlier));
         let steps = Steps::compare(&used, candidate);
         comparison.warnings.extend(steps.describe());
+
         Self {
             comparison,
             ranges,

@@ -84,6 +84,7 @@ impl Limits {
                 .iter()
                 .any(|it| it.statistic == statistic.name() && it.assessment != TOO_FEW_SAMPLES)
         };
+
         let (exit, reason) = if let Some(reason) = comparison.incomparable.first() {
             (
                 Exit::NothingToJudge,

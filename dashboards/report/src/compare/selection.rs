@@ -52,6 +52,7 @@ pub(super) fn select<'a>(
         .zip(baselines)
         .map(|(number, &run)| Baseline { number, run })
         .collect();
+
     let mut used: Vec<Baseline<'a>> = Vec::new();
     let mut omissions = Vec::new();
     for &baseline in &all {
@@ -72,6 +73,7 @@ pub(super) fn select<'a>(
         add_new(&mut comparison.incomparable, setup.incomparable);
         add_new(&mut comparison.warnings, setup.warnings);
     }
+
     if used.is_empty() {
         used = all;
     } else {

@@ -167,6 +167,7 @@ fn list(scene: &Scene<'_>, page: &AgentPage, width: u16, height: u16) -> Vec<Lin
         format!("Agents: -{filter}")
     };
     let mut lines = vec![rule(scene.theme, width, &heading)];
+
     let columns = Columns::for_width(usize::from(width));
     lines.push(line(
         scene.theme,
@@ -176,6 +177,7 @@ fn list(scene: &Scene<'_>, page: &AgentPage, width: u16, height: u16) -> Vec<Lin
             columns.row(scene, |column| column.name().to_owned())
         ),
     ));
+
     // Scroll by whole pages, so that the selection moves instead of the list.
     let rows = u64::from(height).saturating_sub(2).max(1);
     let first = browser.selected / rows * rows;
@@ -193,6 +195,7 @@ fn list(scene: &Scene<'_>, page: &AgentPage, width: u16, height: u16) -> Vec<Lin
         let cells = columns.row(scene, |column| column.cell(scene, row));
         lines.push(line(scene.theme, tone, format!(" {mark} {cells}")));
     }
+
     if page.matching == 0 {
         lines.push(line(
             scene.theme,

@@ -62,6 +62,7 @@ pub(super) fn table(scene: &Scene<'_>, endpoints: &[Endpoint], width: usize) -> 
     if width < TABLE_COLUMNS {
         return responses(scene, endpoints, width);
     }
+
     let chart_width = width.saturating_sub(TABLE_COLUMNS + 1);
     let heading = format!(
         "{:<12}{:>12}{:>8}{:>8}{:>12}{:>8}{:>8}{}",
@@ -78,6 +79,7 @@ pub(super) fn table(scene: &Scene<'_>, endpoints: &[Endpoint], width: usize) -> 
         }
     );
     let mut lines = vec![rule(theme, width as u16, &heading)];
+
     for endpoint in endpoints {
         let response = last_second(scene, *endpoint, Time::Response);
         let service = last_second(scene, *endpoint, Time::Service);
@@ -89,6 +91,7 @@ pub(super) fn table(scene: &Scene<'_>, endpoints: &[Endpoint], width: usize) -> 
                 text.push_str(&format!(" {value:>width$}"));
             }
         }
+
         let values = scene
             .history
             .curve(|point| Some(point.times[*endpoint].response?.p99.0 as f64));

@@ -131,6 +131,7 @@ pub(crate) fn draw(scene: &Scene<'_>, buffer: &mut Buffer, area: Rect) {
         let progress = line(scene.theme, Tone::Plain, progress_line(scene.now));
         return draw_lines(scene.theme, buffer, area, &[progress]);
     }
+
     draw_title_bar(scene, buffer, Rect { height: 1, ..area });
     let keys = Rect {
         y: area.bottom() - 1,
@@ -138,24 +139,19 @@ pub(crate) fn draw(scene: &Scene<'_>, buffer: &mut Buffer, area: Rect) {
         ..area
     };
     draw_status_bar(scene, buffer, keys);
+
     let mut body = Rect {
         y: area.y + 1,
         height: area.height - 2,
         ..area
     };
-    let waiting = Some(scene.details.waiting).filter(|it| !it.is_empty());
-    let wrong = Some(scene.details.wrong_responses_at(scene.now.at)).filter(|it| !it.is_empty());
-    let warnings = [
-        scene.details.generator.warning(),
-        waiting.map(|it| it.to_string()),
-        wrong.map(|it| format!("{it} so far")),
-    ];
-    for warning in warnings.into_iter().flatten() {
+    for warning in warnings(scene).into_iter().flatten() {
         let banner = line(scene.theme, Tone::Bad, format!(" {warning}"));
         draw_lines(scene.theme, buffer, Rect { height: 1, ..body }, &[banner]);
         body.y += 1;
         body.height -= 1;
     }
+
     let page = |lines| page(scene.theme, lines, body.height, scene.scroll);
     let lines = match (scene.view, layout) {
         (View::Overview, Layout::Full) => {
@@ -175,12 +171,24 @@ pub(crate) fn draw(scene: &Scene<'_>, buffer: &mut Buffer, area: Rect) {
         (View::Log, _) => log::lines(scene, body.width, body.height),
     };
     draw_lines(scene.theme, buffer, body, &lines);
+
     if let Some(scroll) = scene.help {
         draw_help(scene, buffer, body, scroll);
     }
     if let Some(dialog) = scene.fault_dialog {
         draw_fault_dialog(scene.theme, buffer, body, dialog);
     }
+}
+
+/// The banners above every view.
+fn warnings(scene: &Scene<'_>) -> [Option<String>; 3] {
+    let waiting = Some(scene.details.waiting).filter(|it| !it.is_empty());
+    let wrong = Some(scene.details.wrong_responses_at(scene.now.at)).filter(|it| !it.is_empty());
+    [
+        scene.details.generator.warning(),
+        waiting.map(|it| it.to_string()),
+        wrong.map(|it| format!("{it} so far")),
+    ]
 }
 
 /// The width of text output when there is no terminal.

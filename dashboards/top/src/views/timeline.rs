@@ -37,6 +37,7 @@ fn steps(scene: &Scene<'_>, width: u16) -> Vec<Line<'static>> {
             )
             .collect();
     }
+
     let heading = progress_labels(scene).map(|label| format!("Timeline: {label}"));
     let heading = first_fitting(heading, usize::from(width).saturating_sub(4));
     let mut lines = vec![rule(theme, width, &heading)];
@@ -48,6 +49,7 @@ fn steps(scene: &Scene<'_>, width: u16) -> Vec<Line<'static>> {
         );
         lines.push(line(theme, Tone::Muted, names));
     }
+
     let faults: BTreeMap<usize, &Fault> = scene
         .faults
         .iter()

@@ -33,6 +33,7 @@ pub(super) fn lines(scene: &Scene<'_>, endpoints: &[Endpoint], width: u16) -> Ve
             .collect();
         line(theme, tone, format!(" {name:<NAME_WIDTH$}{cells}"))
     };
+
     let mut lines = Vec::new();
     let measured = || details.responses.iter().filter(|(_, it)| !it.is_empty());
     if let Some((busiest, times)) = measured().max_by_key(|(_, it)| it.count()) {
@@ -56,6 +57,7 @@ pub(super) fn lines(scene: &Scene<'_>, endpoints: &[Endpoint], width: u16) -> Ve
                 )
             }));
         }
+
         lines.push(rule(
             theme,
             width,
@@ -63,6 +65,7 @@ pub(super) fn lines(scene: &Scene<'_>, endpoints: &[Endpoint], width: u16) -> Ve
         ));
         lines.extend(histogram(scene, times, usize::from(width)));
     }
+
     let traffic = &details.traffic;
     if traffic.sent.values().any(|it| *it > 0) {
         lines.push(rule(theme, width, "Body bytes, whole run"));

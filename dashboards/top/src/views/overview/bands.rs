@@ -53,11 +53,13 @@ pub(super) fn bands<'a>(scene: &Scene<'a>, time: &TimeAxis) -> Vec<Band<'a>> {
             fault: None,
         })
     });
+
     let mut periods: Vec<_> = faults
         .chain(steps)
         .filter(|occurrence| time.columns(occurrence.period).is_some())
         .collect();
     periods.sort_by_key(|occurrence| occurrence.period.from);
+
     let mut bands: Vec<Band<'a>> = Vec::new();
     for Occurrence {
         label,
