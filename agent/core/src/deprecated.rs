@@ -144,28 +144,28 @@ pub(crate) mod in_pbx_addon_render {
 }
 
 pub(crate) mod in_pbx_durable {
-    pub use crate::pbx::durable::LoadStateError as DurableRefused;
+    pub use crate::pbx::state::durable::LoadStateError as DurableRefused;
     #[deprecated(since = "0.2.0", note = "use `AcceptedDocument`")]
-    pub type TakenDocument = crate::pbx::durable::AcceptedDocument;
+    pub type TakenDocument = crate::pbx::state::durable::AcceptedDocument;
     #[deprecated(since = "0.2.0", note = "use `RejectedRelease`")]
-    pub type Tried = crate::pbx::durable::RejectedRelease;
+    pub type Tried = crate::pbx::state::durable::RejectedRelease;
     #[deprecated(since = "0.2.0", note = "use `PreUpgradeState`")]
-    pub type CameFrom = crate::pbx::durable::PreUpgradeState;
-    pub use crate::pbx::durable::RestoredAccounts as Again;
+    pub type CameFrom = crate::pbx::state::durable::PreUpgradeState;
+    pub use crate::pbx::state::durable::RestoredAccounts as Again;
     #[deprecated(since = "0.2.0", note = "use `GoneNode`")]
-    pub type Gone = crate::pbx::durable::GoneNode;
+    pub type Gone = crate::pbx::state::durable::GoneNode;
 }
 
 pub(crate) mod in_pbx_k3s {
     #[deprecated(since = "0.2.0", note = "use `SecretSpec`")]
-    pub type SecretOf<'a> = crate::pbx::k3s::SecretSpec<'a>;
+    pub type SecretOf<'a> = crate::pbx::host::k3s::SecretSpec<'a>;
 }
 
 pub(crate) mod in_pbx_task {
-    pub use crate::pbx::task::StopReason as StopFor;
+    pub use crate::pbx::host::task::StopReason as StopFor;
     #[deprecated(since = "0.2.0", note = "use `DeletionTarget`")]
-    pub type Doomed = crate::pbx::task::DeletionTarget;
-    pub use crate::pbx::task::TaskOutput as Done;
+    pub type Doomed = crate::pbx::host::task::DeletionTarget;
+    pub use crate::pbx::host::task::TaskOutput as Done;
 }
 
 pub(crate) mod in_seed {

@@ -7,19 +7,19 @@ pub use crate::successor::{Port, Successor, TaskRunner, perform_released, probe_
 
 pub mod pbx {
     pub use crate::pbx::agent::Agent;
-    pub use crate::pbx::duty::{Duty, FailingDuty};
-    pub use crate::pbx::enroll::FIRST_START_MS;
-    pub use crate::pbx::enroll::settings::{Correction, EnrollmentSettings};
-    pub use crate::pbx::host_task::{PlatformLookupFailure, Task, TaskOutput};
-    pub use crate::pbx::resolution::{Before, NewData, Resolution, Situation, resolve};
-    pub use crate::pbx::undo::{Reversal, Undone};
-    pub use crate::pbx::verification::{ClusterStatus, K3sStatus, KubeletStatus};
+    pub use crate::pbx::host::host_task::{PlatformLookupFailure, Task, TaskOutput};
+    pub use crate::pbx::host::resolution::{Before, NewData, Resolution, Situation, resolve};
+    pub use crate::pbx::operations::undo::{Reversal, Undone};
+    pub use crate::pbx::operations::verification::{ClusterStatus, K3sStatus, KubeletStatus};
+    pub use crate::pbx::portal::enroll::FIRST_START_MS;
+    pub use crate::pbx::portal::enroll::settings::{Correction, EnrollmentSettings};
+    pub use crate::pbx::state::duty::{Duty, FailingDuty};
 }
 
 pub mod release {
-    pub use crate::pbx::manifest::{PROGRAM_BYTES_MAX, boot_entry};
+    pub use crate::pbx::release::manifest::{PROGRAM_BYTES_MAX, boot_entry};
+    pub use crate::pbx::release::uki::{UKI_HEADER_BYTES_MAX, UkiDefect, check_uki};
     pub use crate::pbx::release_review::{Finding, Rollout, accepts_binary, review};
-    pub use crate::pbx::uki::{UKI_HEADER_BYTES_MAX, UkiDefect, check_uki};
 }
 
 pub mod checkin {

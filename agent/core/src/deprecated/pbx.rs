@@ -15,12 +15,12 @@ use crate::internal::{Successor, pbx as internal};
 use crate::machine::{Action, Evidence, Input, KeyHandle, Machine, Wake};
 use crate::pbx::addon::object::Object;
 use crate::pbx::addon::observed::{AddonQuery, AppliedObject, ObservedAddons};
-use crate::pbx::boot::{Booted, Health, Image, NodeFacts};
-use crate::pbx::durable::Durable;
-use crate::pbx::task::{
+use crate::pbx::host::boot::{Booted, Health, Image, NodeFacts};
+use crate::pbx::host::task::{
     Account, AccountName, Bucket, DeletionTarget, DropIns, KeySlot, Program, RestoreSource,
     Secrets, StopReason, Uid,
 };
+use crate::pbx::state::durable::Durable;
 use crate::seed::Seed;
 use crate::time::Now;
 
@@ -183,7 +183,7 @@ released_enum! {
         DeleteAccounts(value: Vec<AccountName>),
         /// Lists the bucket to test these credentials. Returns [`TaskOutput::BucketListed`] (OP-10).
         ListBucket(value: Box<S3Access>),
-        /// Collects a diagnostic bundle, limited to the [`Section`](super::diagnostics::Section)
+        /// Collects a diagnostic bundle, limited to the [`Section`](crate::pbx::diagnostics::Section)
         /// allowlist. Returns [`TaskOutput::Collected`] (OP-11).
         CollectDiagnostics,
         /// Moves this server's datastore aside, and configures k3s to join another server at its next

@@ -11,11 +11,11 @@ use serde_json::Map;
 use super::addon::Requirements;
 use super::addon::object::{Object, ObjectId};
 use super::addon::render::{Inputs, RenderError, render};
-use super::manifest::{
+use super::operations::steps::upgrade::{image_of, minor_of};
+use super::release::manifest::{
     ManifestError, PROGRAM_BYTES_MAX, check_agent_version, check_floor, check_template_engine,
 };
-use super::steps::upgrade::{image_of, minor_of};
-use super::update::trust;
+use super::release::update::trust;
 
 /// The result of one check, as a message for users.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -6,7 +6,7 @@ use protocol::pbx::release::DeploymentRef;
 use serde::{Deserialize, Serialize};
 
 use super::object::{Object, ObjectId};
-use crate::pbx::uid::Uid;
+use crate::pbx::host::uid::Uid;
 
 /// A hash of the fields that an agent applies (labels, annotations, content), as the API server
 /// returns them. A different value means that the object was modified.

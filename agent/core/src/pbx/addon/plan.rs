@@ -43,10 +43,10 @@ use super::table::{AddonAction, Comparison, Decision, decide};
 use super::wait::HelmWait;
 use crate::log_event::LogEvent;
 use crate::machine::TaskFailure;
-use crate::pbx::durable::AcceptedDocument;
-use crate::pbx::host_task::{PlatformLookupFailure, Task, TaskOutput};
-use crate::pbx::shared::Shared;
-use crate::pbx::task::DeletionTarget;
+use crate::pbx::host::host_task::{PlatformLookupFailure, Task, TaskOutput};
+use crate::pbx::host::task::DeletionTarget;
+use crate::pbx::state::durable::AcceptedDocument;
+use crate::pbx::state::shared::Shared;
 
 /// The sub-state machine that reconciles add-ons.
 #[derive(Debug, Default)]

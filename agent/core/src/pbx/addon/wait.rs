@@ -5,7 +5,7 @@ use std::hash::{Hash as _, Hasher as _};
 
 use super::object::ObjectId;
 use super::observed::{AddonQuery, ObservedAddons};
-use crate::pbx::host_task::Task;
+use crate::pbx::host::host_task::Task;
 
 /// The charts and Deployments that add-ons wait for, and their state at the last round.
 #[derive(Debug)]

@@ -9,8 +9,8 @@ use super::slots::{PendingCall, RunningTask, TaskOwner};
 use super::state::Agent;
 use crate::journal::{Recorded, Resume};
 use crate::machine::{Action, Call, Deadline, Ticket};
-use crate::pbx::host_task::Task;
-use crate::pbx::pacing::RequestHistory;
+use crate::pbx::host::host_task::Task;
+use crate::pbx::portal::pacing::RequestHistory;
 use crate::time::Monotonic;
 
 impl Agent {

@@ -1,8 +1,8 @@
 //! The problems that the agent adds to those of its node (FAIL-7, FAIL-8, OPS-9).
 
 use super::state::Agent;
-use crate::pbx::duty::{Duty, FailingDuty};
-use crate::pbx::shared::Leadership;
+use crate::pbx::state::duty::{Duty, FailingDuty};
+use crate::pbx::state::shared::Leadership;
 
 impl Agent {
     /// The duties that are conditions.

@@ -9,11 +9,11 @@ use protocol::time::Timestamp;
 use super::slots::RunningTask;
 use super::state::Agent;
 use crate::machine::{Ticket, Unreachable};
-use crate::pbx::durable::Days;
-use crate::pbx::events;
-use crate::pbx::pacing::{Disposition, code_or_status};
-use crate::pbx::shared::PortalTime;
-use crate::pbx::update;
+use crate::pbx::operations::events;
+use crate::pbx::portal::pacing::{Disposition, code_or_status};
+use crate::pbx::release::update;
+use crate::pbx::state::durable::Days;
+use crate::pbx::state::shared::PortalTime;
 
 const SECONDS_PER_DAY: i64 = 86_400;
 

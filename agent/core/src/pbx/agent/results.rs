@@ -12,13 +12,13 @@ use super::state::Agent;
 use crate::journal::Work;
 use crate::log_event::LogEvent;
 use crate::machine::{Evidence, StoreFailure, TaskFailure, Ticket, Unopenable};
-use crate::pbx::durable::AcceptedDocument;
-use crate::pbx::duty::Duty;
-use crate::pbx::facts::Observation;
-use crate::pbx::host_task::TaskOutput;
-use crate::pbx::shared::Conditions;
-use crate::pbx::sync::ReportContents;
-use crate::pbx::update;
+use crate::pbx::host::facts::Observation;
+use crate::pbx::host::host_task::TaskOutput;
+use crate::pbx::portal::sync::ReportContents;
+use crate::pbx::release::update;
+use crate::pbx::state::durable::AcceptedDocument;
+use crate::pbx::state::duty::Duty;
+use crate::pbx::state::shared::Conditions;
 
 impl Agent {
     pub(super) fn handle_observation(&mut self, ticket: Ticket, mut observation: Observation) {

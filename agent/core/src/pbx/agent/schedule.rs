@@ -6,9 +6,9 @@ use super::slots::{PendingDecryption, SecretSource, TaskOwner};
 use super::state::Agent;
 use crate::journal::Resume;
 use crate::machine::{Action, Ticket, Wake};
-use crate::pbx::converge::DocumentTask;
-use crate::pbx::enroll::Enroller;
-use crate::pbx::update;
+use crate::pbx::desired_state::converge::DocumentTask;
+use crate::pbx::portal::enroll::Enroller;
+use crate::pbx::release::update;
 use crate::time::Monotonic;
 
 impl Agent {

@@ -7,8 +7,8 @@ use protocol::pbx::call::Request;
 
 use crate::journal::Work;
 use crate::machine::{Deadline, KeyHandle, Ticket};
-use crate::pbx::durable::{AcceptedDocument, Update};
-use crate::pbx::task::DocumentStep;
+use crate::pbx::host::task::DocumentStep;
+use crate::pbx::state::durable::{AcceptedDocument, Update};
 use crate::time::Monotonic;
 
 /// The actions in flight, one per slot.

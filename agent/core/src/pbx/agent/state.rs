@@ -5,16 +5,16 @@ use std::mem;
 use super::slots::Slots;
 use super::store_retry::StoreRetry;
 use crate::log_event::LogEvent;
-use crate::pbx::converge::Converger;
-use crate::pbx::deliver::EventSender;
-use crate::pbx::document::DocumentIntake;
-use crate::pbx::enroll::Enroller;
-use crate::pbx::leadership::LeaderElection;
-use crate::pbx::operate::OperationRunner;
-use crate::pbx::pacing::Pacer;
-use crate::pbx::shared::{Leadership, Shared};
-use crate::pbx::sync::SyncScheduler;
-use crate::pbx::update::Updater;
+use crate::pbx::desired_state::converge::Converger;
+use crate::pbx::desired_state::document::DocumentIntake;
+use crate::pbx::desired_state::leadership::LeaderElection;
+use crate::pbx::operations::deliver::EventSender;
+use crate::pbx::operations::operate::OperationRunner;
+use crate::pbx::portal::enroll::Enroller;
+use crate::pbx::portal::pacing::Pacer;
+use crate::pbx::portal::sync::SyncScheduler;
+use crate::pbx::release::update::Updater;
+use crate::pbx::state::shared::{Leadership, Shared};
 
 /// The agent of the portal protocol.
 #[derive(Debug)]

@@ -3,7 +3,7 @@
 use crate::backoff::Backoff;
 use crate::log_event::LogEvent;
 use crate::machine::{StoreFailure, Wake, WakeReason};
-use crate::pbx::shared::Shared;
+use crate::pbx::state::shared::Shared;
 use crate::seed::{Purpose, Seed, SeededRng};
 use crate::time::Monotonic;
 

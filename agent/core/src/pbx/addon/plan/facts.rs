@@ -11,7 +11,7 @@ use crate::pbx::addon::order::Requirements;
 use crate::pbx::addon::table::{
     ClusterState, Comparison, Facts, Platform, RelatedAddon, ReleaseFailure,
 };
-use crate::pbx::shared::Shared;
+use crate::pbx::state::shared::Shared;
 
 impl Round {
     pub(super) fn addons(&self) -> &[AddonTemplate] {

@@ -13,9 +13,9 @@ use crate::pbx::addon::object::{Content, NAMESPACE, Object, ObjectId, ObjectKind
 use crate::pbx::addon::observed::{ApplyDigest, ObjectRecord, Status};
 use crate::pbx::addon::render::RenderError;
 use crate::pbx::addon::table::Comparison;
-use crate::pbx::manifest::{ManifestError, check_template_engine};
-use crate::pbx::shared::Shared;
-use crate::pbx::task::DeletionTarget;
+use crate::pbx::host::task::DeletionTarget;
+use crate::pbx::release::manifest::{ManifestError, check_template_engine};
+use crate::pbx::state::shared::Shared;
 
 /// The maximum number of add-on records.
 const ADDON_RECORDS_MAX: usize = 128;
