@@ -631,6 +631,21 @@ fn plaintext_secret_rejects_operation_ops_10() {
 }
 
 #[test]
+fn every_kind_lists_the_secrets_that_it_declares() {
+    use protocol::internal::{Kind, Params};
+
+    let mut tested = Vec::new();
+    for (kind, params, _) in kinds() {
+        let params = Params::of(&read_offer(kind.as_str(), params)).unwrap();
+        let listed = params.sealed_values().into_iter().map(|(field, _)| field);
+        let declared = kind.secrets().iter().map(|path| path.join("."));
+        assert!(listed.eq(declared), "{kind}");
+        tested.push(params.kind());
+    }
+    assert_eq!(tested, Kind::ALL);
+}
+
+#[test]
 fn revoke_requires_either_subject_or_everyone() {
     let read = |params: Value| read_offer("access.revoke", params).params().ok();
     assert_eq!(

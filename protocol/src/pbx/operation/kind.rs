@@ -34,6 +34,15 @@ crate::string_enum! {
     }
 }
 
+/// The properties of one kind. There is no default, so that a new kind must state each of them.
+struct Description {
+    steps: &'static [Step],
+    /// Must name the same fields as [`Params::sealed_values`].
+    secrets: SecretPaths,
+    runs_without_api: bool,
+    needs_consent: bool,
+}
+
 impl Kind {
     /// `None` if this version does not implement the kind.
     pub fn of(kind: &OperationKind) -> Option<Self> {
@@ -45,56 +54,107 @@ impl Kind {
 
     /// The steps, in order.
     pub fn steps(&self) -> &'static [Step] {
+        self.description().steps
+    }
+
+    /// Whether the kind is accepted while the Kubernetes API is down (OPS-6).
+    pub fn runs_without_api(&self) -> bool {
+        self.description().runs_without_api
+    }
+
+    /// Whether the kind runs only with the user's consent (OP-11).
+    pub fn needs_consent(&self) -> bool {
+        self.description().needs_consent
+    }
+
+    /// The paths of the secret fields in this kind's parameters.
+    pub fn secrets(&self) -> &'static [&'static [&'static str]] {
+        self.description().secrets
+    }
+
+    fn description(self) -> Description {
         use Step::{
             ClearDatastore, Collect, Commit, Confirm, ConfirmGone, ConfirmS3, Cordon, DeleteNode,
             DeleteSa, EnsureSa, Evict, FetchImage, ForgetStaleNodes, Generate, HealthGate,
             ListBucket, PreSnapshot, Preflight, Reboot, Register, Report, ResetRestore, Save, Seal,
             StageSlot, StartK3s, StopK3s, Token, WaitApi,
         };
+
         match self {
-            Self::SnapshotSave => &[Save, ConfirmS3, Report],
-            Self::ClusterRestore => &[StopK3s, ResetRestore, StartK3s, WaitApi, ForgetStaleNodes],
-            Self::ClusterUpgrade => &[
-                Preflight,
-                PreSnapshot,
-                FetchImage,
-                StageSlot,
-                Reboot,
-                HealthGate,
-                Commit,
-            ],
-            Self::AccessIssue => &[EnsureSa, Token, Seal],
-            Self::AccessRevoke => &[DeleteSa],
-            Self::AgentRotateKey => &[Generate, Register, Confirm],
-            Self::S3Verify => &[ListBucket],
-            Self::DiagCollect => &[Collect],
-            Self::ServerRejoin => &[StopK3s, ClearDatastore, StartK3s, WaitApi],
-            Self::NodeDrain => &[Cordon, Evict, Report],
-            Self::NodeForget => &[ConfirmGone, DeleteNode],
-        }
-    }
-
-    /// Whether the kind is accepted while the Kubernetes API is down (OPS-6).
-    pub fn runs_without_api(&self) -> bool {
-        matches!(
-            self,
-            Self::ClusterRestore | Self::DiagCollect | Self::ServerRejoin
-        )
-    }
-
-    /// Whether the kind runs only with the user's consent (OP-11).
-    pub fn needs_consent(&self) -> bool {
-        *self == Self::DiagCollect
-    }
-
-    /// The paths of the secret fields in this kind's parameters.
-    pub fn secrets(&self) -> &'static [&'static [&'static str]] {
-        const S3: SecretPaths = &[&["access_key"], &["secret_key"]];
-        const REJOIN: SecretPaths = &[&["token"]];
-        match self {
-            Self::S3Verify => S3,
-            Self::ServerRejoin => REJOIN,
-            _ => &[],
+            Self::SnapshotSave => Description {
+                steps: &[Save, ConfirmS3, Report],
+                secrets: &[],
+                runs_without_api: false,
+                needs_consent: false,
+            },
+            Self::ClusterRestore => Description {
+                steps: &[StopK3s, ResetRestore, StartK3s, WaitApi, ForgetStaleNodes],
+                secrets: &[],
+                runs_without_api: true,
+                needs_consent: false,
+            },
+            Self::ClusterUpgrade => Description {
+                steps: &[
+                    Preflight,
+                    PreSnapshot,
+                    FetchImage,
+                    StageSlot,
+                    Reboot,
+                    HealthGate,
+                    Commit,
+                ],
+                secrets: &[],
+                runs_without_api: false,
+                needs_consent: false,
+            },
+            Self::AccessIssue => Description {
+                steps: &[EnsureSa, Token, Seal],
+                secrets: &[],
+                runs_without_api: false,
+                needs_consent: false,
+            },
+            Self::AccessRevoke => Description {
+                steps: &[DeleteSa],
+                secrets: &[],
+                runs_without_api: false,
+                needs_consent: false,
+            },
+            Self::AgentRotateKey => Description {
+                steps: &[Generate, Register, Confirm],
+                secrets: &[],
+                runs_without_api: false,
+                needs_consent: false,
+            },
+            Self::S3Verify => Description {
+                steps: &[ListBucket],
+                secrets: &[&["access_key"], &["secret_key"]],
+                runs_without_api: false,
+                needs_consent: false,
+            },
+            Self::DiagCollect => Description {
+                steps: &[Collect],
+                secrets: &[],
+                runs_without_api: true,
+                needs_consent: true,
+            },
+            Self::ServerRejoin => Description {
+                steps: &[StopK3s, ClearDatastore, StartK3s, WaitApi],
+                secrets: &[&["token"]],
+                runs_without_api: true,
+                needs_consent: false,
+            },
+            Self::NodeDrain => Description {
+                steps: &[Cordon, Evict, Report],
+                secrets: &[],
+                runs_without_api: false,
+                needs_consent: false,
+            },
+            Self::NodeForget => Description {
+                steps: &[ConfirmGone, DeleteNode],
+                secrets: &[],
+                runs_without_api: false,
+                needs_consent: false,
+            },
         }
     }
 }
@@ -229,7 +289,15 @@ impl Params {
                 ]
             }
             Self::ServerRejoin(rejoin) => vec![("token".to_owned(), &rejoin.token)],
-            _ => Vec::new(),
+            Self::SnapshotSave(_)
+            | Self::ClusterRestore(_)
+            | Self::ClusterUpgrade(_)
+            | Self::AccessIssue(_)
+            | Self::AccessRevoke(_)
+            | Self::AgentRotateKey(_)
+            | Self::DiagCollect(_)
+            | Self::NodeDrain(_)
+            | Self::NodeForget(_) => Vec::new(),
         }
     }
 
