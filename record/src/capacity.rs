@@ -4,9 +4,10 @@ use protocol::internal::string_enum;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::evaluation::{Quantity, grouped};
+use crate::evaluation::Quantity;
 use crate::micros::{Micros, Window};
 use crate::statistics::Distribution;
+use crate::text::grouped;
 use crate::verdict::Verdict;
 
 string_enum! {

@@ -6,7 +6,7 @@ use protocol::internal::string_enum;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::plural::pluralize;
+use crate::text::pluralize;
 
 string_enum! {
     /// How simulated agents use HTTP and TLS.

@@ -3,7 +3,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::plural::pluralize;
+use crate::text::pluralize;
 use crate::verdict::{Decision, Exit, Findings, Verdict};
 
 /// The preferred length of the last line, including the verdict itself.

@@ -1,4 +1,4 @@
-//! Measurements that the released result and snapshot have no fields for.
+//! Measurements that the released result has no fields for.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,7 +6,6 @@ use protocol::endpoint::Endpoint;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::agents::AgentName;
 use crate::breakdown::Breakdown;
 use crate::clients::Clients;
 use crate::composition::Composition;
@@ -16,19 +15,14 @@ use crate::cpu_pressure::CpuPressure;
 use crate::declarations::Declarations;
 use crate::diagnosis::{Finding, Incident};
 use crate::effects::NodeEffects;
-use crate::error_statuses::ErrorStatuses;
 use crate::failed_checks::{CheckCounts, ExchangePool, FailedCheck, StalledOperations};
 use crate::fleet::PopulationMetrics;
-use crate::histogram::Histogram;
 use crate::label::ByLabel;
-use crate::micros::Micros;
 use crate::observed::ObservedMetrics;
 use crate::panic::Panic;
 use crate::reactions::Reactions;
 use crate::request_log::RequestLog;
-use crate::result::complete::RunResult;
-use crate::samples::Samples;
-use crate::sent::{SentRequests, WrongResponses};
+use crate::sent::SentRequests;
 use crate::step_span::{self, StepSpan};
 
 /// Further measurements. Each is omitted if it is empty.
@@ -232,61 +226,5 @@ impl Traffic {
     pub fn add(&mut self, other: &Self) {
         self.sent.add(&other.sent);
         self.received.add(&other.received);
-    }
-}
-
-/// What the dashboard shows besides a snapshot.
-#[derive(Debug, Clone, Default)]
-pub struct Dashboard {
-    /// The response times of successful requests after the warm-up.
-    pub responses: ByLabel<Endpoint, Histogram>,
-    pub traffic: Traffic,
-    /// The versions of the agents in the snapshot's page.
-    pub versions: BTreeMap<AgentName, String>,
-    pub composition: Composition,
-    pub generator: crate::generator_status::GeneratorStatus,
-    pub waiting: crate::waiting::Waiting,
-    /// In a live run, the total so far.
-    pub wrong_responses: WrongResponses,
-    /// In a finished run, the total at each time when it changed.
-    pub wrong_responses_over_time: Vec<(Micros, WrongResponses)>,
-    pub error_statuses: ErrorStatuses,
-    /// The evaluations that read as one sentence, by their index in the snapshot.
-    pub sentences: BTreeMap<usize, String>,
-}
-
-impl Dashboard {
-    pub fn new(samples: &Samples, details: &Details) -> Self {
-        let mut dashboard = Self {
-            traffic: details.traffic.clone(),
-            composition: details.composition.clone(),
-            ..Self::default()
-        };
-        for (endpoint, _, cell) in samples
-            .cells()
-            .filter(|(_, outcome, _)| outcome.is_success())
-        {
-            dashboard.responses[endpoint].add(&cell.response);
-        }
-        dashboard
-    }
-
-    /// For the replay of a finished run.
-    pub fn of_result(result: &RunResult) -> Self {
-        let sent = &result.details.sent;
-        Self {
-            wrong_responses_over_time: sent.wrong_responses_over_time(result.run.window.until),
-            error_statuses: ErrorStatuses::of_finished_run(&result.fleet.responses, sent),
-            ..Self::new(&result.samples, &result.details)
-        }
-    }
-
-    /// The responses with wrong content from the start of the run up to the displayed time.
-    pub fn wrong_responses_at(&self, at: Micros) -> WrongResponses {
-        let latest = self
-            .wrong_responses_over_time
-            .iter()
-            .rfind(|(time, _)| *time <= at);
-        latest.map_or(self.wrong_responses, |(_, total)| *total)
     }
 }

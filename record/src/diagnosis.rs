@@ -30,7 +30,7 @@ pub use self::incidents::{
 use crate::breakdown::Breakdown;
 use crate::micros::{Micros, Window};
 use crate::outcome::Outcome;
-use crate::result::PopulationPart;
+use crate::population_part::PopulationPart;
 use crate::sent::{Origin, SentRequests};
 use crate::series::Series;
 

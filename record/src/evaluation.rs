@@ -14,6 +14,8 @@ use crate::micros::Micros;
 use crate::verdict::Verdict;
 use crate::worst::WorstAgents;
 
+pub use crate::text::grouped;
+
 /// An evaluated expectation.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "Judgement")]
@@ -412,19 +414,6 @@ impl fmt::Display for Evaluation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:<7} {}", self.verdict, self.message())
     }
-}
-
-/// Formats a count with thousands separators: `1,000,000`.
-pub fn grouped(count: u64) -> String {
-    let digits = count.to_string();
-    let mut text = String::with_capacity(digits.len() + digits.len() / 3);
-    for (index, digit) in digits.chars().enumerate() {
-        if index > 0 && (digits.len() - index).is_multiple_of(3) {
-            text.push(',');
-        }
-        text.push(digit);
-    }
-    text
 }
 
 /// Formats a share as a percentage that is never rounded to 0 or 100. For example, `99.9998` must

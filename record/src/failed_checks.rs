@@ -11,9 +11,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::Micros;
 use crate::agents::AgentName;
-use crate::evaluation::grouped;
 use crate::har::RecordedExchange;
 use crate::offenders::Period;
+use crate::text::grouped;
 
 /// The number of groups of one topic.
 pub const GROUPS_PER_TOPIC: usize = 3;

@@ -9,10 +9,10 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::agents::AgentName;
-use crate::evaluation::grouped;
 use crate::fleet::Fleet;
 use crate::micros::Micros;
 use crate::samples::WindowMetrics;
+use crate::text::grouped;
 use crate::worst::WorstAgents;
 
 /// The maximum number of histories for one expectation.

@@ -6,10 +6,12 @@ pub use crate::breakdown::{AgentPace, Breakdown, ResponseSource};
 pub use crate::clients::{ClientCounts, Clients, HttpClient, HttpVersion};
 pub use crate::composition::{ClockOffset, Composition, GroupSizes};
 pub use crate::conclusion::Conclusion;
-pub use crate::content_violations::{ContentKind, ContentViolations, KindCount};
+pub use crate::content_kind::ContentKind;
+pub use crate::content_violations::{ContentViolations, KindCount};
 pub use crate::cpu_pressure::{CpuPressure, CpuUsage, LatenessCause};
+pub use crate::dashboard::Dashboard;
 pub use crate::declarations::{Declaration, Declarations, ExpectedFailures, shared_secrets_clause};
-pub use crate::details::{Dashboard, Details, Traffic};
+pub use crate::details::{Details, Traffic};
 pub use crate::diagnosis::{
     Cause, Diagnosis, FailedExpectation, Finding, FindingKind, INCIDENTS_SHOWN, Incident, Measure,
     Observed, Problem, Recovery, Row, diagnose, request_noun,
@@ -35,7 +37,6 @@ pub use crate::observed::{
     SERIES_PER_URL_MAX, SLOW_READ, SeveralProcesses,
 };
 pub use crate::panic::Panic;
-pub use crate::plural::pluralize;
 pub use crate::progress_period::ProgressPeriod;
 pub use crate::reactions::Reactions;
 pub use crate::request_log::{LoggedRequest, RequestLog, RequestTrace};
@@ -44,6 +45,7 @@ pub use crate::sent::{
     Ending, Occurrence, Origin, Sender, SentRecorder, SentRequests, Symptom, WrongResponses,
 };
 pub use crate::step_span::StepSpan;
+pub use crate::text::pluralize;
 pub use crate::titles::{Title, Titles};
 pub use crate::unanswered::Unanswered;
 pub use crate::waiting::{InFlight, Waiting};

@@ -1,5 +1,6 @@
 //! The names of the invariants, which scenarios accept in `invariants` and summaries print.
 
+pub(crate) mod report;
 pub(crate) mod table;
 
 use self::table::{Invariant, Scope};

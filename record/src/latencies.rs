@@ -21,8 +21,8 @@ use crate::bucket::Bucket;
 use crate::histogram::{LONGEST, log_linear};
 use crate::label::ByLabel;
 use crate::micros::{Micros, Window};
+use crate::recent::Percentiles;
 use crate::series::Width;
-use crate::snapshot::Percentiles;
 
 pub use crate::deprecated::in_latencies::*;
 

@@ -6,8 +6,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::Micros;
-use crate::evaluation::grouped;
-use crate::plural::pluralize;
+use crate::text::{grouped, pluralize};
 
 /// The standard metric of a process's CPU time.
 pub const PROCESS_CPU: &str = "process_cpu_seconds_total";

@@ -2,7 +2,8 @@
 
 use crate::generator_status::GeneratorStatus;
 use crate::micros::Micros;
-use crate::snapshot::{RecentMetrics, Snapshot, format_line, successes};
+use crate::recent::RecentMetrics;
+use crate::snapshot::{Snapshot, format_line, successes};
 
 /// The requests since the previous progress line.
 #[derive(Debug, Clone, Default)]

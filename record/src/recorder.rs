@@ -14,9 +14,9 @@ use crate::bucket::Bucket;
 use crate::counters::RequestCounters;
 use crate::micros::{Micros, Window};
 use crate::outcome::Class;
+use crate::recent::RecentMetrics;
 use crate::samples::{Sample, Samples, WindowMetrics};
 use crate::series::{Gauge, Series};
-use crate::snapshot::RecentMetrics;
 
 pub use crate::deprecated::in_recorder::*;
 

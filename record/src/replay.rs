@@ -13,9 +13,10 @@ use protocol::endpoint::Endpoint;
 use crate::counters::RequestCounters;
 use crate::label::{ByLabel, Label as _};
 use crate::micros::Micros;
+use crate::recent::Rate;
 use crate::result::RunResult;
 use crate::series::{BUCKETS_MAX, Gauge, Series};
-use crate::snapshot::{Arrivals, Rate, RunEnd, Snapshot};
+use crate::snapshot::{Arrivals, RunEnd, Snapshot};
 use crate::timeline::Step;
 
 /// Returns one snapshot per time bucket, the last of which is the end of the run. For an older

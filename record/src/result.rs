@@ -26,7 +26,6 @@ pub(crate) mod complete;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use protocol::internal::string_enum;
 use schemars::{JsonSchema, Schema};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -50,6 +49,8 @@ use crate::timeline::{self, Step, Unavailable};
 use crate::verdict::{Decision, Exit, Verdict};
 
 pub use crate::deprecated::in_result::*;
+pub use crate::invariant::report::InvariantReport;
+pub use crate::population_part::{IndexRange, PopulationPart, Protocol};
 
 /// The version of the file format. Adding a field does not change it.
 pub const SCHEMA: u32 = 1;
@@ -161,62 +162,6 @@ pub struct HostInfo {
     pub files_limit: u64,
     /// The kernel's name and release.
     pub kernel: String,
-}
-
-string_enum! {
-    /// The protocol that a population speaks.
-    pub enum Protocol ("protocol") {
-        /// The portal protocol of pbx-agent.
-        Pbx = "pbx",
-        /// The check-in protocol of opensource-agent.
-        CheckIn = "check-in",
-    }
-}
-
-/// The agents of one population that are in this result.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
-pub struct PopulationPart {
-    /// The population's name in the scenario.
-    pub name: String,
-    /// The protocol.
-    pub protocol: Protocol,
-    /// How many agents the whole population has.
-    pub count: u64,
-    /// The index ranges in this result: sorted, disjoint and not adjacent.
-    pub ranges: Vec<IndexRange>,
-}
-
-/// A range of agent indexes. Keys and seeds are derived from the index.
-#[derive(
-    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
-)]
-pub struct IndexRange {
-    /// The first index.
-    pub first: u64,
-    /// The number of agents.
-    pub count: u64,
-}
-
-/// The result of one invariant.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[schemars(rename = "RefereeReport")]
-pub struct InvariantReport {
-    /// The invariant's number.
-    pub number: u8,
-    /// A description of the invariant.
-    pub name: String,
-    /// Whether the scenario requires it. A required invariant that was never checked gives `no_data`.
-    // "Owed" means required: the run cannot pass unless this invariant was checked.
-    pub owed: bool,
-    /// The number of checks.
-    // "Judged" means evaluated, whether the check passed or not.
-    pub judged: u64,
-    /// The number of violations.
-    // A "breach" is one failed check.
-    pub breaches: u64,
-    /// Examples of violations, sorted by text.
-    // Each text describes one "breach". `breaches` also counts those that are not stored.
-    pub broken: BTreeSet<String>,
 }
 
 /// The generator's resource usage, summed over its processes.
@@ -505,13 +450,6 @@ impl Generator {
     }
 }
 
-impl PopulationPart {
-    /// The number of the population's agents in this result.
-    pub fn agent_count(&self) -> u64 {
-        self.ranges.iter().map(|range| range.count).sum()
-    }
-}
-
 fn merge_populations(
     ours: &[PopulationPart],
     theirs: &[PopulationPart],
@@ -568,13 +506,6 @@ fn join_ranges(
         }
     }
     Ok(joined)
-}
-
-impl IndexRange {
-    /// The index after the last one.
-    pub const fn end(&self) -> u64 {
-        self.first.saturating_add(self.count)
-    }
 }
 
 fn merge_invariants(

@@ -290,7 +290,7 @@ impl Series {
             .collect();
         let columns = started.chunks(self.len.div_ceil(columns.max(1)).max(1));
         let peaks = columns.filter_map(|buckets| buckets.iter().copied().max());
-        crate::sparkline::draw(&peaks.collect::<Vec<_>>())
+        crate::text::sparkline(&peaks.collect::<Vec<_>>())
     }
 
     /// Requests of all endpoints that were started in a bucket.

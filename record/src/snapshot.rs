@@ -11,20 +11,19 @@ use serde::{Deserialize, Serialize};
 use protocol::endpoint::Endpoint;
 
 use crate::agents::AgentPage;
-use crate::bucket::Bucket;
 use crate::counters::RequestCounters;
 use crate::error_statuses::{ErrorStatuses, RequestError};
-use crate::evaluation::{Evaluation, grouped};
+use crate::evaluation::Evaluation;
 use crate::label::{ByLabel, Label};
 use crate::latencies::CompactBins;
 use crate::micros::Micros;
-use crate::sent::WrongResponses;
 use crate::series::Gauge;
+use crate::text::grouped;
 use crate::timeline::Step;
 use crate::verdict::Verdict;
-use crate::waiting::Waiting;
 
 pub use crate::deprecated::in_snapshot::*;
+pub use crate::recent::{Percentiles, Rate, RecentMetrics};
 
 /// The state of a run at one second.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
@@ -89,21 +88,6 @@ pub struct RunEnd {
     pub reason: String,
 }
 
-/// The last second of one endpoint.
-#[derive(Debug, Clone, Copy, PartialEq, Default, Serialize, Deserialize)]
-pub struct Rate {
-    /// Scheduled requests.
-    pub planned: u64,
-    /// Started requests.
-    pub started: u64,
-    /// Successful requests; `None` when replaying an older result.
-    pub successes: Option<u64>,
-    /// Time from scheduled start to last byte, for successful requests.
-    pub response: Option<Percentiles>,
-    /// Time from first byte sent to last byte received, for successful requests.
-    pub service: Option<Percentiles>,
-}
-
 /// The time since each agent's last sync. It covers all agents that have ever synced, including
 /// those that are revoked or down.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -128,99 +112,6 @@ pub struct GeneratorUsage {
     pub files: u64,
     /// The open file limit.
     pub files_limit: u64,
-}
-
-/// Percentiles for display, accurate to 6.25 % like [`latencies`](crate::latencies).
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Percentiles {
-    pub p50: Micros,
-    pub p95: Micros,
-    pub p99: Micros,
-}
-
-/// Request metrics since the previous snapshot. They are not stored in the result.
-#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
-pub struct RecentMetrics {
-    lateness: CompactBins,
-    calls: ByLabel<Endpoint, RecentRequests>,
-    /// At the end of the period.
-    #[doc(hidden)]
-    #[serde(default)]
-    pub waiting: Waiting,
-    /// Since the start of the run.
-    #[doc(hidden)]
-    #[serde(default)]
-    pub wrong_responses: WrongResponses,
-    /// Since the start of the run.
-    #[doc(hidden)]
-    #[serde(default)]
-    pub error_statuses: ErrorStatuses,
-}
-
-/// One endpoint's requests since the previous snapshot.
-#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
-struct RecentRequests {
-    planned: u64,
-    started: u64,
-    successes: u64,
-    response: CompactBins,
-    service: CompactBins,
-}
-
-impl RecentMetrics {
-    /// Counts a request that was scheduled in an earlier second.
-    pub(crate) fn planned(&mut self, endpoint: Endpoint) {
-        self.calls[endpoint].planned += 1;
-    }
-
-    /// Adds the counts of a time bucket.
-    pub(crate) fn add_bucket(&mut self, bucket: &Bucket) {
-        self.lateness.add_dense(&bucket.lateness);
-        for (endpoint, metrics) in bucket.endpoints() {
-            let requests = &mut self.calls[endpoint];
-            requests.planned += metrics.counters.planned;
-            requests.started += metrics.counters.started;
-            requests.successes += metrics.counters.successes();
-            requests.response.add_dense(&metrics.response);
-            requests.service.add_dense(&metrics.service);
-        }
-    }
-
-    /// Merges another worker's metrics for the same period.
-    pub fn add(&mut self, other: &RecentMetrics) {
-        self.waiting.add(other.waiting);
-        self.wrong_responses.add(other.wrong_responses);
-        self.error_statuses.add(&other.error_statuses);
-        self.lateness.add_all(&other.lateness);
-        for (endpoint, theirs) in other.calls.iter() {
-            let requests = &mut self.calls[endpoint];
-            requests.planned += theirs.planned;
-            requests.started += theirs.started;
-            requests.successes += theirs.successes;
-            requests.response.add_all(&theirs.response);
-            requests.service.add_all(&theirs.service);
-        }
-    }
-
-    /// The counts and percentiles by endpoint.
-    pub fn rates(&self) -> ByLabel<Endpoint, Rate> {
-        let rate = |(endpoint, requests): (Endpoint, &RecentRequests)| {
-            let rate = Rate {
-                planned: requests.planned,
-                started: requests.started,
-                successes: Some(requests.successes),
-                response: requests.response.percentiles(),
-                service: requests.service.percentiles(),
-            };
-            (endpoint, rate)
-        };
-        self.calls.iter().map(rate).collect()
-    }
-
-    /// The generator's lateness; `None` without requests.
-    pub fn lateness(&self) -> Option<Percentiles> {
-        self.lateness.percentiles()
-    }
 }
 
 impl Snapshot {

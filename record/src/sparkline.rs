@@ -9,20 +9,9 @@ use crate::latencies::LatencyKind;
 use crate::micros::{Micros, Window};
 use crate::series::Series;
 use crate::statistics::Peak;
+use crate::text::sparkline;
 
-/// ASCII only, so that every terminal and log can show it.
-const LEVELS: [char; 8] = ['.', ':', '-', '=', '+', '*', '#', '@'];
 const COLUMNS_MAX: usize = 60;
-
-/// One character for each value, on a linear scale from zero to the largest. Zero is a space.
-pub(crate) fn draw(values: &[u64]) -> String {
-    let largest = values.iter().copied().max().unwrap_or(0);
-    let level = |value: &u64| match u128::from(*value) * LEVELS.len() as u128 {
-        0 => ' ',
-        scaled => LEVELS[scaled.div_ceil(largest.into()) as usize - 1],
-    };
-    values.iter().map(level).collect()
-}
 
 /// The request rate and the response time over the whole run, in columns that cover the same times.
 pub fn sparklines(series: &Series) -> Vec<String> {
@@ -78,7 +67,7 @@ fn latency(series: &Series) -> Option<String> {
     let slowest_column = columns.iter().position(|it| *it == slowest)?;
     Some(format!(
         "latency: {}  0 to {} ({endpoint} p95), peak at {}",
-        draw(&columns),
+        sparkline(&columns),
         Micros(slowest),
         series.bucket_start(slowest_column * buckets_per_column)
     ))

@@ -12,13 +12,13 @@ use std::collections::BTreeSet;
 use crate::details::Details;
 use crate::diagnosis::Finding;
 use crate::error_statuses::error_name;
-use crate::evaluation::{Evaluation, Quantity, grouped};
+use crate::evaluation::{Evaluation, Quantity};
 use crate::history::{AgentHistory, HistoryEvent};
 use crate::label::Label as _;
-use crate::plural::pluralize;
 use crate::requests::{Row, has_warm_up, measured, whole_run};
 use crate::responses::ErrorCount;
 use crate::result::RunResult;
+use crate::text::{grouped, pluralize};
 use crate::verdict::Verdict;
 
 #[doc(hidden)]

@@ -5,7 +5,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use crate::micros::Micros;
-use crate::plural::pluralize;
+use crate::text::pluralize;
 
 const LONG: Micros = Micros::from_seconds(1);
 /// Start times are rounded up to this, so that a wait is never overstated.

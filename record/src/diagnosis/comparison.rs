@@ -175,7 +175,7 @@ pub(super) fn per_second(rate: f64, noun: &str) -> String {
     let number = if rate < 10.0 {
         format!("{rate:.1}")
     } else {
-        crate::evaluation::grouped(rate.round() as u64)
+        crate::text::grouped(rate.round() as u64)
     };
     format!("{number} {noun}s per second")
 }

@@ -6,9 +6,9 @@ use super::comparison::{Period, is_noticeable, poisson_tail_bound, ratio};
 use super::history::{History, overlaps};
 use super::{Finding, FindingKind};
 use crate::breakdown::NamedRows;
-use crate::evaluation::grouped;
 use crate::latencies::{CompactBins, Row};
 use crate::micros::Micros;
+use crate::text::grouped;
 
 /// The ratio of a slow group's median to the others'.
 const FACTOR_MIN: f64 = 1.7;

@@ -9,7 +9,7 @@ use super::drift::Drift;
 use super::history::History;
 use super::{Finding, FindingKind, server_timing};
 use crate::micros::{Micros, Window};
-use crate::plural::pluralize;
+use crate::text::pluralize;
 
 const RESPONSES_MIN: u64 = 12;
 const GROWTH_MIN: f64 = 1.7;

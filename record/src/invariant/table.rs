@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use self::Precondition::{Enrollments, Event, Operations, PbxAgents, Rejections, Secrets};
 use self::Scope::{Agent, Node, Portal, Process};
-use crate::result::InvariantReport;
+use crate::invariant::report::InvariantReport;
 use crate::timeline::Capability::{self, Document, Operation, Revoke};
 
 /// One row of the table.

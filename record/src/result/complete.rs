@@ -8,7 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::details::Details;
 use crate::invariant::UNCHECKED;
-use crate::result::{self, MergeError, PopulationPart, ReadError, RunInfo};
+use crate::population_part::PopulationPart;
+use crate::result::{self, MergeError, ReadError, RunInfo};
 
 /// The start of a run in virtual time, in every release. It lies in the past, and a result has no other mark of virtual time.
 pub const VIRTUAL_START: Timestamp = Timestamp::from_unix_ms(1_796_000_523_000);

@@ -5,11 +5,11 @@ use std::fmt;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::content_violations::ContentKind;
+use crate::content_kind::ContentKind;
 use crate::error_statuses::RequestError;
 use crate::micros::Micros;
 use crate::outcome::{Class, Outcome};
-use crate::plural::pluralize;
+use crate::text::pluralize;
 
 /// The durations from which a response can count as slow. Which one applies is known only at the end of the run, so a response is
 /// recorded under each that it reaches. Each is the start of a histogram bin.

@@ -4,10 +4,9 @@ use protocol::endpoint::Endpoint;
 
 use crate::details::Details;
 use crate::diagnosis::{Incident, request_noun};
-use crate::evaluation::grouped;
 use crate::micros::Micros;
-use crate::plural::pluralize;
 use crate::sent::{Origin, Symptom};
+use crate::text::{grouped, pluralize};
 
 /// Such as `injected: 4,634 × HTTP 426 on sync, 60 s to 2 min; all agents back by 2 min 58 s`. The run ended at `end`.
 pub fn lines(details: &Details, end: Micros) -> Vec<String> {

@@ -10,7 +10,7 @@ use super::periods::SIGNIFICANCE_LEVEL;
 use super::requests::{is_periodic, sum};
 use crate::diagnosis::comparison::poisson_tail_bound;
 use crate::micros::Micros;
-use crate::result::{PopulationPart, Protocol};
+use crate::population_part::{PopulationPart, Protocol};
 use crate::sent::{AgentCount, Ranking, Spell, SpellNames};
 
 /// The same agents are affected each time if they have this many affected requests on average, and if chance would have spread those

@@ -17,12 +17,11 @@ use super::requests::{Buckets, LONG_WAIT, is_periodic, sum};
 use super::{Incident, Measured, Peak, Recovery, Row, origin};
 use crate::diagnosis::history::noun;
 use crate::diagnosis::{Cause, FindingKind, server_timing};
-use crate::evaluation::grouped;
 use crate::latencies::CompactBins;
 use crate::micros::{Micros, Window};
 use crate::outcome::Outcome;
-use crate::plural::pluralize;
 use crate::sent::{Origin, Symptom};
+use crate::text::{grouped, pluralize};
 
 const CAUSES_NAMED_MAX: usize = 3;
 /// Longer lists of names are replaced by their count, because a verdict is one short line.

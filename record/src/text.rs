@@ -1,0 +1,33 @@
+//! Formats counts as text.
+
+/// ASCII only, so that every terminal and log can show it.
+const SPARKLINE_LEVELS: [char; 8] = ['.', ':', '-', '=', '+', '*', '#', '@'];
+
+/// Formats a count with thousands separators: `1,000,000`.
+pub fn grouped(count: u64) -> String {
+    let digits = count.to_string();
+    let mut text = String::with_capacity(digits.len() + digits.len() / 3);
+    for (index, digit) in digits.chars().enumerate() {
+        if index > 0 && (digits.len() - index).is_multiple_of(3) {
+            text.push(',');
+        }
+        text.push(digit);
+    }
+    text
+}
+
+/// `1 agent`, `1,000 agents`.
+pub fn pluralize(count: u64, noun: &str) -> String {
+    let plural = if count == 1 { "" } else { "s" };
+    format!("{} {noun}{plural}", grouped(count))
+}
+
+/// One character for each value, on a linear scale from zero to the largest. Zero is a space.
+pub(crate) fn sparkline(values: &[u64]) -> String {
+    let largest = values.iter().copied().max().unwrap_or(0);
+    let level = |value: &u64| match u128::from(*value) * SPARKLINE_LEVELS.len() as u128 {
+        0 => ' ',
+        scaled => SPARKLINE_LEVELS[scaled.div_ceil(largest.into()) as usize - 1],
+    };
+    values.iter().map(level).collect()
+}
