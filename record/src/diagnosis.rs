@@ -4,6 +4,8 @@
 //! nor by the generator's lateness.
 //!
 //! No trend is reported after an incident of the target that has one failure for every two agents.
+//!
+//! These modules may use `base` and `recording`.
 
 mod comparison;
 mod drift;

@@ -16,72 +16,38 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 
-pub mod agents;
-mod breakdown;
-mod bucket;
-pub mod capacity;
+mod base;
 pub mod catalogue;
-mod clients;
-mod composition;
-mod conclusion;
-pub mod consistency;
-mod content_kind;
-mod content_violations;
-pub mod counters;
-mod cpu_pressure;
-mod dashboard;
-mod declarations;
 mod deprecated;
-mod details;
 mod diagnosis;
-mod effects;
-mod error_statuses;
-pub mod evaluation;
-pub mod exposition;
-mod failed_checks;
-pub mod fleet;
-mod generator_status;
-mod har;
-pub mod histogram;
-pub mod history;
-mod history_store;
 #[doc(hidden)]
 pub mod internal;
-pub mod invariant;
-mod invisible;
-pub mod label;
-pub mod latencies;
-pub mod micros;
-mod observed;
-pub mod offenders;
-pub mod outcome;
-mod panic;
-mod population_part;
-mod progress_period;
-mod reactions;
-mod recent;
-pub mod recorder;
-pub mod replay;
-mod request_log;
-pub mod requests;
-pub mod responses;
-pub mod result;
-pub mod samples;
-mod sent;
-pub mod series;
-pub mod shard;
-pub mod snapshot;
-mod sparkline;
-pub mod statistics;
-mod step_span;
-pub mod summary;
-mod text;
-pub mod timeline;
-mod titles;
-mod unanswered;
-pub mod verdict;
-mod waiting;
-pub mod worst;
+mod judging;
+mod presenting;
+mod recording;
+mod result_file;
+
+// The folders group the modules by subject, and each header says what its folder may use. From the bottom up, they are `base`,
+// `recording`, `judging` and `diagnosis`, `result_file`, and `presenting`. Their public modules are offered at the root.
+pub use base::{histogram, label, micros, outcome};
+pub use judging::{capacity, evaluation, invariant, statistics, verdict};
+pub use presenting::{exposition, replay, requests, snapshot, summary};
+pub use recording::population::{agents, fleet, history, offenders, worst};
+pub use recording::run::timeline;
+pub use recording::traffic::{counters, latencies, recorder, responses, samples, series};
+pub use result_file::{consistency, result, shard};
+
+// Short paths.
+use base::{invisible, text};
+use judging::{conclusion, content_violations, declarations, failed_checks, titles};
+use presenting::{dashboard, progress_period, sparkline};
+use recording::population::{composition, effects, history_store, population_part, reactions};
+use recording::run::{cpu_pressure, generator_status, observed, panic, step_span};
+use recording::traffic::{
+    breakdown, bucket, clients, content_kind, error_statuses, har, recent, request_log, sent,
+    unanswered, waiting,
+};
+use result_file::details;
 
 /// Re-exported for crates that depend only on `record`.
 pub use protocol::endpoint::Endpoint;
