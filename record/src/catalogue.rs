@@ -7,7 +7,7 @@
 
 use protocol::internal::string_enum;
 
-use crate::label::Label;
+use crate::base::label::Label;
 
 string_enum! {
     /// A metric. [`Metric::help`] describes each one.

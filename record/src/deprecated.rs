@@ -3,37 +3,21 @@
 //! Enums, traits and tuple structs are plain re-exports, which rustc cannot mark as deprecated. A
 //! type alias would break imports of their variants and calls of their constructors.
 
-use crate::CounterMismatch;
-use crate::Decision;
-use crate::Evaluation;
-use crate::Micros;
-use crate::Outcome;
-use crate::Recorder;
-use crate::RequestCounters;
-use crate::RequestMetrics;
-use crate::RunResult;
-use crate::Sample;
-use crate::Series;
-use crate::agents::AgentName;
-use crate::agents::AgentPage;
-use crate::agents::AgentQuery;
-use crate::agents::IdleWhy;
-use crate::counters::EndpointCounters;
-use crate::evaluation::ViolationDetails;
-use crate::fleet::Convergence;
-use crate::fleet::Recovery;
-use crate::micros::Window;
-use crate::offenders::ViolationRule;
-use crate::result::PopulationPart;
-use crate::samples::Connections;
-use crate::samples::WindowMetrics;
-use crate::series::Gauge;
-use crate::snapshot::LastSync;
-use crate::snapshot::LastSyncs;
-use crate::timeline::Step;
-use crate::timeline::StepOutcome;
-use crate::timeline::StepStatus;
-use crate::worst::WorstAgents;
+use crate::base::micros::{Micros, Window};
+use crate::base::outcome::Outcome;
+use crate::judging::evaluation::{Evaluation, ViolationDetails};
+use crate::judging::verdict::Decision;
+use crate::presenting::snapshot::{LastSync, LastSyncs};
+use crate::recording::population::agents::{AgentName, AgentPage, AgentQuery, IdleWhy};
+use crate::recording::population::fleet::{Convergence, Recovery};
+use crate::recording::population::offenders::ViolationRule;
+use crate::recording::population::worst::WorstAgents;
+use crate::recording::run::timeline::{Step, StepOutcome, StepStatus};
+use crate::recording::traffic::counters::{CounterMismatch, EndpointCounters, RequestCounters};
+use crate::recording::traffic::recorder::{Recorder, RequestMetrics};
+use crate::recording::traffic::samples::{Connections, Sample, WindowMetrics};
+use crate::recording::traffic::series::{Gauge, Series};
+use crate::result_file::result::{PopulationPart, RunResult};
 use protocol::endpoint::Endpoint;
 
 pub(crate) mod in_root {

@@ -29,12 +29,12 @@ pub use self::history::noun as request_noun;
 pub use self::incidents::{
     FailedExpectation, INCIDENTS_SHOWN, Incident, Measure, Problem, Recovery, Row,
 };
-use crate::breakdown::Breakdown;
-use crate::micros::{Micros, Window};
-use crate::outcome::Outcome;
-use crate::population_part::PopulationPart;
-use crate::sent::{Origin, SentRequests};
-use crate::series::Series;
+use crate::base::micros::{Micros, Window};
+use crate::base::outcome::Outcome;
+use crate::recording::population::population_part::PopulationPart;
+use crate::recording::traffic::breakdown::Breakdown;
+use crate::recording::traffic::sent::{Origin, SentRequests};
+use crate::recording::traffic::series::Series;
 
 string_enum! {
     /// A kind of incident, or a pattern in the portal's response times.

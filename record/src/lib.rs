@@ -37,36 +37,24 @@ pub use recording::run::timeline;
 pub use recording::traffic::{counters, latencies, recorder, responses, samples, series};
 pub use result_file::{consistency, result, shard};
 
-// Short paths.
-use base::{invisible, text};
-use judging::{conclusion, content_violations, declarations, failed_checks, titles};
-use presenting::{dashboard, progress_period, sparkline};
-use recording::population::{composition, effects, history_store, population_part, reactions};
-use recording::run::{cpu_pressure, generator_status, observed, panic, step_span};
-use recording::traffic::{
-    breakdown, bucket, clients, content_kind, error_statuses, har, recent, request_log, sent,
-    unanswered, waiting,
-};
-use result_file::details;
-
 /// Re-exported for crates that depend only on `record`.
 pub use protocol::endpoint::Endpoint;
 
+pub use base::histogram::Histogram;
+pub use base::label::{ByLabel, Label};
+pub use base::micros::Micros;
+pub use base::outcome::{Class, Outcome};
 pub use catalogue::Metric;
-pub use counters::{CounterMismatch, PortalCounters, RequestCounters};
-pub use evaluation::{Evaluation, Quantity};
-pub use fleet::Fleet;
-pub use histogram::Histogram;
-pub use label::{ByLabel, Label};
-pub use micros::Micros;
-pub use outcome::{Class, Outcome};
-pub use recorder::{Recorder, RequestMetrics};
-pub use result::{MergeError, RunResult};
-pub use samples::{ConnectTimes, Sample, Samples, TlsTimes};
-pub use series::Series;
-pub use snapshot::{Snapshot, progress_line};
-pub use statistics::Statistics;
-pub use verdict::{Decision, Exit, Findings, Verdict, decide};
+pub use judging::evaluation::{Evaluation, Quantity};
+pub use judging::statistics::Statistics;
+pub use judging::verdict::{Decision, Exit, Findings, Verdict, decide};
+pub use presenting::snapshot::{Snapshot, progress_line};
+pub use recording::population::fleet::Fleet;
+pub use recording::traffic::counters::{CounterMismatch, PortalCounters, RequestCounters};
+pub use recording::traffic::recorder::{Recorder, RequestMetrics};
+pub use recording::traffic::samples::{ConnectTimes, Sample, Samples, TlsTimes};
+pub use recording::traffic::series::Series;
+pub use result_file::result::{MergeError, RunResult};
 
 pub use crate::deprecated::in_root::*;
 

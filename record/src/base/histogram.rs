@@ -22,8 +22,8 @@ use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::de::{self, Deserialize, Deserializer};
 use serde::ser::{self, Serialize, Serializer};
 
-use crate::label::nonzero_entries;
-use crate::micros::Micros;
+use crate::base::label::nonzero_entries;
+use crate::base::micros::Micros;
 
 /// A distribution of durations, in µs.
 ///

@@ -1,8 +1,8 @@
 //! Pools intervals into periods, and decides whether one set of responses is really slower than another.
 
 use super::history::Interval;
-use crate::latencies::CompactBins;
-use crate::micros::{Micros, Window};
+use crate::base::micros::{Micros, Window};
+use crate::recording::traffic::latencies::CompactBins;
 
 /// A smaller increase is ignored, regardless of its ratio.
 const INCREASE_MIN: Micros = Micros::from_ms(20);
@@ -175,7 +175,7 @@ pub(super) fn per_second(rate: f64, noun: &str) -> String {
     let number = if rate < 10.0 {
         format!("{rate:.1}")
     } else {
-        crate::text::grouped(rate.round() as u64)
+        crate::base::text::grouped(rate.round() as u64)
     };
     format!("{number} {noun}s per second")
 }

@@ -3,7 +3,7 @@
 use super::comparison::{Period, from_seconds, ratio};
 use super::history::History;
 use super::{Finding, FindingKind, server_timing};
-use crate::micros::Window;
+use crate::base::micros::Window;
 
 /// The shortest period that can show a trend.
 const SECONDS_MIN: f64 = 16.0;

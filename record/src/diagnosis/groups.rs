@@ -5,10 +5,10 @@
 use super::comparison::{Period, is_noticeable, poisson_tail_bound, ratio};
 use super::history::{History, overlaps};
 use super::{Finding, FindingKind};
-use crate::breakdown::NamedRows;
-use crate::latencies::{CompactBins, Row};
-use crate::micros::Micros;
-use crate::text::grouped;
+use crate::base::micros::Micros;
+use crate::base::text::grouped;
+use crate::recording::traffic::breakdown::NamedRows;
+use crate::recording::traffic::latencies::{CompactBins, Row};
 
 /// The ratio of a slow group's median to the others'.
 const FACTOR_MIN: f64 = 1.7;

@@ -4,9 +4,9 @@ use protocol::endpoint::Endpoint;
 
 use super::Observed;
 use super::comparison::Period;
-use crate::latencies::{CompactBins, LatencyKind};
-use crate::micros::{Micros, Window};
-use crate::series::Gauge;
+use crate::base::micros::{Micros, Window};
+use crate::recording::traffic::latencies::{CompactBins, LatencyKind};
+use crate::recording::traffic::series::Gauge;
 
 /// The share of the peak fleet at which the arrival counts as complete.
 const ARRIVED: f64 = 0.98;

@@ -33,8 +33,8 @@ pub use self::explanation::{FailedExpectation, Measure};
 pub use self::problems::Problem;
 use self::requests::Requests;
 use super::{Diagnosis, Finding, FindingKind, Observed};
-use crate::micros::{Micros, Window};
-use crate::sent::{Origin, Symptom};
+use crate::base::micros::{Micros, Window};
+use crate::recording::traffic::sent::{Origin, Symptom};
 
 /// The most incidents in a result.
 const STORED_MAX: usize = 200;

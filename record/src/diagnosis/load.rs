@@ -8,8 +8,8 @@ use super::comparison::{Period, from_seconds, is_noticeable, per_second, ratio};
 use super::drift::Drift;
 use super::history::History;
 use super::{Finding, FindingKind, server_timing};
-use crate::micros::{Micros, Window};
-use crate::text::pluralize;
+use crate::base::micros::{Micros, Window};
+use crate::base::text::pluralize;
 
 const RESPONSES_MIN: u64 = 12;
 const GROWTH_MIN: f64 = 1.7;

@@ -7,9 +7,9 @@ use protocol::endpoint::Endpoint;
 use super::comparison::{Period, ratio};
 use super::history::{History, Interval, noun, overlaps};
 use super::{Finding, FindingKind, server_timing};
-use crate::breakdown::Phase;
-use crate::latencies::{CompactBins, LatencyKind};
-use crate::micros::Micros;
+use crate::base::micros::Micros;
+use crate::recording::traffic::breakdown::Phase;
+use crate::recording::traffic::latencies::{CompactBins, LatencyKind};
 
 /// Endpoints differ in their work, so only a large difference is worth a finding.
 const FACTOR_MIN: f64 = 5.0;

@@ -6,8 +6,8 @@ use protocol::endpoint::Endpoint;
 
 use super::comparison::from_seconds;
 use super::history::overlaps;
-use crate::breakdown::Breakdown;
-use crate::micros::Window;
+use crate::base::micros::Window;
+use crate::recording::traffic::breakdown::Breakdown;
 
 /// The share of an increase, or of a response, from which a metric is named.
 const SHARE_MIN: f64 = 0.05;

@@ -4,11 +4,11 @@ use protocol::internal::string_enum;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::evaluation::Quantity;
-use crate::micros::{Micros, Window};
-use crate::statistics::Distribution;
-use crate::text::grouped;
-use crate::verdict::Verdict;
+use crate::base::micros::{Micros, Window};
+use crate::base::text::grouped;
+use crate::judging::evaluation::Quantity;
+use crate::judging::statistics::Distribution;
+use crate::judging::verdict::Verdict;
 
 string_enum! {
     /// Why a fleet size was measured.

@@ -3,8 +3,8 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::text::pluralize;
-use crate::verdict::{Decision, Exit, Findings, Verdict};
+use crate::base::text::pluralize;
+use crate::judging::verdict::{Decision, Exit, Findings, Verdict};
 
 /// The preferred length of the last line, including the verdict itself.
 const CHARS_MAX: usize = 160;

@@ -3,10 +3,10 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::content_kind::ContentKind;
-use crate::invariant;
-use crate::invariant::report::InvariantReport;
-use crate::text::grouped;
+use crate::base::text::grouped;
+use crate::judging::invariant;
+use crate::judging::invariant::report::InvariantReport;
+use crate::recording::traffic::content_kind::ContentKind;
 
 /// The violations of one invariant that are of one kind.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

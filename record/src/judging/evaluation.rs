@@ -8,13 +8,13 @@ use std::fmt;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::agents::AgentName;
-use crate::history::AgentHistory;
-use crate::micros::Micros;
-use crate::verdict::Verdict;
-use crate::worst::WorstAgents;
+use crate::base::micros::Micros;
+use crate::judging::verdict::Verdict;
+use crate::recording::population::agents::AgentName;
+use crate::recording::population::history::AgentHistory;
+use crate::recording::population::worst::WorstAgents;
 
-pub use crate::text::grouped;
+pub use crate::base::text::grouped;
 
 /// An evaluated expectation.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]

@@ -9,11 +9,11 @@ use protocol::endpoint::Endpoint;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::Micros;
-use crate::agents::AgentName;
-use crate::har::RecordedExchange;
-use crate::offenders::Period;
-use crate::text::grouped;
+use crate::base::micros::Micros;
+use crate::base::text::grouped;
+use crate::recording::population::agents::AgentName;
+use crate::recording::population::offenders::Period;
+use crate::recording::traffic::har::RecordedExchange;
 
 /// The number of groups of one topic.
 pub const GROUPS_PER_TOPIC: usize = 3;

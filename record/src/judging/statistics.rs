@@ -11,13 +11,13 @@ use serde::{Deserialize, Serialize};
 
 use protocol::endpoint::Endpoint;
 
-use crate::fleet::Fleet;
-use crate::histogram::Histogram;
-use crate::label::ByLabel;
-use crate::micros::{Micros, Window};
-use crate::outcome::{Class, Outcome};
-use crate::samples::Samples;
-use crate::series::Series;
+use crate::base::histogram::Histogram;
+use crate::base::label::ByLabel;
+use crate::base::micros::{Micros, Window};
+use crate::base::outcome::{Class, Outcome};
+use crate::recording::population::fleet::Fleet;
+use crate::recording::traffic::samples::Samples;
+use crate::recording::traffic::series::Series;
 
 /// Summary statistics of a run.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
@@ -269,9 +269,9 @@ impl SyncDeficit {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fleet::Syncs;
-    use crate::recorder::{Recorder, RequestMetrics};
-    use crate::samples::Sample;
+    use crate::recording::population::fleet::Syncs;
+    use crate::recording::traffic::recorder::{Recorder, RequestMetrics};
+    use crate::recording::traffic::samples::Sample;
 
     const WINDOW: Window = Window {
         from: Micros::from_seconds(10),

@@ -1,6 +1,6 @@
 //! The titles that a scenario gives its expectations. Brief views show them in place of the formulas.
 
-use crate::evaluation::Evaluation;
+use crate::judging::evaluation::Evaluation;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Title {

@@ -4,18 +4,18 @@ use std::collections::BTreeMap;
 
 use protocol::endpoint::Endpoint;
 
-use crate::agents::AgentName;
-use crate::composition::Composition;
-use crate::details::{Details, Traffic};
-use crate::error_statuses::ErrorStatuses;
-use crate::generator_status::GeneratorStatus;
-use crate::histogram::Histogram;
-use crate::label::ByLabel;
-use crate::micros::Micros;
-use crate::result::complete::RunResult;
-use crate::samples::Samples;
-use crate::sent::WrongResponses;
-use crate::waiting::Waiting;
+use crate::base::histogram::Histogram;
+use crate::base::label::ByLabel;
+use crate::base::micros::Micros;
+use crate::recording::population::agents::AgentName;
+use crate::recording::population::composition::Composition;
+use crate::recording::run::generator_status::GeneratorStatus;
+use crate::recording::traffic::error_statuses::ErrorStatuses;
+use crate::recording::traffic::samples::Samples;
+use crate::recording::traffic::sent::WrongResponses;
+use crate::recording::traffic::waiting::Waiting;
+use crate::result_file::details::{Details, Traffic};
+use crate::result_file::result::complete::RunResult;
 
 /// What the dashboard shows besides a snapshot.
 #[derive(Debug, Clone, Default)]

@@ -9,8 +9,9 @@ use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Registry;
 use serde::{Deserialize, Serialize};
 
+use crate::base::label::{ByLabel, Label as _};
+use crate::base::micros::Micros;
 use crate::catalogue::{Metric, Type};
-use crate::{ByLabel, Label as _, Micros};
 
 /// Upper bounds of the buckets, in seconds. The encoder writes `f64::MAX` as `+Inf`.
 const BOUNDS: [f64; 16] = [

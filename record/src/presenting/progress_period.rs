@@ -1,9 +1,9 @@
 //! The requests that one progress line covers.
 
-use crate::generator_status::GeneratorStatus;
-use crate::micros::Micros;
-use crate::recent::RecentMetrics;
-use crate::snapshot::{Snapshot, format_line, successes};
+use crate::base::micros::Micros;
+use crate::presenting::snapshot::{Snapshot, format_line, successes};
+use crate::recording::run::generator_status::GeneratorStatus;
+use crate::recording::traffic::recent::RecentMetrics;
 
 /// The requests since the previous progress line.
 #[derive(Debug, Clone, Default)]
@@ -66,8 +66,11 @@ impl ProgressPeriod {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::micros::Window;
-    use crate::{Endpoint, Outcome, Recorder, Sample};
+    use crate::Endpoint;
+    use crate::base::micros::Window;
+    use crate::base::outcome::Outcome;
+    use crate::recording::traffic::recorder::Recorder;
+    use crate::recording::traffic::samples::Sample;
 
     /// The metrics of successful syncs with these response times.
     fn syncs(response_ms: &[u64]) -> RecentMetrics {
@@ -128,7 +131,7 @@ mod tests {
     #[test]
     fn line_has_the_real_status() {
         use crate::internal::ErrorStatuses;
-        use crate::responses::{ErrorKind, Occurrences, Responses};
+        use crate::recording::traffic::responses::{ErrorKind, Occurrences, Responses};
 
         let mut snapshot = Snapshot::default();
         let mut responses = Responses::default();

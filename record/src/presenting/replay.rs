@@ -10,14 +10,14 @@ use std::sync::Arc;
 
 use protocol::endpoint::Endpoint;
 
-use crate::counters::RequestCounters;
-use crate::label::{ByLabel, Label as _};
-use crate::micros::Micros;
-use crate::recent::Rate;
-use crate::result::RunResult;
-use crate::series::{BUCKETS_MAX, Gauge, Series};
-use crate::snapshot::{Arrivals, RunEnd, Snapshot};
-use crate::timeline::Step;
+use crate::base::label::{ByLabel, Label as _};
+use crate::base::micros::Micros;
+use crate::presenting::snapshot::{Arrivals, RunEnd, Snapshot};
+use crate::recording::run::timeline::Step;
+use crate::recording::traffic::counters::RequestCounters;
+use crate::recording::traffic::recent::Rate;
+use crate::recording::traffic::series::{BUCKETS_MAX, Gauge, Series};
+use crate::result_file::result::RunResult;
 
 /// Returns one snapshot per time bucket, the last of which is the end of the run. For an older
 /// result without end times, returns only the last one.
@@ -133,13 +133,13 @@ fn rates(series: &Series, bucket: usize, start: Micros, end: Micros) -> ByLabel<
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::micros::Window;
-    use crate::outcome::Outcome;
-    use crate::recorder::Recorder;
-    use crate::result::tests::shard_result;
-    use crate::samples::Sample;
-    use crate::timeline::{StepOutcome, StepStatus};
-    use crate::verdict::Verdict;
+    use crate::base::micros::Window;
+    use crate::base::outcome::Outcome;
+    use crate::judging::verdict::Verdict;
+    use crate::recording::run::timeline::{StepOutcome, StepStatus};
+    use crate::recording::traffic::recorder::Recorder;
+    use crate::recording::traffic::samples::Sample;
+    use crate::result_file::result::tests::shard_result;
 
     /// A run of ten agents with ten syncs per second, one of which is reset.
     fn run_of(seconds: u64) -> RunResult {

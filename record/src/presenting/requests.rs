@@ -2,11 +2,11 @@
 
 use protocol::endpoint::Endpoint;
 
-use crate::latencies::LatencyKind;
-use crate::micros::{Micros, Window};
-use crate::outcome::Outcome;
-use crate::result::RunResult;
-use crate::statistics::Distribution;
+use crate::base::micros::{Micros, Window};
+use crate::base::outcome::Outcome;
+use crate::judging::statistics::Distribution;
+use crate::recording::traffic::latencies::LatencyKind;
+use crate::result_file::result::RunResult;
 
 /// The requests to one endpoint in one period.
 #[derive(Debug, Clone, PartialEq)]

@@ -10,20 +10,20 @@ use serde::{Deserialize, Serialize};
 
 use protocol::endpoint::Endpoint;
 
-use crate::agents::AgentPage;
-use crate::counters::RequestCounters;
-use crate::error_statuses::{ErrorStatuses, RequestError};
-use crate::evaluation::Evaluation;
-use crate::label::{ByLabel, Label};
-use crate::latencies::CompactBins;
-use crate::micros::Micros;
-use crate::series::Gauge;
-use crate::text::grouped;
-use crate::timeline::Step;
-use crate::verdict::Verdict;
+use crate::base::label::{ByLabel, Label};
+use crate::base::micros::Micros;
+use crate::base::text::grouped;
+use crate::judging::evaluation::Evaluation;
+use crate::judging::verdict::Verdict;
+use crate::recording::population::agents::AgentPage;
+use crate::recording::run::timeline::Step;
+use crate::recording::traffic::counters::RequestCounters;
+use crate::recording::traffic::error_statuses::{ErrorStatuses, RequestError};
+use crate::recording::traffic::latencies::CompactBins;
+use crate::recording::traffic::series::Gauge;
 
 pub use crate::deprecated::in_snapshot::*;
-pub use crate::recent::{Percentiles, Rate, RecentMetrics};
+pub use crate::recording::traffic::recent::{Percentiles, Rate, RecentMetrics};
 
 /// The state of a run at one second.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
@@ -365,11 +365,11 @@ mod tests {
     use protocol::problem::ProblemCode;
 
     use super::*;
-    use crate::Recorder;
-    use crate::evaluation::{Bound, Quantity};
-    use crate::micros::Window;
-    use crate::outcome::Outcome;
-    use crate::samples::Sample;
+    use crate::base::micros::Window;
+    use crate::base::outcome::Outcome;
+    use crate::judging::evaluation::{Bound, Quantity};
+    use crate::recording::traffic::recorder::Recorder;
+    use crate::recording::traffic::samples::Sample;
 
     fn sample(outcome: Outcome, started_ms: u64, ended_ms: u64) -> Sample {
         Sample {

@@ -4,12 +4,12 @@ use std::cmp::Reverse;
 
 use protocol::endpoint::Endpoint;
 
-use crate::evaluation::Quantity;
-use crate::latencies::LatencyKind;
-use crate::micros::{Micros, Window};
-use crate::series::Series;
-use crate::statistics::Peak;
-use crate::text::sparkline;
+use crate::base::micros::{Micros, Window};
+use crate::base::text::sparkline;
+use crate::judging::evaluation::Quantity;
+use crate::judging::statistics::Peak;
+use crate::recording::traffic::latencies::LatencyKind;
+use crate::recording::traffic::series::Series;
 
 const COLUMNS_MAX: usize = 60;
 
@@ -76,9 +76,9 @@ fn latency(series: &Series) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::bucket::Bucket;
-    use crate::outcome::Outcome;
-    use crate::samples::Sample;
+    use crate::base::outcome::Outcome;
+    use crate::recording::traffic::bucket::Bucket;
+    use crate::recording::traffic::samples::Sample;
 
     /// A series with one request for each second and duration in ms.
     fn add(series: &mut Series, endpoint: Endpoint, outcome: Outcome, requests: &[(u64, u64)]) {

@@ -9,20 +9,20 @@ mod injected;
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use crate::details::Details;
+use crate::base::label::Label as _;
+use crate::base::text::{grouped, pluralize};
 use crate::diagnosis::Finding;
-use crate::error_statuses::error_name;
-use crate::evaluation::{Evaluation, Quantity};
-use crate::history::{AgentHistory, HistoryEvent};
-use crate::label::Label as _;
-use crate::requests::{Row, has_warm_up, measured, whole_run};
-use crate::responses::ErrorCount;
-use crate::result::RunResult;
-use crate::text::{grouped, pluralize};
-use crate::verdict::Verdict;
+use crate::judging::evaluation::{Evaluation, Quantity};
+use crate::judging::verdict::Verdict;
+use crate::presenting::requests::{Row, has_warm_up, measured, whole_run};
+use crate::recording::population::history::{AgentHistory, HistoryEvent};
+use crate::recording::traffic::error_statuses::error_name;
+use crate::recording::traffic::responses::ErrorCount;
+use crate::result_file::details::Details;
+use crate::result_file::result::RunResult;
 
 #[doc(hidden)]
-pub use crate::sparkline::sparklines;
+pub use crate::presenting::sparkline::sparklines;
 
 /// Error kinds listed under each heading. The result file has the rest.
 const ERRORS_SHOWN: usize = 12;
@@ -239,13 +239,13 @@ fn invariant_problems(result: &RunResult) -> (Vec<String>, Vec<&'static str>) {
     for report in &result.referees {
         let name = format!(
             "invariant {} ({})",
-            crate::invariant::name(report.number),
+            crate::judging::invariant::name(report.number),
             report.name
         );
         match (report.judged, report.breaches) {
             (checks, count @ 1..)
                 if result.verdict == Verdict::Overloaded
-                    && crate::invariant::checks_durations(report.number) =>
+                    && crate::judging::invariant::checks_durations(report.number) =>
             {
                 lines.push(format!(
                     "{name}: not evaluated, because the generator's lateness can explain the {count} of {checks} checks that did not pass"
@@ -260,7 +260,7 @@ fn invariant_problems(result: &RunResult) -> (Vec<String>, Vec<&'static str>) {
             }
             (0, _) if report.owed => lines.push(format!("{name}: not checked")),
             (0, _) => {}
-            _ => passed.push(crate::invariant::name(report.number)),
+            _ => passed.push(crate::judging::invariant::name(report.number)),
         }
     }
     (lines, passed)

@@ -10,18 +10,18 @@ use std::fmt;
 use serde::Serialize;
 use serde_json::Value;
 
-use crate::counters::EndpointCounters;
-use crate::evaluation::Evaluation;
-use crate::invariant;
-use crate::invariant::report::InvariantReport;
-use crate::label::Label as _;
-use crate::outcome::{Class, Outcome};
-use crate::population_part::PopulationPart;
-use crate::result::RunResult;
-use crate::series::BUCKETS_MAX;
-use crate::statistics::Statistics;
-use crate::timeline::StepStatus;
-use crate::verdict::{Exit, PRECEDENCE, Verdict};
+use crate::base::label::Label as _;
+use crate::base::outcome::{Class, Outcome};
+use crate::judging::evaluation::Evaluation;
+use crate::judging::invariant;
+use crate::judging::invariant::report::InvariantReport;
+use crate::judging::statistics::Statistics;
+use crate::judging::verdict::{Exit, PRECEDENCE, Verdict};
+use crate::recording::population::population_part::PopulationPart;
+use crate::recording::run::timeline::StepStatus;
+use crate::recording::traffic::counters::EndpointCounters;
+use crate::recording::traffic::series::BUCKETS_MAX;
+use crate::result_file::result::RunResult;
 
 /// The largest valid count. No run reaches it, sums of such counts do not overflow, and every JSON
 /// parser represents them exactly.
@@ -419,8 +419,8 @@ fn to_json(part: &impl Serialize) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::result::ReadError;
-    use crate::result::tests::passing_result;
+    use crate::result_file::result::ReadError;
+    use crate::result_file::result::tests::passing_result;
 
     fn read(file: &Value) -> Result<RunResult, ReadError> {
         RunResult::read(file.to_string().as_bytes())

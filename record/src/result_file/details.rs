@@ -6,24 +6,24 @@ use protocol::endpoint::Endpoint;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::breakdown::Breakdown;
-use crate::clients::Clients;
-use crate::composition::Composition;
-use crate::conclusion::Conclusion;
-use crate::content_violations::ContentViolations;
-use crate::cpu_pressure::CpuPressure;
-use crate::declarations::Declarations;
+use crate::base::label::ByLabel;
 use crate::diagnosis::{Finding, Incident};
-use crate::effects::NodeEffects;
-use crate::failed_checks::{CheckCounts, ExchangePool, FailedCheck, StalledOperations};
-use crate::fleet::PopulationMetrics;
-use crate::label::ByLabel;
-use crate::observed::ObservedMetrics;
-use crate::panic::Panic;
-use crate::reactions::Reactions;
-use crate::request_log::RequestLog;
-use crate::sent::SentRequests;
-use crate::step_span::{self, StepSpan};
+use crate::judging::conclusion::Conclusion;
+use crate::judging::content_violations::ContentViolations;
+use crate::judging::declarations::Declarations;
+use crate::judging::failed_checks::{CheckCounts, ExchangePool, FailedCheck, StalledOperations};
+use crate::recording::population::composition::Composition;
+use crate::recording::population::effects::NodeEffects;
+use crate::recording::population::fleet::PopulationMetrics;
+use crate::recording::population::reactions::Reactions;
+use crate::recording::run::cpu_pressure::CpuPressure;
+use crate::recording::run::observed::ObservedMetrics;
+use crate::recording::run::panic::Panic;
+use crate::recording::run::step_span::{self, StepSpan};
+use crate::recording::traffic::breakdown::Breakdown;
+use crate::recording::traffic::clients::Clients;
+use crate::recording::traffic::request_log::RequestLog;
+use crate::recording::traffic::sent::SentRequests;
 
 /// Further measurements. Each is omitted if it is empty.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]

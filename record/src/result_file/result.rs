@@ -34,23 +34,23 @@ use thiserror::Error;
 use protocol::hash::Sha256Hex;
 use protocol::time::Timestamp;
 
-use crate::capacity::Capacity;
-use crate::consistency::{Contradiction, contradictions};
-use crate::counters::{CounterMismatch, PortalCounters, RequestCounters};
-use crate::evaluation::Evaluation;
-use crate::fleet::Fleet;
-use crate::micros::Window;
-use crate::recorder::RequestMetrics;
-use crate::samples::{Samples, WindowMetrics};
-use crate::series::Series;
-use crate::shard::ShardInfo;
-use crate::statistics::Statistics;
-use crate::timeline::{self, Step, Unavailable};
-use crate::verdict::{Decision, Exit, Verdict};
+use crate::base::micros::Window;
+use crate::judging::capacity::Capacity;
+use crate::judging::evaluation::Evaluation;
+use crate::judging::statistics::Statistics;
+use crate::judging::verdict::{Decision, Exit, Verdict};
+use crate::recording::population::fleet::Fleet;
+use crate::recording::run::timeline::{self, Step, Unavailable};
+use crate::recording::traffic::counters::{CounterMismatch, PortalCounters, RequestCounters};
+use crate::recording::traffic::recorder::RequestMetrics;
+use crate::recording::traffic::samples::{Samples, WindowMetrics};
+use crate::recording::traffic::series::Series;
+use crate::result_file::consistency::{Contradiction, contradictions};
+use crate::result_file::shard::ShardInfo;
 
 pub use crate::deprecated::in_result::*;
-pub use crate::invariant::report::InvariantReport;
-pub use crate::population_part::{IndexRange, PopulationPart, Protocol};
+pub use crate::judging::invariant::report::InvariantReport;
+pub use crate::recording::population::population_part::{IndexRange, PopulationPart, Protocol};
 
 /// The version of the file format. Adding a field does not change it.
 pub const SCHEMA: u32 = 1;
@@ -553,12 +553,12 @@ pub(crate) mod tests {
     use protocol::endpoint::Endpoint;
 
     use super::*;
-    use crate::evaluation::{Bound, Quantity};
-    use crate::fleet::tests::some_fleet;
-    use crate::micros::Micros;
-    use crate::outcome::Outcome;
-    use crate::samples::Sample;
-    use crate::samples::tests::any_sample;
+    use crate::base::micros::Micros;
+    use crate::base::outcome::Outcome;
+    use crate::judging::evaluation::{Bound, Quantity};
+    use crate::recording::population::fleet::tests::some_fleet;
+    use crate::recording::traffic::samples::Sample;
+    use crate::recording::traffic::samples::tests::any_sample;
 
     const WINDOW: Window = Window {
         from: Micros::from_seconds(10),
@@ -595,7 +595,7 @@ pub(crate) mod tests {
                 ranges: vec![IndexRange { first, count }],
             }],
         );
-        let mut recorder = crate::Recorder::new(WINDOW);
+        let mut recorder = crate::recording::traffic::recorder::Recorder::new(WINDOW);
         for sample in samples {
             recorder.planned(sample.endpoint, sample.intended);
             recorder.started(sample.endpoint, sample.started);

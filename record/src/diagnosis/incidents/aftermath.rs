@@ -10,9 +10,9 @@ use super::course::Course;
 use super::episodes::Episode;
 use super::periods::{Counts, SIGNIFICANCE_LEVEL};
 use super::requests::{Buckets, sum};
-use crate::micros::{Micros, Window};
-use crate::outcome::Outcome;
-use crate::sent::{ABORTED_WAIT_MIN, Ending, Symptom};
+use crate::base::micros::{Micros, Window};
+use crate::base::outcome::Outcome;
+use crate::recording::traffic::sent::{ABORTED_WAIT_MIN, Ending, Symptom};
 
 /// The fewest requests that show a recovery, or its absence.
 const REQUESTS_MIN: u64 = 5;

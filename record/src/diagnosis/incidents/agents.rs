@@ -8,10 +8,10 @@ use super::course::{Course, Period};
 use super::episodes::Episode;
 use super::periods::SIGNIFICANCE_LEVEL;
 use super::requests::{is_periodic, sum};
+use crate::base::micros::Micros;
 use crate::diagnosis::comparison::poisson_tail_bound;
-use crate::micros::Micros;
-use crate::population_part::{PopulationPart, Protocol};
-use crate::sent::{AgentCount, Ranking, Spell, SpellNames};
+use crate::recording::population::population_part::{PopulationPart, Protocol};
+use crate::recording::traffic::sent::{AgentCount, Ranking, Spell, SpellNames};
 
 /// The same agents are affected each time if they have this many affected requests on average, and if chance would have spread those
 /// over this many times as many agents.

@@ -3,9 +3,9 @@
 use std::ops::Range;
 
 use super::requests::{Buckets, Requests, sum};
-use crate::latencies::CompactBins;
-use crate::outcome::Outcome;
-use crate::sent::{ABORTED_WAIT_MIN, Ending, Origin, Spell, Symptom, Track};
+use crate::base::outcome::Outcome;
+use crate::recording::traffic::latencies::CompactBins;
+use crate::recording::traffic::sent::{ABORTED_WAIT_MIN, Ending, Origin, Spell, Symptom, Track};
 
 /// Consecutive spells of a track, by their indexes. It is never empty.
 pub(super) type Period = Range<usize>;

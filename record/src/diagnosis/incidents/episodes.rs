@@ -13,9 +13,9 @@ use super::agents::AffectedAgents;
 use super::course::{Course, Period};
 use super::requests::{Buckets, LONG_WAIT, sum};
 use super::{origin, periods};
-use crate::latencies::CompactBins;
-use crate::micros::Micros;
-use crate::sent::{Origin, Symptom};
+use crate::base::micros::Micros;
+use crate::recording::traffic::latencies::CompactBins;
+use crate::recording::traffic::sent::{Origin, Symptom};
 
 /// The shortest response of a stall. Shorter delays occur on any shared machine.
 const STALL_MIN: Micros = Micros::from_ms(700);

@@ -11,9 +11,9 @@ use super::agents::AffectedAgents;
 use super::description;
 use super::episodes::Episode;
 use super::requests::{Buckets, Requests, is_periodic, sum};
-use crate::micros::{Micros, Window};
-use crate::outcome::Outcome;
-use crate::sent::{Ending, Symptom};
+use crate::base::micros::{Micros, Window};
+use crate::base::outcome::Outcome;
+use crate::recording::traffic::sent::{Ending, Symptom};
 
 /// The most incidents that are marked for one expectation. Each has at least a quarter of the first one's weight.
 const MARKED_MAX: usize = 3;

@@ -7,10 +7,10 @@ use protocol::problem::ProblemCode;
 use super::agents;
 use super::course::{Course, Period};
 use super::requests::sum;
+use crate::base::micros::{Micros, Window};
+use crate::base::outcome::Outcome;
 use crate::diagnosis::Cause;
-use crate::micros::{Micros, Window};
-use crate::outcome::Outcome;
-use crate::sent::{Origin, Symptom};
+use crate::recording::traffic::sent::{Origin, Symptom};
 
 /// A step's time is that of its end, and a fault also hits the requests in flight.
 const SLACK: Micros = Micros::from_ms(500);

@@ -12,7 +12,7 @@ use std::ops::Range;
 
 use super::course::{Course, Period};
 use super::requests::sum;
-use crate::micros::Micros;
+use crate::base::micros::Micros;
 
 /// A pattern counts as real if it would occur at random with less than this probability.
 pub(super) const SIGNIFICANCE_LEVEL: f64 = 1e-3;

@@ -1,8 +1,8 @@
 //! Gathers the incidents that are one event: the same symptom at the same time, at several endpoints.
 
 use super::{Incident, Recovery};
+use crate::base::micros::{Micros, Window};
 use crate::diagnosis::history::overlaps;
-use crate::micros::{Micros, Window};
 
 /// An incident, and the less important ones that it stands for in a brief view.
 #[derive(Debug, Clone)]

@@ -9,11 +9,11 @@ use std::ops::Range;
 use protocol::endpoint::Endpoint;
 
 use super::{Measure, Seconds};
+use crate::base::label::ByLabel;
+use crate::base::micros::{Micros, Window};
 use crate::diagnosis::Observed;
-use crate::label::ByLabel;
-use crate::latencies::{CompactBins, LatencyKind};
-use crate::micros::{Micros, Window};
-use crate::sent::{Ending, SLOW_LEVELS, Symptom};
+use crate::recording::traffic::latencies::{CompactBins, LatencyKind};
+use crate::recording::traffic::sent::{Ending, SLOW_LEVELS, Symptom};
 
 /// A slow response takes about this many times the usual time, and this much longer.
 const SLOW_FACTOR: u64 = 4;

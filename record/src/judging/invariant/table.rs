@@ -9,8 +9,8 @@ use serde::{Deserialize, Serialize};
 
 use self::Precondition::{Enrollments, Event, Operations, PbxAgents, Rejections, Secrets};
 use self::Scope::{Agent, Node, Portal, Process};
-use crate::invariant::report::InvariantReport;
-use crate::timeline::Capability::{self, Document, Operation, Revoke};
+use crate::judging::invariant::report::InvariantReport;
+use crate::recording::run::timeline::Capability::{self, Document, Operation, Revoke};
 
 /// One row of the table.
 #[derive(Debug, Clone, Copy)]

@@ -2,14 +2,14 @@
 
 pub use super::injected::lines as injected_lines;
 use super::{BRIEF_EVENTS, error_list, history_lines, invariant_problems, table};
-use crate::evaluation::Evaluation;
-use crate::label::Label as _;
-use crate::requests::whole_run;
-use crate::responses::ErrorKind;
-use crate::result::complete::RunResult;
-use crate::sent::{Origin, Symptom};
-use crate::titles::Titles;
-use crate::verdict::Verdict;
+use crate::base::label::Label as _;
+use crate::judging::evaluation::Evaluation;
+use crate::judging::titles::Titles;
+use crate::judging::verdict::Verdict;
+use crate::presenting::requests::whole_run;
+use crate::recording::traffic::responses::ErrorKind;
+use crate::recording::traffic::sent::{Origin, Symptom};
+use crate::result_file::result::complete::RunResult;
 
 const ERRORS_SHOWN: usize = 3;
 /// The columns at which wrapped text continues: that of any line, of an error, and of an event in a history.

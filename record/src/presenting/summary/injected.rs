@@ -2,11 +2,11 @@
 
 use protocol::endpoint::Endpoint;
 
-use crate::details::Details;
+use crate::base::micros::Micros;
+use crate::base::text::{grouped, pluralize};
 use crate::diagnosis::{Incident, request_noun};
-use crate::micros::Micros;
-use crate::sent::{Origin, Symptom};
-use crate::text::{grouped, pluralize};
+use crate::recording::traffic::sent::{Origin, Symptom};
+use crate::result_file::details::Details;
 
 /// Such as `injected: 4,634 × HTTP 426 on sync, 60 s to 2 min; all agents back by 2 min 58 s`. The run ended at `end`.
 pub fn lines(details: &Details, end: Micros) -> Vec<String> {

@@ -11,10 +11,10 @@ use serde::{Deserialize, Serialize};
 
 use protocol::endpoint::Endpoint;
 
-use crate::label::Label as _;
-use crate::micros::Micros;
-use crate::outcome::Outcome;
-use crate::series::Gauge;
+use crate::base::label::Label as _;
+use crate::base::micros::Micros;
+use crate::base::outcome::Outcome;
+use crate::recording::traffic::series::Gauge;
 
 pub use crate::deprecated::in_agents::*;
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::micros::Micros;
+use crate::base::micros::Micros;
 
 /// The fleet by version and by clock offset. A finished run omits a property in which its agents never differed.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

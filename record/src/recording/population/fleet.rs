@@ -13,14 +13,14 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use protocol::pbx::operation::OperationKind;
 use protocol::pbx::sync::OperationState;
 
-use crate::agents::AgentName;
-use crate::histogram::Histogram;
-use crate::label::{ByLabel, Label, as_name};
-use crate::micros::Micros;
-use crate::offenders::Offenders;
-use crate::recorder::RequestMetrics;
-use crate::responses::Responses;
-use crate::worst::WorstAgents;
+use crate::base::histogram::Histogram;
+use crate::base::label::{ByLabel, Label, as_name};
+use crate::base::micros::Micros;
+use crate::recording::population::agents::AgentName;
+use crate::recording::population::offenders::Offenders;
+use crate::recording::population::worst::WorstAgents;
+use crate::recording::traffic::recorder::RequestMetrics;
+use crate::recording::traffic::responses::Responses;
 
 /// Fleet-wide counters.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]

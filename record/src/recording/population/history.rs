@@ -8,12 +8,12 @@ use std::fmt;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::agents::AgentName;
-use crate::fleet::Fleet;
-use crate::micros::Micros;
-use crate::samples::WindowMetrics;
-use crate::text::grouped;
-use crate::worst::WorstAgents;
+use crate::base::micros::Micros;
+use crate::base::text::grouped;
+use crate::recording::population::agents::AgentName;
+use crate::recording::population::fleet::Fleet;
+use crate::recording::population::worst::WorstAgents;
+use crate::recording::traffic::samples::WindowMetrics;
 
 /// The maximum number of histories for one expectation.
 pub const HISTORIES_MAX: usize = 3;

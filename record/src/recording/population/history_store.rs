@@ -12,8 +12,10 @@ use std::sync::Arc;
 use protocol::endpoint::Endpoint;
 use protocol::id::AgentVersion;
 
-use crate::history::{HistoryEvent, HistoryEventKind};
-use crate::{Label as _, Micros, Outcome};
+use crate::base::label::Label as _;
+use crate::base::micros::Micros;
+use crate::base::outcome::Outcome;
+use crate::recording::population::history::{HistoryEvent, HistoryEventKind};
 
 /// The size of one agent's entries. The rest of its 1 KiB is left for fixed fields.
 const BYTES_MAX: usize = 960;

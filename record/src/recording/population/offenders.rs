@@ -9,11 +9,11 @@ use serde::{Deserialize, Serialize};
 
 use protocol::endpoint::Endpoint;
 
-use crate::micros::{Micros, Window};
-use crate::outcome::Outcome;
-use crate::samples::Sample;
-use crate::series::Gauge;
-use crate::worst::WorstAgents;
+use crate::base::micros::{Micros, Window};
+use crate::base::outcome::Outcome;
+use crate::recording::population::worst::WorstAgents;
+use crate::recording::traffic::samples::Sample;
+use crate::recording::traffic::series::Gauge;
 
 /// Agent behaviour that an expectation limits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -213,7 +213,7 @@ impl Offenders {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::samples::ConnectTimes;
+    use crate::recording::traffic::samples::ConnectTimes;
 
     #[test]
     fn check_request_applies_kind_period_and_endpoint() {

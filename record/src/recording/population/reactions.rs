@@ -3,8 +3,8 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::micros::Micros;
-use crate::worst::WorstAgents;
+use crate::base::micros::Micros;
+use crate::recording::population::worst::WorstAgents;
 
 /// The agents that met the trigger of one `each_agent` expectation. Each has complied, is undecided or has failed.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]

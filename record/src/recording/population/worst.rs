@@ -8,9 +8,9 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::agents::AgentName;
-use crate::history::{AgentHistory, HISTORIES_MAX};
-use crate::micros::Micros;
+use crate::base::micros::Micros;
+use crate::recording::population::agents::AgentName;
+use crate::recording::population::history::{AgentHistory, HISTORIES_MAX};
 
 pub use crate::deprecated::in_worst::*;
 

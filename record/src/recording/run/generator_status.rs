@@ -1,7 +1,7 @@
 //! Whether the generator keeps up with a run in progress.
 
-use crate::cpu_pressure::CpuPressure;
-use crate::micros::Micros;
+use crate::base::micros::Micros;
+use crate::recording::run::cpu_pressure::CpuPressure;
 
 /// What the progress line and the dashboard say about the generator before anything else.
 #[derive(Debug, Clone, Default)]

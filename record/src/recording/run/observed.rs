@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::Micros;
-use crate::text::{grouped, pluralize};
+use crate::base::micros::Micros;
+use crate::base::text::{grouped, pluralize};
 
 /// The standard metric of a process's CPU time.
 pub const PROCESS_CPU: &str = "process_cpu_seconds_total";

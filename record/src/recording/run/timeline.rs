@@ -7,8 +7,8 @@ use protocol::internal::string_enum;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::micros::Micros;
-use crate::text::grouped;
+use crate::base::micros::Micros;
+use crate::base::text::grouped;
 
 pub use crate::deprecated::in_timeline::*;
 

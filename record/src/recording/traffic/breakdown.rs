@@ -12,11 +12,11 @@ use protocol::internal::string_enum;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::label::ByLabel;
-use crate::latencies::{CompactBins, Row};
-use crate::micros::{Micros, Window};
-use crate::samples::ConnectTimes;
-use crate::series::Width;
+use crate::base::label::ByLabel;
+use crate::base::micros::{Micros, Window};
+use crate::recording::traffic::latencies::{CompactBins, Row};
+use crate::recording::traffic::samples::ConnectTimes;
+use crate::recording::traffic::series::Width;
 
 const NAMES_MAX: usize = 16;
 const BUCKETS_MAX: usize = 128;

@@ -6,12 +6,12 @@
 
 use protocol::endpoint::Endpoint;
 
-use crate::counters::EndpointCounters;
-use crate::label::ByLabel;
-use crate::latencies::DenseBins;
-use crate::micros::Micros;
-use crate::samples::Sample;
-use crate::series::Width;
+use crate::base::label::ByLabel;
+use crate::base::micros::Micros;
+use crate::recording::traffic::counters::EndpointCounters;
+use crate::recording::traffic::latencies::DenseBins;
+use crate::recording::traffic::samples::Sample;
+use crate::recording::traffic::series::Width;
 
 /// One worker's counts for one time bucket.
 #[derive(Debug, Clone, PartialEq, Default)]

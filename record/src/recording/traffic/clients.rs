@@ -6,7 +6,7 @@ use protocol::internal::string_enum;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::text::pluralize;
+use crate::base::text::pluralize;
 
 string_enum! {
     /// How simulated agents use HTTP and TLS.

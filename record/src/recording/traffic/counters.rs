@@ -17,9 +17,9 @@ use thiserror::Error;
 use protocol::endpoint::Endpoint;
 use protocol::problem::ProblemCode;
 
-use crate::bucket::Bucket;
-use crate::label::ByLabel;
-use crate::outcome::{Class, Outcome};
+use crate::base::label::ByLabel;
+use crate::base::outcome::{Class, Outcome};
+use crate::recording::traffic::bucket::Bucket;
 
 /// Request counters, by endpoint.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]

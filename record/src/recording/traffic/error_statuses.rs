@@ -7,10 +7,10 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::label::ByLabel;
-use crate::outcome::{Class, Outcome};
-use crate::responses::Responses;
-use crate::sent::SentRequests;
+use crate::base::label::ByLabel;
+use crate::base::outcome::{Class, Outcome};
+use crate::recording::traffic::responses::Responses;
+use crate::recording::traffic::sent::SentRequests;
 
 /// A kind of failed request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -157,7 +157,7 @@ mod tests {
     use protocol::problem::ProblemCode;
 
     use super::*;
-    use crate::responses::{ErrorKind, Occurrences};
+    use crate::recording::traffic::responses::{ErrorKind, Occurrences};
 
     fn responses(errors: &[(Outcome, u16, Option<&str>)]) -> Responses {
         let mut responses = Responses::default();

@@ -5,8 +5,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::Micros;
-use crate::clients::HttpVersion;
+use crate::base::micros::Micros;
+use crate::recording::traffic::clients::HttpVersion;
 
 /// The number of exchanges in a file.
 pub const HAR_ENTRIES_MAX: usize = 100;

@@ -17,12 +17,12 @@ use serde::{Deserialize, Serialize};
 
 use protocol::endpoint::Endpoint;
 
-use crate::bucket::Bucket;
-use crate::histogram::{LONGEST, log_linear};
-use crate::label::ByLabel;
-use crate::micros::{Micros, Window};
-use crate::recent::Percentiles;
-use crate::series::Width;
+use crate::base::histogram::{LONGEST, log_linear};
+use crate::base::label::ByLabel;
+use crate::base::micros::{Micros, Window};
+use crate::recording::traffic::bucket::Bucket;
+use crate::recording::traffic::recent::Percentiles;
+use crate::recording::traffic::series::Width;
 
 pub use crate::deprecated::in_latencies::*;
 
@@ -463,9 +463,9 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::outcome::Outcome;
-    use crate::samples::Sample;
-    use crate::samples::tests::any_sample;
+    use crate::base::outcome::Outcome;
+    use crate::recording::traffic::samples::Sample;
+    use crate::recording::traffic::samples::tests::any_sample;
 
     impl Latencies {
         fn record(&mut self, sample: &Sample) {

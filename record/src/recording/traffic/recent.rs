@@ -3,13 +3,13 @@
 use protocol::endpoint::Endpoint;
 use serde::{Deserialize, Serialize};
 
-use crate::bucket::Bucket;
-use crate::error_statuses::ErrorStatuses;
-use crate::label::ByLabel;
-use crate::latencies::CompactBins;
-use crate::micros::Micros;
-use crate::sent::WrongResponses;
-use crate::waiting::Waiting;
+use crate::base::label::ByLabel;
+use crate::base::micros::Micros;
+use crate::recording::traffic::bucket::Bucket;
+use crate::recording::traffic::error_statuses::ErrorStatuses;
+use crate::recording::traffic::latencies::CompactBins;
+use crate::recording::traffic::sent::WrongResponses;
+use crate::recording::traffic::waiting::Waiting;
 
 /// The last second of one endpoint.
 #[derive(Debug, Clone, Copy, PartialEq, Default, Serialize, Deserialize)]

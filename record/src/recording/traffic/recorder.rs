@@ -10,13 +10,13 @@ use serde::{Deserialize, Serialize};
 
 use protocol::endpoint::Endpoint;
 
-use crate::bucket::Bucket;
-use crate::counters::RequestCounters;
-use crate::micros::{Micros, Window};
-use crate::outcome::Class;
-use crate::recent::RecentMetrics;
-use crate::samples::{Sample, Samples, WindowMetrics};
-use crate::series::{Gauge, Series};
+use crate::base::micros::{Micros, Window};
+use crate::base::outcome::Class;
+use crate::recording::traffic::bucket::Bucket;
+use crate::recording::traffic::counters::RequestCounters;
+use crate::recording::traffic::recent::RecentMetrics;
+use crate::recording::traffic::samples::{Sample, Samples, WindowMetrics};
+use crate::recording::traffic::series::{Gauge, Series};
 
 pub use crate::deprecated::in_recorder::*;
 
@@ -236,9 +236,9 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::label::ByLabel;
-    use crate::outcome::Outcome;
-    use crate::samples::tests::any_sample;
+    use crate::base::label::ByLabel;
+    use crate::base::outcome::Outcome;
+    use crate::recording::traffic::samples::tests::any_sample;
 
     fn window() -> Window {
         Window {

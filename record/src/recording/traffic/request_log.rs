@@ -8,7 +8,8 @@ use protocol::time::Timestamp;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{Micros, Outcome};
+use crate::base::micros::Micros;
+use crate::base::outcome::Outcome;
 
 const PER_KIND: usize = 20;
 const FAILED_MAX: usize = 200;

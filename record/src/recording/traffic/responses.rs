@@ -9,7 +9,7 @@ use protocol::internal::string_enum;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::outcome::Outcome;
+use crate::base::outcome::Outcome;
 
 /// Error kinds and unknown fields that are kept by name. Further errors are grouped by status and outcome.
 pub const KINDS_MAX: usize = 64;

@@ -17,12 +17,12 @@ use serde::{Deserialize, Serialize};
 
 use protocol::endpoint::Endpoint;
 
-use crate::fleet::Syncs;
-use crate::histogram::Histogram;
-use crate::label::ByLabel;
-use crate::micros::{Micros, Window};
-use crate::outcome::Outcome;
-use crate::unanswered::Unanswered;
+use crate::base::histogram::Histogram;
+use crate::base::label::ByLabel;
+use crate::base::micros::{Micros, Window};
+use crate::base::outcome::Outcome;
+use crate::recording::population::fleet::Syncs;
+use crate::recording::traffic::unanswered::Unanswered;
 
 pub use crate::deprecated::in_samples::*;
 

@@ -19,12 +19,12 @@ pub use self::recorder::{Occurrence, Sender, SentRecorder};
 pub(crate) use self::symptom::{ABORTED_WAIT_MIN, SLOW_LEVELS};
 pub use self::symptom::{Symptom, WrongResponses};
 pub(crate) use self::track::{AgentCount, Ranking, Spell, SpellNames, Track};
-use crate::fleet::Kind;
-use crate::label::{ByLabel, Label as _};
-use crate::latencies::{CompactBins, Row};
-use crate::micros::{Micros, Window};
-use crate::outcome::{Class, Outcome};
-use crate::series::Width;
+use crate::base::label::{ByLabel, Label as _};
+use crate::base::micros::{Micros, Window};
+use crate::base::outcome::{Class, Outcome};
+use crate::recording::population::fleet::Kind;
+use crate::recording::traffic::latencies::{CompactBins, Row};
+use crate::recording::traffic::series::Width;
 
 const BUCKETS_MAX: usize = 1_024;
 
@@ -435,7 +435,7 @@ fn update(column: &mut Vec<u64>, buckets: Range<usize>, value: u64, merge: Merge
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::agents::AgentName;
+    use crate::recording::population::agents::AgentName;
 
     const AGENTS: u64 = 40;
 

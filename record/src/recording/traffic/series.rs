@@ -15,12 +15,12 @@ use serde::{Deserialize, Serialize};
 
 use protocol::endpoint::Endpoint;
 
-use crate::bucket::Bucket;
-use crate::counters::{EndpointCounters, RequestCounters};
-use crate::label::ByLabel;
-use crate::latencies::Latencies;
-use crate::micros::{Micros, Window};
-use crate::outcome::Outcome;
+use crate::base::label::ByLabel;
+use crate::base::micros::{Micros, Window};
+use crate::base::outcome::Outcome;
+use crate::recording::traffic::bucket::Bucket;
+use crate::recording::traffic::counters::{EndpointCounters, RequestCounters};
+use crate::recording::traffic::latencies::Latencies;
 
 pub use crate::deprecated::in_series::*;
 
@@ -290,7 +290,7 @@ impl Series {
             .collect();
         let columns = started.chunks(self.len.div_ceil(columns.max(1)).max(1));
         let peaks = columns.filter_map(|buckets| buckets.iter().copied().max());
-        crate::text::sparkline(&peaks.collect::<Vec<_>>())
+        crate::base::text::sparkline(&peaks.collect::<Vec<_>>())
     }
 
     /// Requests of all endpoints that were started in a bucket.
@@ -474,7 +474,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::samples::Sample;
+    use crate::recording::traffic::samples::Sample;
 
     impl Series {
         fn started(&mut self, endpoint: Endpoint, at: Micros) {

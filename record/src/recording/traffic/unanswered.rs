@@ -6,11 +6,11 @@ use protocol::endpoint::Endpoint;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::histogram::Histogram;
-use crate::label::ByLabel;
-use crate::micros::{Micros, Window};
-use crate::outcome::Outcome;
-use crate::samples::Sample;
+use crate::base::histogram::Histogram;
+use crate::base::label::ByLabel;
+use crate::base::micros::{Micros, Window};
+use crate::base::outcome::Outcome;
+use crate::recording::traffic::samples::Sample;
 
 /// A request that starts later than this before the end of a window may meet a fault that begins after it.
 const IN_TRANSIT: Micros = Micros::from_seconds(1);

@@ -4,8 +4,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::micros::Micros;
-use crate::text::pluralize;
+use crate::base::micros::Micros;
+use crate::base::text::pluralize;
 
 const LONG: Micros = Micros::from_seconds(1);
 /// Start times are rounded up to this, so that a wait is never overstated.

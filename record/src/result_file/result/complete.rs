@@ -6,10 +6,10 @@ use protocol::time::Timestamp;
 use schemars::Schema;
 use serde::{Deserialize, Serialize};
 
-use crate::details::Details;
-use crate::invariant::UNCHECKED;
-use crate::population_part::PopulationPart;
-use crate::result::{self, MergeError, ReadError, RunInfo};
+use crate::judging::invariant::UNCHECKED;
+use crate::recording::population::population_part::PopulationPart;
+use crate::result_file::details::Details;
+use crate::result_file::result::{self, MergeError, ReadError, RunInfo};
 
 /// The start of a run in virtual time, in every release. It lies in the past, and a result has no other mark of virtual time.
 pub const VIRTUAL_START: Timestamp = Timestamp::from_unix_ms(1_796_000_523_000);

@@ -1,7 +1,7 @@
 //! Reads the durations of the W3C `Server-Timing` header.
 
 use super::NAMES_MAX;
-use crate::micros::Micros;
+use crate::base::micros::Micros;
 
 /// Longer header values are read only up to here, which bounds the work for each response.
 const VALUE_BYTES_MAX: usize = 2_048;

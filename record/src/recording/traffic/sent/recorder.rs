@@ -7,9 +7,9 @@ use protocol::endpoint::Endpoint;
 use super::symptom::{ABORTED_WAIT_MIN, SLOW_LEVELS, Symptom, WrongResponses};
 use super::track::{AgentCount, Ranking, Repeat, Track};
 use super::{Ending, Origin, SentRequests};
-use crate::agents::AgentName;
-use crate::micros::Micros;
-use crate::outcome::Outcome;
+use crate::base::micros::Micros;
+use crate::base::outcome::Outcome;
+use crate::recording::population::agents::AgentName;
 
 /// The agent that sent a request.
 #[derive(Clone, Copy)]

@@ -5,11 +5,11 @@ use std::fmt;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::content_kind::ContentKind;
-use crate::error_statuses::RequestError;
-use crate::micros::Micros;
-use crate::outcome::{Class, Outcome};
-use crate::text::pluralize;
+use crate::base::micros::Micros;
+use crate::base::outcome::{Class, Outcome};
+use crate::base::text::pluralize;
+use crate::recording::traffic::content_kind::ContentKind;
+use crate::recording::traffic::error_statuses::RequestError;
 
 /// The durations from which a response can count as slow. Which one applies is known only at the end of the run, so a response is
 /// recorded under each that it reaches. Each is the start of a histogram bin.
@@ -153,7 +153,7 @@ impl fmt::Display for WrongResponses {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::latencies::are_distinguishable;
+    use crate::recording::traffic::latencies::are_distinguishable;
 
     #[test]
     fn each_slow_level_starts_a_histogram_bin() {

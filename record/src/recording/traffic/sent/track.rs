@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Origin;
 use super::symptom::Symptom;
-use crate::micros::Micros;
+use crate::base::micros::Micros;
 
 /// The `LIMIT` first of a set of names, the shortest first, so that `n-9` precedes `n-10`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
