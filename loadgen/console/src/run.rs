@@ -579,7 +579,7 @@ pub(crate) fn print_notes_and_paths(
 pub fn check_lines(result: &RunResult) -> Vec<String> {
     let steps = result.capacity.iter().flat_map(Capacity::table);
     steps
-        .chain(summary::expectations_with(result, &result.details))
+        .chain(summary::expectations(result))
         .chain(summary::invariants(result))
         .collect()
 }

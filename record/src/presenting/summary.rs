@@ -18,8 +18,7 @@ use crate::presenting::requests::{Row, has_warm_up, measured, whole_run};
 use crate::recording::population::history::{AgentHistory, HistoryEvent};
 use crate::recording::traffic::error_statuses::error_name;
 use crate::recording::traffic::responses::ErrorCount;
-use crate::result_file::details::Details;
-use crate::result_file::result::RunResult;
+use crate::result_file::result::{RunResult, complete};
 
 #[doc(hidden)]
 pub use crate::presenting::sparkline::sparklines;
@@ -200,19 +199,13 @@ pub fn violations(result: &RunResult) -> Vec<String> {
 
 /// One line for each expectation. None fails in an overloaded run, whose own lateness may be the cause.
 #[doc(hidden)]
-pub fn expectations(result: &RunResult) -> Vec<String> {
-    expectations_with(result, &Details::default())
-}
-
-/// Like [`expectations`], with the sentences that `details` have for some of them.
-#[doc(hidden)]
-pub fn expectations_with(result: &RunResult, details: &Details) -> Vec<String> {
+pub fn expectations(result: &complete::RunResult) -> Vec<String> {
     let line = |(index, evaluation): (usize, &Evaluation)| {
         let verdict = match (evaluation.verdict, result.verdict) {
             (Verdict::Fail, Verdict::Overloaded) => Verdict::Overloaded,
             (verdict, _) => verdict,
         };
-        match details.sentence_of(index) {
+        match result.details.sentence_of(index) {
             Some(sentence) => format!("{verdict:<7} {sentence}"),
             None => format!("{verdict:<7} {}", evaluation.message()),
         }
