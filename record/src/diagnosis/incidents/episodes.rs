@@ -121,7 +121,8 @@ impl<'a> Episode<'a> {
 
     /// Whether its responses are some of the slowest of `other`.
     pub(super) fn is_within(&self, other: &Self) -> bool {
-        let (ours, theirs) = (self.course.track, other.course.track);
+        let ours = self.course.track;
+        let theirs = other.course.track;
         let outer = other.buckets();
         let is_covered = |inner: &Buckets| {
             outer

@@ -36,7 +36,8 @@ impl Line {
 pub fn lines(result: &RunResult, titles: &Titles, width: usize) -> Vec<Line> {
     let plain = |text| Line::text(text, INDENT);
     let mut history = history(result, titles).unwrap_or_default().into_iter();
-    let mut lines = Vec::from_iter(history.next().map(plain));
+    let mut lines = Vec::new();
+    lines.extend(history.next().map(plain));
     lines.extend(history.map(|it| Line::text(it, EVENT_INDENT)));
     lines.extend(result.details.clients.lines().into_iter().map(plain));
 
