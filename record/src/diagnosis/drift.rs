@@ -39,6 +39,7 @@ pub(super) fn detect(history: &History<'_>) -> Option<Drift> {
     let late = eighths(6, 2);
     let first_half = eighths(0, 4);
     let second_half = eighths(4, 4);
+
     let increase = late.median().since(early.median());
     let share_of_increase =
         |quarter: Period| ratio(quarter.median().since(early.median()), increase);
@@ -49,6 +50,7 @@ pub(super) fn detect(history: &History<'_>) -> Option<Drift> {
         early: early.clone(),
         late: late.clone(),
     };
+
     let factor = if drift.continues_ramp(history) {
         CONTINUED_GROWTH_MIN
     } else {
@@ -61,6 +63,7 @@ pub(super) fn detect(history: &History<'_>) -> Option<Drift> {
         && [eighths(6, 1), eighths(7, 1)]
             .iter()
             .all(|part| ratio(part.median(), early.median()) >= factor.sqrt());
+
     // Counts of random arrivals differ by chance.
     let allowance = 1.0 + 2.0 / (early.started.max(1) as f64).sqrt();
     let is_drift = eighths(0, 8).seconds >= SECONDS_MIN

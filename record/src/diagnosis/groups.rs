@@ -111,16 +111,19 @@ fn slow_agents(history: &History<'_>, quiet: &Period) -> Option<String> {
     if history.intervals.iter().any(|interval| interval.is_delayed) {
         return None;
     }
+
     let by_responses = &history.observed.breakdown.fastest[history.endpoint];
     let mut fastest = CompactBins::default();
     by_responses
         .iter()
         .for_each(|agents| fastest.add_all(agents));
+
     let splits = fastest.bins().filter_map(|(limit, _)| {
         let slow = fastest.count_from(limit);
         let slow_share = 1.0 - fastest.count().saturating_sub(slow) as f64 / fastest.count() as f64;
         let fast_median = fastest.at((1.0 - slow_share) / 2.0);
         let slow_median = fastest.at(1.0 - slow_share / 2.0);
+
         // The share of all responses that were this slow gives the probability that all of one agent's were.
         let response_share = quiet.responses.count_from(limit) as f64 / quiet.count().max(1) as f64;
         let expected = by_responses
@@ -140,6 +143,7 @@ fn slow_agents(history: &History<'_>, quiet: &Period) -> Option<String> {
             fast_median,
         })
     });
+
     let AgentSplit {
         slow_agents,
         slow_median,
@@ -165,6 +169,7 @@ fn slow_share(history: &History<'_>) -> Option<String> {
     let share_from = |period: &Period, limit| {
         period.responses.count_from(limit) as f64 / period.count().max(1) as f64
     };
+
     let splits = all.responses.bins().filter_map(|(limit, _)| {
         let share = share_from(&all, limit);
         let fast = all.responses.at((1.0 - share) / 2.0);
@@ -192,6 +197,7 @@ fn slow_share(history: &History<'_>) -> Option<String> {
         limit, fast, slow, ..
     } = splits.min()?;
     let share = share_from(&all, limit);
+
     // Slow spells also give two response times, but not in every part of the run.
     let part_length =
         ((intervals.len() as f64 * RESPONSES_PER_PART / total).ceil() as usize).max(1);
@@ -205,6 +211,7 @@ fn slow_share(history: &History<'_>) -> Option<String> {
     if part_count < 3 || 10 * mixed.count() < 9 * part_count {
         return None;
     }
+
     Some(format!(
         "Throughout the run, {:.0} % of the {}s took about {slow} and the rest about {fast}, for any agent.",
         100.0 * share,

@@ -225,12 +225,14 @@ pub(super) fn find(observed: &Observed<'_>) -> Diagnosis {
         .map(|it| Course::new(&requests, it))
         .collect();
     let mut episodes = episodes::find(&courses);
+
     let mut explanations = BTreeMap::new();
     for failed in observed.failed_expectations {
         let explanation = explanation::explain(&requests, failed, &mut episodes);
         explanations.extend(explanation.map(|text| (failed.index, text)));
     }
     episodes.retain(|it| it.is_notable || !it.explains.is_empty());
+
     let mut ranked = Vec::new();
     for episode in &episodes {
         let incident = description::describe(episode, &episodes);
@@ -254,6 +256,7 @@ pub(super) fn find(observed: &Observed<'_>) -> Diagnosis {
             .then(other.is_unexpected.cmp(&one.is_unexpected))
             .then(other.harm.total_cmp(&one.harm))
     });
+
     let explaining = episodes.iter().filter(|it| !it.explains.is_empty()).count();
     let stored = ranked.into_iter().take(STORED_MAX.max(explaining));
     let incidents: Vec<_> = stored.map(|ranked| ranked.incident).collect();

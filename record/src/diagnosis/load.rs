@@ -60,6 +60,7 @@ pub(super) fn growth(history: &History<'_>, drift: Option<&Drift>) -> Option<Fin
     let latest = Period::of(intervals[3 * intervals.len() / 4..].iter().copied());
     intervals.retain(|it| it.epoch == history.arrival_epoch());
     let all = Period::of(intervals.iter().copied());
+
     // A later change has nothing to do with the arrival.
     let mut full = Period::of(intervals[..intervals.len() / 4].iter().copied());
     let is_endless_ramp = full.count() < RESPONSES_MIN;
@@ -68,6 +69,7 @@ pub(super) fn growth(history: &History<'_>, drift: Option<&Drift>) -> Option<Fin
         full = Period::of(ramp[3 * ramp.len() / 4..].iter().copied());
     }
     let small = small_fleet(history, &full)?;
+
     let aging = from_seconds(drift.map_or(0.0, |it| it.slope() * (full.time - small.time)));
     let unexplained = full.median().since(aging);
     let has_grown = full.is_slower_than(&small, GROWTH_MIN)
@@ -81,6 +83,7 @@ pub(super) fn growth(history: &History<'_>, drift: Option<&Drift>) -> Option<Fin
     if !has_grown || was_fast_again || history.was_fast_again(small.median(), &full) {
         return None;
     }
+
     let text = format!(
         "{}. `loadgen capacity` shows whether the enrolled agents, the request rate or the elapsed time caused that.",
         increase(history, &small, &full)

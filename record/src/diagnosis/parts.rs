@@ -24,6 +24,7 @@ pub(super) fn diagnose(history: &History<'_>, has_trend: bool) -> Vec<Finding> {
     if history.endpoint != Endpoint::Sync {
         return findings;
     }
+
     let others = [
         Endpoint::Enroll,
         Endpoint::Events,
@@ -47,6 +48,7 @@ pub(super) fn diagnose(history: &History<'_>, has_trend: bool) -> Vec<Finding> {
             ));
         }
     }
+
     // A trend already says that syncs are slow, and why.
     if let Some(comparison) = comparisons.first().filter(|_| !has_trend)
         && is_much_slower(

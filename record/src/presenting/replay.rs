@@ -26,6 +26,7 @@ pub fn snapshots(result: &RunResult) -> Vec<Snapshot> {
     let until = result.run.window.until;
     let agents = result.fleet.agents;
     let timeline: Arc<[Step]> = result.timeline.clone().into();
+
     let mut counters = RequestCounters::default();
     let mut gauges = ByLabel::default();
     let mut snapshots = Vec::new();
@@ -33,6 +34,7 @@ pub fn snapshots(result: &RunResult) -> Vec<Snapshot> {
         let start = series.bucket_start(bucket);
         let end = series.bucket_start(bucket + 1).min(until);
         counters.add(&series.counters_in(bucket));
+
         // A reading is taken at the end of a second, so it is stored in the next bucket. Wider
         // buckets use their own mean.
         let reading_bucket = match series.width_seconds() {
@@ -40,6 +42,7 @@ pub fn snapshots(result: &RunResult) -> Vec<Snapshot> {
             _ => bucket,
         };
         gauges = readings(series, reading_bucket, agents).unwrap_or(gauges);
+
         snapshots.push(Snapshot {
             at: end,
             duration: until,
@@ -56,28 +59,34 @@ pub fn snapshots(result: &RunResult) -> Vec<Snapshot> {
             break;
         }
     }
+
     if !series.has_end_times() {
         snapshots.drain(..snapshots.len() - 1);
     }
     if let Some(last) = snapshots.last_mut() {
-        last.at = until;
-        last.account = result.account.clone();
-        last.gauges[Gauge::Enrolled] = result.fleet.enrolled;
-        last.judged_at = Some(until);
-        last.judgements.clone_from(&result.expectations);
-        last.end = Some(RunEnd {
-            verdict: result.verdict,
-            reason: if result.figures.suspect {
-                format!(
-                    "{}; many requests failed to connect or timed out, see the notes",
-                    result.reason
-                )
-            } else {
-                result.reason.clone()
-            },
-        });
+        set_final_state(last, result);
     }
     snapshots
+}
+
+/// Makes a snapshot show the totals, the evaluations and the verdict of the whole run.
+fn set_final_state(last: &mut Snapshot, result: &RunResult) {
+    last.at = result.run.window.until;
+    last.account = result.account.clone();
+    last.gauges[Gauge::Enrolled] = result.fleet.enrolled;
+    last.judged_at = Some(last.at);
+    last.judgements.clone_from(&result.expectations);
+    last.end = Some(RunEnd {
+        verdict: result.verdict,
+        reason: if result.figures.suspect {
+            format!(
+                "{}; many requests failed to connect or timed out, see the notes",
+                result.reason
+            )
+        } else {
+            result.reason.clone()
+        },
+    });
 }
 
 /// Whether agents were still waiting to start. The result does not record when arrivals were paused

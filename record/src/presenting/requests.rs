@@ -56,6 +56,21 @@ pub fn approximate_quantile(
     latencies.quantile(LatencyKind::Response(Some(endpoint)), all_time, quantile)
 }
 
+fn approximate_distribution(
+    result: &RunResult,
+    endpoint: Endpoint,
+    count: u64,
+) -> Option<Distribution> {
+    let time_at = |quantile| approximate_quantile(result, endpoint, quantile);
+    Some(Distribution {
+        count,
+        p50: time_at(0.5)?,
+        p95: time_at(0.95)?,
+        p99: time_at(0.99)?,
+        max: time_at(1.0)?,
+    })
+}
+
 /// The time for which the run sent requests.
 fn run_length(result: &RunResult) -> Micros {
     let window = result.run.window;
@@ -84,16 +99,7 @@ pub fn whole_run(result: &RunResult) -> Vec<Row> {
             // Up to 0.6.0, only the time series had the warm-up.
             let is_approximate =
                 measured.successes != successes && result.samples.warm_up[endpoint].is_empty();
-            let time_at = |quantile| approximate_quantile(result, endpoint, quantile);
-            let approximate = || {
-                Some(Distribution {
-                    count: successes,
-                    p50: time_at(0.5)?,
-                    p95: time_at(0.95)?,
-                    p99: time_at(0.99)?,
-                    max: time_at(1.0)?,
-                })
-            };
+
             let errors = result.fleet.responses.errors.iter();
             Row {
                 endpoint,
@@ -106,7 +112,7 @@ pub fn whole_run(result: &RunResult) -> Vec<Row> {
                     .map(|error| error.occurrences.count)
                     .sum(),
                 response: if is_approximate {
-                    approximate()
+                    approximate_distribution(result, endpoint, successes)
                 } else {
                     Distribution::of(&result.samples.all_successes(endpoint))
                 },

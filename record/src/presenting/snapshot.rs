@@ -197,25 +197,9 @@ pub(crate) fn format_line(
         error_statuses,
         ..
     } = recent;
-    let mut line = format!(
-        "{} of {}: {}/{} enrolled",
-        snapshot.at.format_whole_seconds(),
-        snapshot.duration.format_elapsed(),
-        grouped(snapshot.gauges[Gauge::Enrolled]),
-        grouped(snapshot.agents),
-    );
-    for (gauge, label) in [
-        (Gauge::BackingOff, "backing off"),
-        (Gauge::ToldToWait, "rate limited"),
-        (Gauge::Idle, "idle"),
-        (Gauge::Down, "down"),
-    ] {
-        if snapshot.gauges[gauge] > 0 {
-            let _ = write!(line, ", {} {label}", grouped(snapshot.gauges[gauge]));
-        }
-    }
+
     let mut parts = vec![
-        (Part::Fleet, line),
+        (Part::Fleet, format_fleet(snapshot)),
         (Part::Outcomes, format_outcomes(snapshot, error_statuses)),
     ];
     if !wrong_responses.is_empty() {
@@ -224,6 +208,7 @@ pub(crate) fn format_line(
     if !waiting.is_empty() {
         parts.push((Part::Waiting, waiting.to_string()));
     }
+
     if !snapshot.judgements.is_empty() {
         let has_failed = snapshot
             .judgements
@@ -242,6 +227,7 @@ pub(crate) fn format_line(
             ),
         ));
     }
+
     parts.push((Part::Throughput, format_throughput(successes_per_second)));
     if let Some(sync) = rates[Endpoint::Sync].response {
         parts.push((
@@ -252,6 +238,7 @@ pub(crate) fn format_line(
     if let Some(late) = lateness {
         parts.push((Part::Lateness, format!("late p99 {}", late.p99)));
     }
+
     let Some(warning) = warning else {
         return join_to_fit(parts);
     };
@@ -278,6 +265,28 @@ pub fn successes<'a>(rates: impl Iterator<Item = &'a Rate>) -> Option<u64> {
     rates
         .filter_map(|rate| rate.successes)
         .reduce(u64::saturating_add)
+}
+
+/// Formats the elapsed time and the agents by state.
+fn format_fleet(snapshot: &Snapshot) -> String {
+    let mut line = format!(
+        "{} of {}: {}/{} enrolled",
+        snapshot.at.format_whole_seconds(),
+        snapshot.duration.format_elapsed(),
+        grouped(snapshot.gauges[Gauge::Enrolled]),
+        grouped(snapshot.agents),
+    );
+    for (gauge, label) in [
+        (Gauge::BackingOff, "backing off"),
+        (Gauge::ToldToWait, "rate limited"),
+        (Gauge::Idle, "idle"),
+        (Gauge::Down, "down"),
+    ] {
+        if snapshot.gauges[gauge] > 0 {
+            let _ = write!(line, ", {} {label}", grouped(snapshot.gauges[gauge]));
+        }
+    }
+    line
 }
 
 fn format_throughput(per_second: Option<f64>) -> String {

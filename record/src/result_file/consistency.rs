@@ -48,6 +48,8 @@ pub(crate) fn contradictions(result: &RunResult) -> Vec<Contradiction> {
     checker.check_count_limits(result);
     if checker.0.is_empty() {
         checker.check_sums(result);
+        checker.check_durations(result);
+        checker.check_fleet_and_window(result);
         checker.check_statistics(result);
         for (index, evaluation) in result.expectations.iter().enumerate() {
             checker.check_evaluation(index, evaluation);
@@ -131,6 +133,7 @@ impl Checker {
             self.check_sum("planned", endpoint, planned, counters.planned);
             let started = sum(&|index| series.started_in(index, endpoint));
             self.check_sum("started", endpoint, started, counters.started);
+
             for (outcome, count) in counters.ended.iter() {
                 if series.has_end_times() {
                     let ended = sum(&|index| series.ended_in(index, endpoint, outcome));
@@ -148,7 +151,11 @@ impl Checker {
                 }
             }
         }
-        for (endpoint, outcome, cell) in samples.cells() {
+    }
+
+    /// Compares the number of durations in each cell with its number of requests.
+    fn check_durations(&mut self, result: &RunResult) {
+        for (endpoint, outcome, cell) in result.samples.cells() {
             let field = format!("samples.cells.{endpoint}.{outcome}");
             let response = cell.response.count();
             let service = cell.service.count();
@@ -161,11 +168,15 @@ impl Checker {
                 self.push(format!("{field}.service"), message);
             }
         }
+    }
+
+    fn check_fleet_and_window(&mut self, result: &RunResult) {
         let fleet = &result.fleet;
         if fleet.enrolled > fleet.agents {
             let message = format!("{} of {} agents", fleet.enrolled, fleet.agents);
             self.push("fleet.enrolled", message);
         }
+
         let window = result.run.window;
         if window.from > window.until {
             let message = format!("it begins at {} and ends at {}", window.from, window.until);

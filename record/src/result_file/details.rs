@@ -172,6 +172,7 @@ impl Details {
         self.requests.add(other.requests);
         self.composition.add(&other.composition);
         self.observed.add(other.observed);
+
         for (index, theirs) in other.cohorts {
             let ours = self.cohorts.entry(index).or_default();
             ours.requests.add(&theirs.requests);
@@ -180,10 +181,12 @@ impl Details {
         for reactions in other.reactions {
             reactions.add_to(&mut self.reactions);
         }
+
         self.sent.add(other.sent);
         self.routine_notes.extend(other.routine_notes);
         self.breakdown.add(&other.breakdown);
         self.mutant = self.mutant.take().or(other.mutant);
+
         for (name, counts) in other.checks {
             self.checks.entry(name).or_default().add(counts);
         }
@@ -193,6 +196,7 @@ impl Details {
         self.node_effects.add(other.node_effects);
         self.shared_secrets.extend(other.shared_secrets);
         self.content_violations.add(other.content_violations);
+
         self.cpu_pressure.extend(other.cpu_pressure);
         self.cpu_pressure.sort_by_key(|it| it.shard);
         self.exchanges.add(other.exchanges);
@@ -203,6 +207,7 @@ impl Details {
                 self.panics.push(panic);
             }
         }
+
         for (name, theirs) in other
             .counts_at_repeats
             .into_iter()

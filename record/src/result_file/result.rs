@@ -404,6 +404,7 @@ impl RunInfo {
                 })
             }
         }
+
         check_equal("the scenario", &self.scenario, &other.scenario)?;
         check_equal(
             "the scenario's hash",
@@ -424,6 +425,7 @@ impl RunInfo {
         )?;
         check_equal("the portal", &self.portal, &other.portal)?;
         check_equal("the versions", &self.versions, &other.versions)?;
+
         // Equal build IDs mean equal sources, even if one build had no git history.
         if self.versions.values().any(|version| version.contains('+')) {
             return Ok(());
@@ -595,6 +597,7 @@ pub(crate) mod tests {
                 ranges: vec![IndexRange { first, count }],
             }],
         );
+
         let mut recorder = crate::recording::traffic::recorder::Recorder::new(WINDOW);
         for sample in samples {
             recorder.planned(sample.endpoint, sample.intended);
@@ -602,6 +605,7 @@ pub(crate) mod tests {
             recorder.ended(sample);
         }
         result.fill(recorder.metrics().clone(), some_fleet(count));
+
         result.generator = Generator {
             processes: 1,
             cpu_us: count,

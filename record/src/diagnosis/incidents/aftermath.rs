@@ -41,6 +41,7 @@ impl Aftermath {
             all.iter()
                 .filter(|it| it.course.track.endpoint == course.track.endpoint)
         };
+
         let recurrence = neighbours()
             .filter(|it| it.symptom().is_like(episode.symptom()))
             .flat_map(Episode::buckets)
@@ -53,6 +54,7 @@ impl Aftermath {
             normal: sum(&course.normal, &last),
         };
         let later = sum(&course.normal, &after);
+
         let is_absent = later >= REQUESTS_MIN
             && during.gap_probability(later) < SIGNIFICANCE_LEVEL
             && has_missed_repetition(episode, &after);
@@ -70,6 +72,7 @@ impl Aftermath {
                 normal: (sum(&course.normal, &normal) >= REQUESTS_MIN).then_some(normal),
             };
         }
+
         let is_ongoing = recurrence.is_none()
             && episode.every.is_none()
             && reaches_end(episode, agents, during, later);

@@ -44,11 +44,13 @@ pub(super) fn describe(episode: &Episode<'_>, all: &[Episode<'_>]) -> Incident {
     let requests = episode.course.requests;
     let endpoint = episode.course.track.endpoint;
     let affected = episode.count();
+
     let row = description.row();
     let brief = format!("{} {}", description.subject(), description.predicate());
     let mut sentences = vec![sentence(&brief), format!("Agents: {}.", row.agents)];
     sentences.extend(row.notes.iter().cloned());
     sentences.push(format!("Afterwards: {}.", row.afterwards));
+
     let periods = description.periods.iter();
     let mut incident = Incident {
         kind: kind(episode.symptom()),
@@ -79,6 +81,7 @@ pub(super) fn describe(episode: &Episode<'_>, all: &[Episode<'_>]) -> Incident {
         }),
         row: Some(row),
     };
+
     match *episode.symptom() {
         Symptom::NoResponse => incident.no_response = affected,
         Symptom::Error { outcome, status } => {

@@ -158,30 +158,7 @@ impl<'a> Episode<'a> {
             | Symptom::Error { .. }
             | Symptom::Document { .. }
             | Symptom::FailedCheck { .. } => true,
-            Symptom::Slow { .. } => {
-                let durations = self.durations();
-                // The requests of a stall are few among all those of a wide bucket.
-                let is_sudden = self.last().since(self.first()).0 <= requests.time(1).0 / 4;
-                let is_stall = durations.count_from(STALL_MIN) >= SLOW_RESPONSES_MIN
-                    && (share >= WIDESPREAD_SHARE || is_sudden);
-                let length = self.buckets().iter().map(ExactSizeIterator::len).sum();
-                let is_lasting = count >= LASTING_RESPONSES_MIN
-                    && requests.time(length) >= LASTING_MIN
-                    && (share >= SLOW_SHARE_MIN || is_sudden);
-                let is_regular = self.every.is_some() && count >= REPEATED_RESPONSES_MIN;
-                let usual = requests.usual[self.course.track.endpoint].unwrap_or_default();
-                let extreme = Micros(EXTREME_FACTOR * usual.0).clamp(LONG_WAIT, EXTREME_MAX);
-                // A few agents are a small share of a large fleet, however slow they are.
-                let agents: u64 = self.periods.iter().map(|it| self.course.agents(it)).sum();
-                let is_persistent = count >= REPEATED_RESPONSES_MIN
-                    && count / 5 >= agents
-                    && 4 * agents <= requests.observed.agents;
-                is_stall
-                    || is_lasting
-                    || is_regular
-                    || is_persistent
-                    || durations.count_from(extreme) >= SLOW_RESPONSES_MIN
-            }
+            Symptom::Slow { .. } => self.is_notably_slow(share),
             Symptom::Reconnect => {
                 let agents = requests.observed.agents;
                 let elsewhere = sum(&self.course.normal, &(0..requests.end))
@@ -190,6 +167,38 @@ impl<'a> Episode<'a> {
                 count >= (agents / 4).max(5) && share >= WIDESPREAD_SHARE && elsewhere >= 3 * agents
             }
         }
+    }
+
+    /// `share` is that of the slow requests among all that were sent in its time.
+    fn is_notably_slow(&self, share: f64) -> bool {
+        let requests = self.course.requests;
+        let count = self.count();
+        let durations = self.durations();
+
+        // The requests of a stall are few among all those of a wide bucket.
+        let is_sudden = self.last().since(self.first()).0 <= requests.time(1).0 / 4;
+        let is_stall = durations.count_from(STALL_MIN) >= SLOW_RESPONSES_MIN
+            && (share >= WIDESPREAD_SHARE || is_sudden);
+
+        let length = self.buckets().iter().map(ExactSizeIterator::len).sum();
+        let is_lasting = count >= LASTING_RESPONSES_MIN
+            && requests.time(length) >= LASTING_MIN
+            && (share >= SLOW_SHARE_MIN || is_sudden);
+        let is_regular = self.every.is_some() && count >= REPEATED_RESPONSES_MIN;
+        let usual = requests.usual[self.course.track.endpoint].unwrap_or_default();
+        let extreme = Micros(EXTREME_FACTOR * usual.0).clamp(LONG_WAIT, EXTREME_MAX);
+
+        // A few agents are a small share of a large fleet, however slow they are.
+        let agents: u64 = self.periods.iter().map(|it| self.course.agents(it)).sum();
+        let is_persistent = count >= REPEATED_RESPONSES_MIN
+            && count / 5 >= agents
+            && 4 * agents <= requests.observed.agents;
+
+        is_stall
+            || is_lasting
+            || is_regular
+            || is_persistent
+            || durations.count_from(extreme) >= SLOW_RESPONSES_MIN
     }
 }
 

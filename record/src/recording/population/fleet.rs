@@ -303,6 +303,7 @@ impl Fleet {
 
     /// Merges another shard's counters.
     pub fn add(&mut self, other: &Fleet) {
+        // The pattern names every field, so that a new one cannot be forgotten.
         let Fleet {
             agents,
             enrolled,
@@ -330,6 +331,7 @@ impl Fleet {
             responses,
             populations,
         } = other;
+
         self.lost += lost;
         self.cut_off.add(cut_off);
         self.responses.add(responses);
@@ -338,11 +340,13 @@ impl Fleet {
             ours.requests.add(&theirs.requests);
             ours.fleet.add(&theirs.fleet);
         }
+
         self.agents += agents;
         self.enrolled += enrolled;
         self.not_enrolled.add(not_enrolled);
         self.idle += idle;
         self.crashes += crashes;
+
         self.syncs.add(syncs);
         self.convergence.add(convergence);
         for theirs in recoveries {
@@ -352,11 +356,13 @@ impl Fleet {
                 None => self.recoveries.push(theirs.clone()),
             }
         }
+
         self.early_retries += early_retries;
         self.replays += replays;
         self.update_attempts += update_attempts;
         self.duplicate_identities += duplicate_identities;
         self.doubled.add(doubled);
+
         for (kind, theirs) in operations.iter() {
             self.operations[kind].add(theirs);
         }
@@ -368,6 +374,7 @@ impl Fleet {
         Offenders::add_all(&mut self.unwanted, unwanted);
         self.results.add(results);
         self.not_once.add(not_once);
+
         for (version, theirs) in not_updated {
             let ours = self.not_updated.entry(version.clone()).or_default();
             ours.add(theirs);
@@ -621,6 +628,7 @@ pub(crate) mod tests {
         sum.add(&some_fleet(20));
         let mut reversed = some_fleet(20);
         reversed.add(&some_fleet(10));
+
         assert_eq!(sum, reversed);
         assert_eq!(
             (sum.agents, sum.enrolled, sum.idle, sum.crashes),
@@ -642,6 +650,7 @@ pub(crate) mod tests {
             (30, 30)
         );
         assert_eq!(sum.syncs.staleness.count(), 30);
+
         let kind = Kind::from(&OperationKind::SnapshotSave);
         assert_eq!(sum.operations[kind][OperationEnd::Succeeded], 2);
         let rankings = [
@@ -653,6 +662,7 @@ pub(crate) mod tests {
             &sum.not_updated["1.5.0"],
         ];
         assert_eq!(rankings.map(WorstAgents::agents), [2; 6]);
+
         let [recovery] = &sum.recoveries[..] else {
             panic!("{:?}", sum.recoveries);
         };

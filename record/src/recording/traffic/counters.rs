@@ -224,6 +224,7 @@ impl RequestCounters {
         let mut errors = Vec::new();
         for (endpoint, counters) in self.lines.iter() {
             let sent = &portal.answered[endpoint];
+
             // A 304 may be a different response that a fault rewrote in transit.
             let may_be_rewritten = counters.portal_responses() <= portal.received[endpoint];
             let is_comparable = |outcome: Outcome| {
@@ -247,6 +248,7 @@ impl RequestCounters {
                     });
                 }
             }
+
             let ours = counters.portal_responses();
             let lost = counters.max_lost_responses();
             if sent.total() > ours + lost {
@@ -257,6 +259,7 @@ impl RequestCounters {
                     lost,
                 });
             }
+
             let received = portal.received[endpoint];
             if received < sent.total() || received > ours + lost {
                 errors.push(CounterMismatch::Received {

@@ -163,6 +163,7 @@ impl SentRecorder {
         } = occurrence;
         self.wrong_responses.count(&occurrence.symptom, 1);
         let bucket = self.requests.bucket(sent_at);
+
         let track_index = self.track_index(occurrence);
         let previous = self.replace_mark(
             sender,
@@ -175,6 +176,7 @@ impl SentRecorder {
                 success: None,
             },
         );
+
         let track = &mut self.requests.symptoms[track_index];
         let index = track.count(bucket, sent_at);
         if matches!(
@@ -183,6 +185,7 @@ impl SentRecorder {
         ) {
             track.spells[index].names.details.insert(detail);
         }
+
         if let Some(previous) = previous {
             let earlier = track.spell_of(self.requests.width_seconds.bucket_of(previous.sent_at));
             let normal = previous.success.filter(|it| it.sent_at < sent_at);
@@ -190,6 +193,7 @@ impl SentRecorder {
             if let Some(normal) = normal {
                 spell.recovered_by = spell.recovered_by.max(normal.ended_at);
             }
+            // A spell counts each agent once.
             if earlier == index {
                 return;
             }
@@ -200,6 +204,7 @@ impl SentRecorder {
             };
             track.spells[index].add_repeat(repeat);
         }
+
         let spell = &mut track.spells[index];
         let names = names.get_or_init(|| {
             let name = (sender.name)();
