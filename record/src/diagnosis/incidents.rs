@@ -1,8 +1,9 @@
 //! Finds the incidents of a run. An incident is one symptom at one endpoint, and its numbers are never mixed with another's.
 //!
-//! [`course`] counts the requests with and without a symptom over time, and [`periods`] divides that time. [`episodes`] selects the
-//! periods that are reported, and [`origin`] says whether the scenario or the generator caused them. [`agents`] and [`aftermath`] add
-//! who was affected and what followed, [`explanation`] which expectation failed because of it, and [`description`] the words.
+//! [`symptom_series`] counts the requests with and without a symptom over time, and [`periods`] divides that time. [`episodes`]
+//! selects the periods that are reported, and [`origin`] says whether the scenario or the generator caused them. [`agents`] and
+//! [`aftermath`] add who was affected and what followed, [`explanation`] which expectation failed because of it, and
+//! [`description`] the words.
 //! [`problems`] gathers the incidents that are one event at several endpoints.
 //! Thresholds decide only what is reported, and never what is said about it.
 //!
@@ -11,7 +12,6 @@
 
 mod aftermath;
 mod agents;
-mod course;
 mod description;
 mod episodes;
 mod explanation;
@@ -19,6 +19,7 @@ mod origin;
 mod periods;
 mod problems;
 mod requests;
+mod symptom_series;
 
 use std::collections::BTreeMap;
 
@@ -28,10 +29,10 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use self::agents::AffectedAgents;
-use self::course::Course;
 pub use self::explanation::{FailedExpectation, Measure};
 pub use self::problems::Problem;
 use self::requests::Requests;
+use self::symptom_series::SymptomSeries;
 use super::{Diagnosis, Finding, FindingKind, Observed};
 use crate::base::micros::{Micros, Window};
 use crate::recording::traffic::sent::{Origin, Symptom};
@@ -218,13 +219,13 @@ struct RankedIncident {
 /// A diagnosis without trends.
 pub(super) fn find(observed: &Observed<'_>) -> Diagnosis {
     let requests = Requests::new(observed);
-    let courses: Vec<_> = observed
+    let all_series: Vec<_> = observed
         .sent
         .tracks()
         .iter()
-        .map(|it| Course::new(&requests, it))
+        .map(|it| SymptomSeries::new(&requests, it))
         .collect();
-    let mut episodes = episodes::find(&courses);
+    let mut episodes = episodes::find(&all_series);
 
     let mut explanations = BTreeMap::new();
     for failed in observed.failed_expectations {

@@ -6,10 +6,10 @@
 
 use super::Recovery;
 use super::agents::AffectedAgents;
-use super::course::Course;
 use super::episodes::Episode;
 use super::periods::{Counts, SIGNIFICANCE_LEVEL};
 use super::requests::{Buckets, sum};
+use super::symptom_series::SymptomSeries;
 use crate::base::micros::{Micros, Window};
 use crate::base::outcome::Outcome;
 use crate::recording::traffic::sent::{ABORTED_WAIT_MIN, Ending, Symptom};
@@ -35,11 +35,11 @@ pub(super) struct Aftermath {
 
 impl Aftermath {
     pub(super) fn of(episode: &Episode<'_>, agents: &AffectedAgents, all: &[Episode<'_>]) -> Self {
-        let course = episode.course;
-        let last = course.buckets(episode.last_period());
+        let series = episode.series;
+        let last = series.buckets(episode.last_period());
         let neighbours = || {
             all.iter()
-                .filter(|it| it.course.track.endpoint == course.track.endpoint)
+                .filter(|it| it.series.track.endpoint == series.track.endpoint)
         };
 
         let recurrence = neighbours()
@@ -48,12 +48,12 @@ impl Aftermath {
             .filter(|it| it.end > last.end)
             .map(|it| it.start.max(last.end))
             .min();
-        let after = last.end..recurrence.unwrap_or(course.requests.end);
+        let after = last.end..recurrence.unwrap_or(series.requests.end);
         let during = Counts {
-            affected: sum(&course.affected, &last),
-            normal: sum(&course.normal, &last),
+            affected: sum(&series.affected, &last),
+            normal: sum(&series.normal, &last),
         };
-        let later = sum(&course.normal, &after);
+        let later = sum(&series.normal, &after);
 
         let is_absent = later >= REQUESTS_MIN
             && during.gap_probability(later) < SIGNIFICANCE_LEVEL
@@ -64,12 +64,12 @@ impl Aftermath {
         if is_absent && !awaits_agents {
             let others = neighbours().flat_map(Episode::buckets);
             let next = others.filter(|it| it.end > last.end).map(|it| it.start);
-            let start = first_request(course, last.end).unwrap_or(last.end);
-            let normal = start..next.min().unwrap_or(course.requests.end);
+            let start = first_request(series, last.end).unwrap_or(last.end);
+            let normal = start..next.min().unwrap_or(series.requests.end);
             return Self {
                 recovery: Recovery::Recovered,
                 is_ongoing: false,
-                normal: (sum(&course.normal, &normal) >= REQUESTS_MIN).then_some(normal),
+                normal: (sum(&series.normal, &normal) >= REQUESTS_MIN).then_some(normal),
             };
         }
 
@@ -78,12 +78,12 @@ impl Aftermath {
             && reaches_end(episode, agents, during, later);
         // A request that hangs shows the symptom for as long as it waits.
         let seen_until = episode.last() + episode.durations().median();
-        let run_end = course.requests.observed.window.until;
+        let run_end = series.requests.observed.window.until;
         let length = seen_until.min(run_end).since(episode.first());
         let is_shown = is_ongoing
             && during.affected >= REQUESTS_MIN
             && agents.unrecovered >= AGENTS_MIN.min(agents.count)
-            && length.0 / 2 >= course.requests.interval.0;
+            && length.0 / 2 >= series.requests.interval.0;
         Self {
             recovery: if is_shown {
                 Recovery::NotRecovered
@@ -109,14 +109,14 @@ pub(super) struct Later {
 impl Later {
     /// `None` if no request followed. `from` is the bucket after the incident.
     pub(super) fn of(episode: &Episode<'_>, from: usize, all: &[Episode<'_>]) -> Option<Self> {
-        let course = episode.course;
-        let requests = course.requests;
-        let endpoint = course.track.endpoint;
+        let series = episode.series;
+        let requests = series.requests;
+        let endpoint = series.track.endpoint;
 
-        let start = first_request(course, from)?;
+        let start = first_request(series, from)?;
         let recurrences = all
             .iter()
-            .filter(|it| it.course.track.endpoint == endpoint)
+            .filter(|it| it.series.track.endpoint == endpoint)
             .filter(|it| it.symptom().is_like(episode.symptom()))
             .flat_map(Episode::buckets)
             .map(|it| it.start);
@@ -131,7 +131,7 @@ impl Later {
         let is_success = |it: Ending| it.endpoint == endpoint && it.outcome.is_success();
         let successes = requests.durations(&buckets, &is_success);
         Some(Self {
-            sent: sum(&course.sent, &buckets) - course.undecided(&buckets),
+            sent: sum(&series.sent, &buckets) - series.undecided(&buckets),
             ok: sum(&requests.successes_without(endpoint, &is_wrong), &buckets),
             median: (successes.count() > 0).then(|| successes.median()),
             buckets,
@@ -140,17 +140,17 @@ impl Later {
 }
 
 /// The first bucket from `from` on that has a request with a known end. Agents can wait for a long time after a failure.
-fn first_request(course: &Course<'_>, from: usize) -> Option<usize> {
-    (from..course.requests.len).find(|&bucket| {
-        let sent = course.sent[bucket];
-        sent > 0 && sent > course.undecided(&(bucket..bucket + 1))
+fn first_request(series: &SymptomSeries<'_>, from: usize) -> Option<usize> {
+    (from..series.requests.len).find(|&bucket| {
+        let sent = series.sent[bucket];
+        sent > 0 && sent > series.undecided(&(bucket..bucket + 1))
     })
 }
 
 /// Whether a regular incident would have come again in this time. True for any other.
 fn has_missed_repetition(episode: &Episode<'_>, after: &Buckets) -> bool {
     episode.every.is_none_or(|every| {
-        let requests = episode.course.requests;
+        let requests = episode.series.requests;
         let until = requests.time(after.end).min(requests.observed.window.until);
         until.since(episode.last()).0 > every.0 + every.0 / 4
     })
@@ -158,8 +158,8 @@ fn has_missed_repetition(episode: &Episode<'_>, after: &Buckets) -> bool {
 
 /// Whether nothing suggests that the symptom had ended before the run did. `later` counts the normal requests in later buckets.
 fn reaches_end(episode: &Episode<'_>, agents: &AffectedAgents, during: Counts, later: u64) -> bool {
-    let course = episode.course;
-    let requests = course.requests;
+    let series = episode.series;
+    let requests = series.requests;
     let last = episode.last();
     let length = last.since(episode.first());
     let rest = requests.observed.window.until.since(last);
@@ -176,14 +176,14 @@ fn reaches_end(episode: &Episode<'_>, agents: &AffectedAgents, during: Counts, l
         && later == 0
         && agents.unrecovered >= REQUESTS_MIN
         && agents.unrecovered + 1 == agents.count;
-    if has_one_fast_agent || ends_in_queue(course) {
+    if has_one_fast_agent || ends_in_queue(series) {
         return true;
     }
     if during.share() >= TOTAL_SHARE && agents.recovered_by_us > last {
         return false;
     }
     let distance = length.0 / during.affected.max(1);
-    let last_sent = requests.observed.sent.last_sent(course.track.endpoint);
+    let last_sent = requests.observed.sent.last_sent(series.track.endpoint);
     last_sent.since(last).0 / DISTANCES_MAX <= distance
         && during.gap_probability(later) >= 10.0 * SIGNIFICANCE_LEVEL
 }
@@ -191,21 +191,21 @@ fn reaches_end(episode: &Episode<'_>, agents: &AffectedAgents, during: Counts, l
 /// Whether most of the last requests were already slow when the end of the run aborted them.
 ///
 /// They have no response, so they do not count as affected. But they outweigh the few requests that an unfair lock lets overtake its queue.
-fn ends_in_queue(course: &Course<'_>) -> bool {
-    let Symptom::Slow { at_least } = course.track.symptom else {
+fn ends_in_queue(series: &SymptomSeries<'_>) -> bool {
+    let Symptom::Slow { at_least } = series.track.symptom else {
         return false;
     };
-    let requests = course.requests;
+    let requests = series.requests;
     let until = requests.observed.window.until;
     let last_seconds = requests.buckets(Window {
         from: until.since(ABORTED_WAIT_MIN),
         until,
     });
     let is_aborted = |ending: Ending| {
-        ending.endpoint == course.track.endpoint && ending.outcome == Outcome::Aborted
+        ending.endpoint == series.track.endpoint && ending.outcome == Outcome::Aborted
     };
     let aborted = requests.durations(&last_seconds, &is_aborted);
     let waiting = aborted.count_from(at_least);
-    let normal = sum(&course.normal, &last_seconds);
+    let normal = sum(&series.normal, &last_seconds);
     waiting >= REQUESTS_MIN && waiting / WAITING_PER_NORMAL_MIN >= normal
 }

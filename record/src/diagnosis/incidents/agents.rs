@@ -4,10 +4,10 @@ use protocol::endpoint::Endpoint;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::course::{Course, Period};
 use super::episodes::Episode;
 use super::periods::SIGNIFICANCE_LEVEL;
 use super::requests::{is_periodic, sum};
+use super::symptom_series::{Period, SymptomSeries};
 use crate::base::micros::Micros;
 use crate::diagnosis::comparison::poisson_tail_bound;
 use crate::recording::population::population_part::{PopulationPart, Protocol};
@@ -56,9 +56,9 @@ struct AgentBounds {
 
 impl AffectedAgents {
     pub(super) fn of(episode: &Episode<'_>) -> Self {
-        let course = episode.course;
-        let names = names(course, &episode.periods);
-        let fleet = populations(course).map(PopulationPart::agent_count).sum();
+        let series = episode.series;
+        let names = names(series, &episode.periods);
+        let fleet = populations(series).map(PopulationPart::agent_count).sum();
         let AgentBounds { least, most } = match names.agents.all() {
             Some(all) => AgentBounds {
                 least: all.len() as u64,
@@ -68,20 +68,20 @@ impl AffectedAgents {
         };
         let is_lower_bound = least < most.min(fleet);
         let last = episode.last_period();
-        let later = last.end..course.track.spells.len();
-        let never = spells(course, &episode.periods).map(|it| it.unrecovered);
+        let later = last.end..series.track.spells.len();
+        let never = spells(series, &episode.periods).map(|it| it.unrecovered);
         let carried_over = episode
             .periods
             .iter()
-            .map(|it| course.carried_over(it, &later));
-        let recoveries = spells(course, &episode.periods).map(|it| it.recovered_by);
+            .map(|it| series.carried_over(it, &later));
+        let recoveries = spells(series, &episode.periods).map(|it| it.recovered_by);
         Self {
             count: least,
             is_lower_bound,
             of: fleet,
             are_same: !is_lower_bound
                 && are_concentrated(episode, least, fleet)
-                && are_affected_alike(&course.track.ranking),
+                && are_affected_alike(&series.track.ranking),
             names: names.agents.first().to_vec(),
             clusters: names.clusters.all().unwrap_or_default().to_vec(),
             populations: names.populations.all().unwrap_or_default().to_vec(),
@@ -98,14 +98,14 @@ impl AffectedAgents {
     /// The agents that had the symptom far more often in the whole run than chance explains, the most affected first. Without such
     /// agents, it returns examples if the symptom spared the others.
     pub(super) fn most_affected<'a>(&self, episode: &Episode<'a>) -> &'a [AgentCount] {
-        let course = episode.course;
+        let series = episode.series;
         let fleet = self.of.max(1) as f64;
-        let mean = sum(&course.affected, &(0..course.requests.len)) as f64 / fleet;
+        let mean = sum(&series.affected, &(0..series.requests.len)) as f64 / fleet;
         let stands_out = |it: &AgentCount| {
             it.count >= REPEATS_MIN
                 && fleet * poisson_tail_bound(it.count, mean) < SIGNIFICANCE_LEVEL
         };
-        let ranking = &course.track.ranking.most;
+        let ranking = &series.track.ranking.most;
         let len = match ranking.partition_point(stands_out) {
             0 if !self.are_concentrated(episode) => 0,
             0 if self.count <= AGENTS_NAMED_MAX => {
@@ -141,14 +141,16 @@ fn are_affected_alike(ranking: &Ranking) -> bool {
         .is_some_and(|fewest| fewest > 1 && ALIKE_FACTOR * fewest >= most)
 }
 
-/// The populations that use the endpoint of this course.
-pub(super) fn populations<'a>(course: &Course<'a>) -> impl Iterator<Item = &'a PopulationPart> {
-    let protocol = if course.track.endpoint == Endpoint::CheckIn {
+/// The populations that use the endpoint of this series.
+pub(super) fn populations<'a>(
+    series: &SymptomSeries<'a>,
+) -> impl Iterator<Item = &'a PopulationPart> {
+    let protocol = if series.track.endpoint == Endpoint::CheckIn {
         Protocol::CheckIn
     } else {
         Protocol::Pbx
     };
-    course
+    series
         .requests
         .observed
         .populations
@@ -156,28 +158,28 @@ pub(super) fn populations<'a>(course: &Course<'a>) -> impl Iterator<Item = &'a P
         .filter(move |it| it.protocol == protocol)
 }
 
-pub(super) fn names(course: &Course<'_>, periods: &[Period]) -> SpellNames {
+pub(super) fn names(series: &SymptomSeries<'_>, periods: &[Period]) -> SpellNames {
     let mut names = SpellNames::default();
-    for spell in spells(course, periods) {
+    for spell in spells(series, periods) {
         names.add(&spell.names);
     }
     names
 }
 
-fn spells<'a>(course: &Course<'a>, periods: &[Period]) -> impl Iterator<Item = &'a Spell> {
-    periods.iter().flat_map(|it| course.spells(it))
+fn spells<'a>(series: &SymptomSeries<'a>, periods: &[Period]) -> impl Iterator<Item = &'a Spell> {
+    periods.iter().flat_map(|it| series.spells(it))
 }
 
 /// The possible numbers of different agents. There is only one unless other spells lie between the periods.
 fn bounds(episode: &Episode<'_>, named: u64) -> AgentBounds {
-    let course = episode.course;
-    let most = course.agents(&(episode.periods[0].start..episode.last_period().end));
+    let series = episode.series;
+    let most = series.agents(&(episode.periods[0].start..episode.last_period().end));
     let between = episode.periods.windows(2).map(|it| it[0].end..it[1].start);
     let others: u64 = between
         .filter(|it| !it.is_empty())
-        .map(|it| course.agents(&it))
+        .map(|it| series.agents(&it))
         .sum();
-    let each = episode.periods.iter().map(|it| course.agents(it));
+    let each = episode.periods.iter().map(|it| series.agents(it));
     let least = each.fold(most.saturating_sub(others).max(named), u64::max);
     AgentBounds { least, most }
 }
@@ -185,10 +187,10 @@ fn bounds(episode: &Episode<'_>, named: u64) -> AgentBounds {
 fn are_concentrated(episode: &Episode<'_>, agents: u64, fleet: u64) -> bool {
     let affected = episode.count();
     let sent = episode.sent();
-    let course = episode.course;
+    let series = episode.series;
     // Otherwise the other agents may merely have sent nothing.
-    let have_all_sent = is_periodic(course.track.endpoint)
-        && episode.last().since(episode.first()).0 / 2 >= course.requests.interval.0;
+    let have_all_sent = is_periodic(series.track.endpoint)
+        && episode.last().since(episode.first()).0 / 2 >= series.requests.interval.0;
     if !have_all_sent || affected / REPEATS_MIN < agents || affected >= sent {
         return false;
     }

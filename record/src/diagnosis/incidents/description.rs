@@ -41,8 +41,8 @@ struct Description<'a> {
 
 pub(super) fn describe(episode: &Episode<'_>, all: &[Episode<'_>]) -> Incident {
     let description = Description::new(episode, all);
-    let requests = episode.course.requests;
-    let endpoint = episode.course.track.endpoint;
+    let requests = episode.series.requests;
+    let endpoint = episode.series.track.endpoint;
     let affected = episode.count();
 
     let row = description.row();
@@ -102,7 +102,7 @@ pub(super) fn describe(episode: &Episode<'_>, all: &[Episode<'_>]) -> Incident {
 /// The symptom and its time, for a verdict: `HTTP 502 from 74 s to 83 s`.
 pub(super) fn citation(episode: &Episode<'_>, all: &[Episode<'_>], names_endpoint: bool) -> String {
     let description = Description::new(episode, all);
-    let endpoint = episode.course.track.endpoint;
+    let endpoint = episode.series.track.endpoint;
     let mut text = match episode.symptom() {
         Symptom::Slow { .. } => "slow responses".to_owned(),
         Symptom::FailedCheck { .. } => "failures".to_owned(),
@@ -151,14 +151,14 @@ fn kind(symptom: &Symptom) -> FindingKind {
 
 impl<'a> Description<'a> {
     fn new(episode: &'a Episode<'a>, all: &[Episode<'_>]) -> Self {
-        let course = episode.course;
+        let series = episode.series;
         let agents = AffectedAgents::of(episode);
         let mut aftermath = Aftermath::of(episode, &agents, all);
         let mut periods = episode.buckets();
         if let Some(last) = periods.last_mut().filter(|_| aftermath.is_ongoing) {
-            last.end = course.requests.end;
+            last.end = series.requests.end;
         }
-        let causes = origin::causes(course, &episode.periods);
+        let causes = origin::causes(series, &episode.periods);
         // The target cannot recover while the fault is still active, so the run does not show whether it would.
         if episode.origin == Origin::Injected
             && aftermath.recovery == Recovery::NotRecovered
@@ -213,18 +213,18 @@ impl<'a> Description<'a> {
     fn sent(&self) -> u64 {
         self.periods
             .iter()
-            .map(|it| sum(&self.episode.course.sent, it))
+            .map(|it| sum(&self.episode.series.sent, it))
             .sum()
     }
 
     fn noun(&self) -> &'static str {
-        noun(self.episode.course.track.endpoint)
+        noun(self.episode.series.track.endpoint)
     }
 
     /// From the start of the first counted bucket to the end of the last.
     fn counted(&self) -> Window {
         let buckets = self.periods[0].start..self.periods[self.periods.len() - 1].end;
-        self.episode.course.requests.window(&buckets)
+        self.episode.series.requests.window(&buckets)
     }
 
     /// The whole seconds from the first affected request to the last, or to the end of the run.
@@ -258,12 +258,12 @@ impl<'a> Description<'a> {
 
     /// Whether it lasted from the endpoint's first requests to the end.
     fn is_whole_run(&self) -> bool {
-        let course = self.episode.course;
+        let series = self.episode.series;
         self.aftermath.is_ongoing
-            && is_periodic(course.track.endpoint)
-            && sum(&course.sent, &(0..self.periods[0].start)) == 0
+            && is_periodic(series.track.endpoint)
+            && sum(&series.sent, &(0..self.periods[0].start)) == 0
             && self.episode.first().since(self.counted().from) < IMPRECISE
-            && self.episode.first().0 <= course.requests.observed.window.until.0 / 10
+            && self.episode.first().0 <= series.requests.observed.window.until.0 / 10
     }
 
     fn every(&self) -> Option<Micros> {
@@ -289,7 +289,7 @@ impl<'a> Description<'a> {
     }
 
     fn utc(&self) -> Option<String> {
-        let observed = self.episode.course.requests.observed;
+        let observed = self.episode.series.requests.observed;
         let started_at = observed.started_at?.unix_ms();
         let shown = self.shown();
         let to_utc = |at: Micros| {
@@ -351,7 +351,7 @@ impl<'a> Description<'a> {
     }
 
     fn error(&self, outcome: Outcome, status: Option<u16>) -> String {
-        let names = agents::names(self.episode.course, &self.episode.periods);
+        let names = agents::names(self.episode.series, &self.episode.periods);
         let error = match (status, outcome, names.details.first()) {
             (None, ..) => format!("`{outcome}`"),
             (Some(status), Outcome::BrokenAnswer, _) => {
@@ -368,8 +368,8 @@ impl<'a> Description<'a> {
     }
 
     fn slowness(&self, at_least: Micros) -> String {
-        let requests = self.episode.course.requests;
-        let endpoint = self.episode.course.track.endpoint;
+        let requests = self.episode.series.requests;
+        let endpoint = self.episode.series.track.endpoint;
         let range = range(&self.episode.durations(), at_least);
         match requests.usual[endpoint] {
             Some(usual) if usual.0 < at_least.0 / 2 => {
@@ -384,7 +384,7 @@ impl<'a> Description<'a> {
 
     /// What was wrong with the documents.
     fn detail(&self) -> String {
-        let names = agents::names(self.episode.course, &self.episode.periods);
+        let names = agents::names(self.episode.series, &self.episode.periods);
         match names.details.first() {
             [] => String::new(),
             [only] => only.clone(),
@@ -394,7 +394,7 @@ impl<'a> Description<'a> {
 
     fn origin(&self) -> Option<String> {
         let episode = self.episode;
-        let requests = episode.course.requests;
+        let requests = episode.series.requests;
         let causes = list_causes(&self.causes);
         match episode.origin {
             Origin::Injected => Some(format!(
@@ -425,9 +425,9 @@ impl<'a> Description<'a> {
 
     fn repetitions(&self) -> Option<String> {
         self.episode.every?;
-        let course = self.episode.course;
+        let series = self.episode.series;
         let lengths = self.episode.periods.iter().map(|period| {
-            let spells = course.spells(period);
+            let spells = series.spells(period);
             spells[spells.len() - 1].last.since(spells[0].first)
         });
         Some(format!(
@@ -453,19 +453,19 @@ impl<'a> Description<'a> {
         let [period] = &self.periods[..] else {
             return None;
         };
-        let course = self.episode.course;
+        let series = self.episode.series;
         let counts = |bucket: usize| Counts {
-            affected: sum(&course.affected, &(bucket..bucket + 1)),
-            normal: sum(&course.normal, &(bucket..bucket + 1)),
+            affected: sum(&series.affected, &(bucket..bucket + 1)),
+            normal: sum(&series.normal, &(bucket..bucket + 1)),
         };
         let parts: Vec<_> = period.clone().map(counts).collect();
         // An incident fills only a part of its first and its last bucket.
         let burst = periods::burst(&parts).filter(|it| it.start > 1 || it.end + 1 < parts.len())?;
         let buckets = period.start + burst.start..period.start + burst.end;
         Some(Peak {
-            period: course.requests.seconds(&buckets),
-            affected: sum(&course.affected, &buckets),
-            sent: sum(&course.sent, &buckets),
+            period: series.requests.seconds(&buckets),
+            affected: sum(&series.affected, &buckets),
+            sent: sum(&series.sent, &buckets),
         })
     }
 
@@ -474,7 +474,7 @@ impl<'a> Description<'a> {
         if !matches!(episode.symptom(), Symptom::Slow { .. }) || episode.origin != Origin::Target {
             return None;
         }
-        let requests = episode.course.requests;
+        let requests = episode.series.requests;
         // The metrics are stored by the end of a request.
         let wait = episode.durations().median();
         let ends = self.periods.iter().map(|period| {
@@ -486,7 +486,7 @@ impl<'a> Description<'a> {
         });
         let clause = server_timing::growth(
             requests.observed.breakdown,
-            episode.course.track.endpoint,
+            episode.series.track.endpoint,
             &[requests.window(&(0..self.periods[0].start))],
             &ends.collect::<Vec<_>>(),
         );
@@ -526,7 +526,7 @@ impl<'a> Description<'a> {
         if !is_few && !agents.clusters.is_empty() {
             parts.push(in_groups("cluster", &agents.clusters));
         }
-        let all_populations = agents::populations(self.episode.course).count();
+        let all_populations = agents::populations(self.episode.series).count();
         if !is_few && (1..all_populations).contains(&agents.populations.len()) {
             parts.push(in_groups("population", &agents.populations));
         }
@@ -574,8 +574,8 @@ impl<'a> Description<'a> {
                 by.format_elapsed()
             ));
         }
-        let course = self.episode.course;
-        let has_recurred = self.episode.last_period().end < course.track.spells.len();
+        let series = self.episode.series;
+        let has_recurred = self.episode.last_period().end < series.track.spells.len();
         Some(format!(
             "{} had no successful {noun} before {}the run ended",
             pluralize(self.agents.unrecovered, "affected agent"),
@@ -585,7 +585,7 @@ impl<'a> Description<'a> {
 
     /// Such as `354 of 354 ok from 84 s, median 450 ms`.
     fn afterwards(&self) -> String {
-        let requests = self.episode.course.requests;
+        let requests = self.episode.series.requests;
         let Some(later) = &self.later else {
             let is_active = self.episode.origin == Origin::Injected
                 && self.causes.iter().any(|it| it.is_active_at_end);

@@ -10,8 +10,8 @@
 //! those in their time, or explain a failed expectation.
 
 use super::agents::AffectedAgents;
-use super::course::{Course, Period};
 use super::requests::{Buckets, LONG_WAIT, sum};
+use super::symptom_series::{Period, SymptomSeries};
 use super::{origin, periods};
 use crate::base::micros::Micros;
 use crate::recording::traffic::latencies::CompactBins;
@@ -42,7 +42,7 @@ const SIMILAR_FACTOR: f64 = 4.0;
 
 /// The requests of an incident.
 pub(super) struct Episode<'a> {
-    pub(super) course: &'a Course<'a>,
+    pub(super) series: &'a SymptomSeries<'a>,
     pub(super) origin: Origin,
     /// Sorted. There is one, unless they repeat regularly.
     pub(super) periods: Vec<Period>,
@@ -57,13 +57,13 @@ pub(super) struct Episode<'a> {
 
 impl<'a> Episode<'a> {
     fn new(
-        course: &'a Course<'a>,
+        series: &'a SymptomSeries<'a>,
         origin: Origin,
         periods: Vec<Period>,
         every: Option<Micros>,
     ) -> Self {
         let mut episode = Self {
-            course,
+            series,
             origin,
             periods,
             every,
@@ -76,13 +76,13 @@ impl<'a> Episode<'a> {
     }
 
     pub(super) fn symptom(&self) -> &'a Symptom {
-        &self.course.track.symptom
+        &self.series.track.symptom
     }
 
     pub(super) fn buckets(&self) -> Vec<Buckets> {
         self.periods
             .iter()
-            .map(|it| self.course.buckets(it))
+            .map(|it| self.series.buckets(it))
             .collect()
     }
 
@@ -92,37 +92,37 @@ impl<'a> Episode<'a> {
 
     /// When the first affected request was sent.
     pub(super) fn first(&self) -> Micros {
-        self.course.track.spells[self.periods[0].start].first
+        self.series.track.spells[self.periods[0].start].first
     }
 
     /// When the last one was sent.
     pub(super) fn last(&self) -> Micros {
-        self.course.track.spells[self.last_period().end - 1].last
+        self.series.track.spells[self.last_period().end - 1].last
     }
 
     /// The number of affected requests.
     pub(super) fn count(&self) -> u64 {
-        self.periods.iter().map(|it| self.course.count(it)).sum()
+        self.periods.iter().map(|it| self.series.count(it)).sum()
     }
 
     /// The number of all requests in its periods.
     pub(super) fn sent(&self) -> u64 {
         let buckets = self.buckets();
-        buckets.iter().map(|it| sum(&self.course.sent, it)).sum()
+        buckets.iter().map(|it| sum(&self.series.sent, it)).sum()
     }
 
     pub(super) fn durations(&self) -> CompactBins {
         let mut all = CompactBins::default();
         for buckets in self.buckets() {
-            all.add_all(&self.course.durations(&buckets));
+            all.add_all(&self.series.durations(&buckets));
         }
         all
     }
 
     /// Whether its responses are some of the slowest of `other`.
     pub(super) fn is_within(&self, other: &Self) -> bool {
-        let ours = self.course.track;
-        let theirs = other.course.track;
+        let ours = self.series.track;
+        let theirs = other.series.track;
         let outer = other.buckets();
         let is_covered = |inner: &Buckets| {
             outer
@@ -150,7 +150,7 @@ impl<'a> Episode<'a> {
 
     /// Every failure is worth reporting, but not every slow response or new connection.
     fn exceeds_noise(&self) -> bool {
-        let requests = self.course.requests;
+        let requests = self.series.requests;
         let count = self.count();
         let share = count as f64 / self.sent() as f64;
         match self.symptom() {
@@ -161,7 +161,7 @@ impl<'a> Episode<'a> {
             Symptom::Slow { .. } => self.is_notably_slow(share),
             Symptom::Reconnect => {
                 let agents = requests.observed.agents;
-                let elsewhere = sum(&self.course.normal, &(0..requests.end))
+                let elsewhere = sum(&self.series.normal, &(0..requests.end))
                     .saturating_sub(self.sent().saturating_sub(count));
                 // A target that closes every idle connection has a setting, not an incident.
                 count >= (agents / 4).max(5) && share >= WIDESPREAD_SHARE && elsewhere >= 3 * agents
@@ -171,7 +171,7 @@ impl<'a> Episode<'a> {
 
     /// `share` is that of the slow requests among all that were sent in its time.
     fn is_notably_slow(&self, share: f64) -> bool {
-        let requests = self.course.requests;
+        let requests = self.series.requests;
         let count = self.count();
         let durations = self.durations();
 
@@ -185,11 +185,11 @@ impl<'a> Episode<'a> {
             && requests.time(length) >= LASTING_MIN
             && (share >= SLOW_SHARE_MIN || is_sudden);
         let is_regular = self.every.is_some() && count >= REPEATED_RESPONSES_MIN;
-        let usual = requests.usual[self.course.track.endpoint].unwrap_or_default();
+        let usual = requests.usual[self.series.track.endpoint].unwrap_or_default();
         let extreme = Micros(EXTREME_FACTOR * usual.0).clamp(LONG_WAIT, EXTREME_MAX);
 
         // A few agents are a small share of a large fleet, however slow they are.
-        let agents: u64 = self.periods.iter().map(|it| self.course.agents(it)).sum();
+        let agents: u64 = self.periods.iter().map(|it| self.series.agents(it)).sum();
         let is_persistent = count >= REPEATED_RESPONSES_MIN
             && count / 5 >= agents
             && 4 * agents <= requests.observed.agents;
@@ -202,23 +202,23 @@ impl<'a> Episode<'a> {
     }
 }
 
-pub(super) fn find<'a>(courses: &'a [Course<'a>]) -> Vec<Episode<'a>> {
+pub(super) fn find<'a>(all_series: &'a [SymptomSeries<'a>]) -> Vec<Episode<'a>> {
     let mut episodes = Vec::new();
     let mut over_limit = Vec::new();
-    for course in courses {
-        let track = course.track;
+    for series in all_series {
+        let track = series.track;
         let whole = 0..track.spells.len();
         match track.symptom {
             _ if whole.is_empty() => {}
-            Symptom::Slow { at_least } if at_least == course.requests.slow_from(track.endpoint) => {
-                episodes.extend(slow_episodes(courses, course, whole));
+            Symptom::Slow { at_least } if at_least == series.requests.slow_from(track.endpoint) => {
+                episodes.extend(slow_episodes(all_series, series, whole));
             }
             Symptom::Slow { at_least } => {
-                if Some(at_least) == course.requests.over_limit_from(track.endpoint) {
-                    over_limit.extend(divide(course, whole));
+                if Some(at_least) == series.requests.over_limit_from(track.endpoint) {
+                    over_limit.extend(divide(series, whole));
                 }
             }
-            _ => episodes.extend(divide(course, whole)),
+            _ => episodes.extend(divide(series, whole)),
         }
     }
 
@@ -240,16 +240,16 @@ pub(super) fn find<'a>(courses: &'a [Course<'a>]) -> Vec<Episode<'a>> {
 
 /// In a large fleet, every second has some slow responses. A stall among them shows at a higher threshold.
 fn slow_episodes<'a>(
-    courses: &'a [Course<'a>],
-    course: &'a Course<'a>,
+    all_series: &'a [SymptomSeries<'a>],
+    series: &'a SymptomSeries<'a>,
     whole: Period,
 ) -> Vec<Episode<'a>> {
     let mut episodes = Vec::new();
-    for mut episode in divide(course, whole) {
-        let slower = slower_parts(courses, &episode);
+    for mut episode in divide(series, whole) {
+        let slower = slower_parts(all_series, &episode);
         let stalls = match slower.first() {
-            Some((course, period)) if !episode.is_notable => {
-                slow_episodes(courses, course, period.clone())
+            Some((series, period)) if !episode.is_notable => {
+                slow_episodes(all_series, series, period.clone())
             }
             _ => Vec::new(),
         };
@@ -258,7 +258,7 @@ fn slow_episodes<'a>(
             continue;
         }
         if !AffectedAgents::of(&episode).are_concentrated(&episode) {
-            let part = |(course, period)| Episode::new(course, episode.origin, vec![period], None);
+            let part = |(series, period)| Episode::new(series, episode.origin, vec![period], None);
             let mut parts = slower.into_iter().map(part);
             let slowest = parts.find(|it| AffectedAgents::of(it).are_concentrated(it));
             episode.slowest = slowest.map(Box::new);
@@ -270,42 +270,42 @@ fn slow_episodes<'a>(
 
 /// The responses of a single slow period that reach each higher threshold, the lowest threshold first.
 fn slower_parts<'a>(
-    courses: &'a [Course<'a>],
+    all_series: &'a [SymptomSeries<'a>],
     episode: &Episode<'a>,
-) -> Vec<(&'a Course<'a>, Period)> {
+) -> Vec<(&'a SymptomSeries<'a>, Period)> {
     let [period] = &episode.periods[..] else {
         return Vec::new();
     };
-    let track = episode.course.track;
-    let buckets = episode.course.buckets(period);
-    let slower = courses.iter().filter(|other| {
+    let track = episode.series.track;
+    let buckets = episode.series.buckets(period);
+    let slower = all_series.iter().filter(|other| {
         other.track.endpoint == track.endpoint
             && other.track.origin == track.origin
             && other.track.symptom.is_like(&track.symptom)
             && other.track.symptom > track.symptom
     });
-    let within = |course: &'a Course<'a>| {
-        let spells = &course.track.spells;
+    let within = |series: &'a SymptomSeries<'a>| {
+        let spells = &series.track.spells;
         let period = spells.partition_point(|it| it.start < buckets.start)
             ..spells.partition_point(|it| it.start < buckets.end);
-        (!period.is_empty()).then_some((course, period))
+        (!period.is_empty()).then_some((series, period))
     };
     slower.filter_map(within).collect()
 }
 
 /// One episode for the periods that repeat regularly, and one for each other period.
-fn divide<'a>(course: &'a Course<'a>, whole: Period) -> Vec<Episode<'a>> {
+fn divide<'a>(series: &'a SymptomSeries<'a>, whole: Period) -> Vec<Episode<'a>> {
     let single = |period: Period| {
-        let origin = origin::of(course, &period);
-        Episode::new(course, origin, vec![period], None)
+        let origin = origin::of(series, &period);
+        Episode::new(series, origin, vec![period], None)
     };
-    let mut singles: Vec<_> = periods::divide(course, whole)
+    let mut singles: Vec<_> = periods::divide(series, whole)
         .into_iter()
         .map(single)
         .collect();
     let mut repeating = Vec::new();
     for origin in [Origin::Target, Origin::Injected, Origin::Generator] {
-        if let Some(episode) = regular(course, origin, &singles).filter(|it| it.is_notable) {
+        if let Some(episode) = regular(series, origin, &singles).filter(|it| it.is_notable) {
             singles.retain(|it| !episode.periods.contains(it.last_period()));
             repeating.push(episode);
         }
@@ -319,13 +319,13 @@ fn divide<'a>(course: &'a Course<'a>, whole: Period) -> Vec<Episode<'a>> {
     };
     let others = singles.chunk_by(are_hiccups).map(|group| {
         let period = group[0].last_period().start..group[group.len() - 1].last_period().end;
-        Episode::new(course, group[0].origin, vec![period], None)
+        Episode::new(series, group[0].origin, vec![period], None)
     });
     repeating.into_iter().chain(others).collect()
 }
 
 fn regular<'a>(
-    course: &'a Course<'a>,
+    series: &'a SymptomSeries<'a>,
     origin: Origin,
     singles: &[Episode<'a>],
 ) -> Option<Episode<'a>> {
@@ -350,7 +350,7 @@ fn regular<'a>(
         .iter()
         .map(|it| candidates[*it].last_period().clone());
     Some(Episode::new(
-        course,
+        series,
         origin,
         periods.collect(),
         Some(rhythm.every),

@@ -88,7 +88,7 @@ pub(super) fn explain(
     let mut weights = Vec::new();
     let mut of_other_agents = 0;
     for (index, episode) in episodes.iter().enumerate() {
-        let endpoint = episode.course.track.endpoint;
+        let endpoint = episode.series.track.endpoint;
         let is_counted_twice = episodes.iter().any(|it| counts_better(failed, it, episode));
         if failed.endpoint.is_some_and(|it| it != endpoint) || is_counted_twice {
             continue;
@@ -163,13 +163,13 @@ fn counted_requests(requests: &Requests<'_>, failed: &FailedExpectation) -> u64 
 
 /// How much an episode contributes: in requests, for late documents in agents, and for an absence in microseconds of all its agents.
 fn weight(failed: &FailedExpectation, episode: &Episode<'_>, agents: &AffectedAgents) -> u64 {
-    let course = episode.course;
+    let series = episode.series;
     if let Measure::Absence { length, .. } = failed.measure {
         return absence(failed.window, length, episode, agents);
     }
     if let Measure::LateDocuments { length, .. } = failed.measure {
         // A document can be set an interval before a sync, and arrives an interval after the last stale one.
-        let interval = course.requests.interval;
+        let interval = series.requests.interval;
         let lasted = episode.last().since(episode.first()) + interval + interval;
         let explains = episode.symptom().is_stale_document() && lasted >= length;
         return if explains { agents.count } else { 0 };
@@ -191,14 +191,14 @@ fn weight(failed: &FailedExpectation, episode: &Episode<'_>, agents: &AffectedAg
     {
         return 0;
     }
-    let measured = course.requests.buckets(failed.window);
+    let measured = series.requests.buckets(failed.window);
     let count = |buckets: &Buckets| {
         let shared = buckets.start.max(measured.start)..buckets.end.min(measured.end);
         match failed.measure {
             Measure::Slower { limit, .. } if !matches!(episode.symptom(), Symptom::Slow { at_least } if *at_least > limit) => {
-                course.durations(&shared).count_from(limit)
+                series.durations(&shared).count_from(limit)
             }
-            _ => sum(&course.affected, &shared),
+            _ => sum(&series.affected, &shared),
         }
     };
     episode.buckets().iter().map(count).sum()
@@ -206,8 +206,8 @@ fn weight(failed: &FailedExpectation, episode: &Episode<'_>, agents: &AffectedAg
 
 /// The longest time in `window` for which the episode can have kept its agents from syncing, summed over them.
 fn absence(window: Window, length: Micros, episode: &Episode<'_>, agents: &AffectedAgents) -> u64 {
-    let requests = episode.course.requests;
-    let endpoint = episode.course.track.endpoint;
+    let requests = episode.series.requests;
+    let endpoint = episode.series.track.endpoint;
     let delays_syncs = episode.symptom().is_failure()
         || matches!(episode.symptom(), Symptom::Slow { .. })
             && episode.durations().median() >= requests.interval;

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use protocol::problem::ProblemCode;
 
 use super::agents;
-use super::course::{Course, Period};
 use super::requests::sum;
+use super::symptom_series::{Period, SymptomSeries};
 use crate::base::micros::{Micros, Window};
 use crate::base::outcome::Outcome;
 use crate::diagnosis::Cause;
@@ -15,12 +15,12 @@ use crate::recording::traffic::sent::{Origin, Symptom};
 /// A step's time is that of its end, and a fault also hits the requests in flight.
 const SLACK: Micros = Micros::from_ms(500);
 
-pub(super) fn of(course: &Course<'_>, period: &Period) -> Origin {
-    if course.track.origin != Origin::Target {
-        course.track.origin
-    } else if is_injected(course, period) {
+pub(super) fn of(series: &SymptomSeries<'_>, period: &Period) -> Origin {
+    if series.track.origin != Origin::Target {
+        series.track.origin
+    } else if is_injected(series, period) {
         Origin::Injected
-    } else if was_generator_late(course, period) {
+    } else if was_generator_late(series, period) {
         Origin::Generator
     } else {
         Origin::Target
@@ -28,13 +28,13 @@ pub(super) fn of(course: &Course<'_>, period: &Period) -> Origin {
 }
 
 /// The faults and steps that can have given some requests of these periods their symptom.
-pub(super) fn causes<'a>(course: &Course<'a>, periods: &[Period]) -> Vec<&'a Cause> {
+pub(super) fn causes<'a>(series: &SymptomSeries<'a>, periods: &[Period]) -> Vec<&'a Cause> {
     let mut names = BTreeSet::new();
     let mut causes = Vec::new();
     for period in periods {
-        let windows = sending_times(course, period);
+        let windows = sending_times(series, period);
         let reaches = |reach: Window| windows.iter().any(|it| overlap(*it, reach));
-        let mut possible = possible_causes(course, period);
+        let mut possible = possible_causes(series, period);
         possible.retain(|(_, reach)| reaches(*reach));
 
         // The tolerances that keep the target from being blamed must not add a neighbouring or a weaker fault to a better one.
@@ -43,7 +43,7 @@ pub(super) fn causes<'a>(course: &Course<'a>, periods: &[Period]) -> Vec<&'a Cau
                 from: cause.window.from,
                 until: reach.until.since(SLACK + Micros(1)),
             };
-            reaches(exact) && is_slow_enough(course, cause)
+            reaches(exact) && is_slow_enough(series, cause)
         };
         if possible.iter().any(fits) {
             possible.retain(fits);
@@ -59,39 +59,39 @@ pub(super) fn causes<'a>(course: &Course<'a>, periods: &[Period]) -> Vec<&'a Cau
 }
 
 /// Whether the cause's delay alone can make a usual response slow. True for other symptoms.
-fn is_slow_enough(course: &Course<'_>, cause: &Cause) -> bool {
-    let Symptom::Slow { at_least } = course.track.symptom else {
+fn is_slow_enough(series: &SymptomSeries<'_>, cause: &Cause) -> bool {
+    let Symptom::Slow { at_least } = series.track.symptom else {
         return true;
     };
-    let usual = course.requests.usual[course.track.endpoint].unwrap_or_default();
+    let usual = series.requests.usual[series.track.endpoint].unwrap_or_default();
     cause.delay + usual + usual >= at_least
 }
 
 /// Whether all affected requests were sent while the scenario could cause their symptom.
-fn is_injected(course: &Course<'_>, period: &Period) -> bool {
-    let causes = possible_causes(course, period);
-    let spells = course.spells(period);
+fn is_injected(series: &SymptomSeries<'_>, period: &Period) -> bool {
+    let causes = possible_causes(series, period);
+    let spells = series.spells(period);
     // These times are exact, however wide the buckets are.
     let edges = spells.iter().flat_map(|it| [it.first, it.last]);
     let instants = edges.map(|at| Window {
         from: at,
         until: at,
     });
-    let mut windows = sending_times(course, period).into_iter().chain(instants);
+    let mut windows = sending_times(series, period).into_iter().chain(instants);
     let covers_times = windows.all(|sent| causes.iter().any(|(_, reach)| overlap(sent, *reach)));
 
-    let names = agents::names(course, std::slice::from_ref(period));
+    let names = agents::names(series, std::slice::from_ref(period));
     let is_reached = |name: &String| causes.iter().any(|(it, _)| it.reaches_population(name));
     covers_times && names.populations.first().iter().all(is_reached)
 }
 
 /// For each bucket with affected requests, the time in which they were sent.
-fn sending_times(course: &Course<'_>, period: &Period) -> Vec<Window> {
+fn sending_times(series: &SymptomSeries<'_>, period: &Period) -> Vec<Window> {
     let mut windows = Vec::new();
-    for spell in course.spells(period) {
+    for spell in series.spells(period) {
         windows.extend(spell.buckets().map(|bucket| Window {
-            from: course.requests.time(bucket).max(spell.first),
-            until: course.requests.time(bucket + 1).min(spell.last),
+            from: series.requests.time(bucket).max(spell.first),
+            until: series.requests.time(bucket + 1).min(spell.last),
         }));
     }
     windows
@@ -102,11 +102,11 @@ fn overlap(one: Window, other: Window) -> bool {
 }
 
 /// The causes that can have this effect, each with the time in which the requests that it affects are sent.
-fn possible_causes<'a>(course: &Course<'a>, period: &Period) -> Vec<(&'a Cause, Window)> {
-    let track = course.track;
-    let observed = course.requests.observed;
-    let median = course.durations(&course.buckets(period)).median();
-    let names = agents::names(course, std::slice::from_ref(period));
+fn possible_causes<'a>(series: &SymptomSeries<'a>, period: &Period) -> Vec<(&'a Cause, Window)> {
+    let track = series.track;
+    let observed = series.requests.observed;
+    let median = series.durations(&series.buckets(period)).median();
+    let names = agents::names(series, std::slice::from_ref(period));
     let has_effect = |cause: &Cause| match &track.symptom {
         Symptom::NoResponse => cause.outcomes.contains(&Outcome::TimedOutAnswer),
         Symptom::Error { outcome, status } => {
@@ -129,14 +129,14 @@ fn possible_causes<'a>(course: &Course<'a>, period: &Period) -> Vec<(&'a Cause, 
             || populations.is_none_or(|all| all.iter().any(|it| cause.reaches_population(it)))
     };
 
-    let two_intervals = course.requests.interval + course.requests.interval;
+    let two_intervals = series.requests.interval + series.requests.interval;
     let lag = |cause: &Cause| match track.symptom {
         Symptom::Reconnect => two_intervals,
         // An agent that has followed a wrong clock must correct itself again. It follows one only after a rejection.
         Symptom::Error {
             outcome: Outcome::Problem(ProblemCode::ClockSkew),
             ..
-        } if sum(&course.affected, &course.requests.buckets(cause.window)) > 0 => two_intervals,
+        } if sum(&series.affected, &series.requests.buckets(cause.window)) > 0 => two_intervals,
         _ => Micros::ZERO,
     };
     let reach = |cause: &Cause| Window {
@@ -153,18 +153,18 @@ fn possible_causes<'a>(course: &Course<'a>, period: &Period) -> Vec<(&'a Cause, 
 
 /// Whether the generator was late for a third of the wait of most affected requests. One that does not run cannot read a response
 /// either, and a request needs it several times.
-fn was_generator_late(course: &Course<'_>, period: &Period) -> bool {
+fn was_generator_late(series: &SymptomSeries<'_>, period: &Period) -> bool {
     if !matches!(
-        course.track.symptom,
+        series.track.symptom,
         Symptom::Slow { .. } | Symptom::NoResponse
     ) {
         return false;
     }
-    let buckets = course.spells(period).iter().flat_map(|it| it.buckets());
+    let buckets = series.spells(period).iter().flat_map(|it| it.buckets());
     let late = buckets.map(|it| it..it + 1).filter(|bucket| {
-        let wait = course.durations(bucket).median();
-        3 * course.requests.lateness(bucket, wait).0 >= wait.0
+        let wait = series.durations(bucket).median();
+        3 * series.requests.lateness(bucket, wait).0 >= wait.0
     });
-    let delayed: u64 = late.map(|bucket| sum(&course.affected, &bucket)).sum();
-    delayed > course.count(period) / 2
+    let delayed: u64 = late.map(|bucket| sum(&series.affected, &bucket)).sum();
+    delayed > series.count(period) / 2
 }

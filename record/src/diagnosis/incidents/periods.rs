@@ -10,8 +10,8 @@
 
 use std::ops::Range;
 
-use super::course::{Course, Period};
 use super::requests::sum;
+use super::symptom_series::{Period, SymptomSeries};
 use crate::base::micros::Micros;
 
 /// A pattern counts as real if it would occur at random with less than this probability.
@@ -64,17 +64,17 @@ impl Counts {
 }
 
 /// The periods within `whole`, in their order.
-pub(super) fn divide(course: &Course<'_>, whole: Period) -> Vec<Period> {
+pub(super) fn divide(series: &SymptomSeries<'_>, whole: Period) -> Vec<Period> {
     let mut pending = vec![whole];
     let mut periods = Vec::new();
     while let Some(period) = pending.pop() {
-        let parts = spells_and_gaps(course, &period);
+        let parts = spells_and_gaps(series, &period);
         let burst = burst(&parts).map(|it| [it.start / 2, it.end.div_ceil(2)]);
         let candidates = burst.into_iter().flatten().chain(unlikely_gap(&parts));
         let boundary = candidates
             .map(|offset| period.start + offset)
             .filter(|it| period.start < *it && *it < period.end)
-            .find(|it| !continues_in(course, &(period.start..*it), &(*it..period.end)));
+            .find(|it| !continues_in(series, &(period.start..*it), &(*it..period.end)));
         match boundary {
             Some(index) => pending.extend([index..period.end, period.start..index]),
             None => periods.push(period),
@@ -84,25 +84,25 @@ pub(super) fn divide(course: &Course<'_>, whole: Period) -> Vec<Period> {
 }
 
 /// The spells at the even indexes, and the gaps between them at the odd ones.
-fn spells_and_gaps(course: &Course<'_>, period: &Period) -> Vec<Counts> {
-    let edges: Vec<_> = course
+fn spells_and_gaps(series: &SymptomSeries<'_>, period: &Period) -> Vec<Counts> {
+    let edges: Vec<_> = series
         .spells(period)
         .iter()
         .flat_map(|it| [it.start, it.buckets().end])
         .collect();
     let counts = |pair: &[usize]| Counts {
-        affected: sum(&course.affected, &(pair[0]..pair[1])),
-        normal: sum(&course.normal, &(pair[0]..pair[1])),
+        affected: sum(&series.affected, &(pair[0]..pair[1])),
+        normal: sum(&series.normal, &(pair[0]..pair[1])),
     };
     edges.windows(2).map(counts).collect()
 }
 
 /// Whether most agents of `earlier` still had the symptom in `later`. Their backoff makes it rarer, but has not ended it.
-fn continues_in(course: &Course<'_>, earlier: &Period, later: &Period) -> bool {
-    let carried_over = course.carried_over(earlier, later);
-    let still_waiting = course.spells(earlier).iter().map(|it| it.unrecovered);
+fn continues_in(series: &SymptomSeries<'_>, earlier: &Period, later: &Period) -> bool {
+    let carried_over = series.carried_over(earlier, later);
+    let still_waiting = series.spells(earlier).iter().map(|it| it.unrecovered);
     let unrecovered = still_waiting.fold(carried_over, u64::saturating_add);
-    carried_over > 0 && unrecovered > course.agents(earlier) / 2
+    carried_over > 0 && unrecovered > series.agents(earlier) / 2
 }
 
 /// The consecutive parts in which the symptom was most frequent, if it was clearly rarer in the others.

@@ -19,7 +19,7 @@ impl<'a> Problem<'a> {
     pub fn gather(incidents: &'a [Incident]) -> Vec<Self> {
         let mut problems: Vec<Self> = Vec::new();
         for (index, incident) in incidents.iter().enumerate() {
-            match problems.iter_mut().find(|it| it.stands_for(incident)) {
+            match problems.iter_mut().find(|it| it.covers(incident)) {
                 Some(problem) => problem.others.push(incident),
                 None => problems.push(Self {
                     index,
@@ -32,7 +32,7 @@ impl<'a> Problem<'a> {
     }
 
     /// An incident keeps its own row if that says something worse than the main one.
-    fn stands_for(&self, other: &Incident) -> bool {
+    fn covers(&self, other: &Incident) -> bool {
         let main = self.main;
         let (Some(ours), Some(theirs)) = (&main.measured, &other.measured) else {
             return false;

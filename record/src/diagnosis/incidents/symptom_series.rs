@@ -11,7 +11,7 @@ use crate::recording::traffic::sent::{ABORTED_WAIT_MIN, Ending, Origin, Spell, S
 pub(super) type Period = Range<usize>;
 
 /// Each column has a count for every bucket.
-pub(super) struct Course<'a> {
+pub(super) struct SymptomSeries<'a> {
     pub(super) requests: &'a Requests<'a>,
     pub(super) track: &'a Track,
     pub(super) affected: Vec<u64>,
@@ -20,7 +20,7 @@ pub(super) struct Course<'a> {
     pub(super) sent: Vec<u64>,
 }
 
-impl<'a> Course<'a> {
+impl<'a> SymptomSeries<'a> {
     pub(super) fn new(requests: &'a Requests<'a>, track: &'a Track) -> Self {
         let affected = track.by_bucket(requests.len);
         let normal = match track.symptom {
