@@ -34,7 +34,7 @@ use crate::fault::TriggeredFault;
 use crate::fault::kind::Clock;
 use crate::fault::kind::Cut;
 use crate::fault::rules::ClearedFlag;
-use crate::portal::ClearText;
+use crate::setup::portal::ClearText;
 use record::RunResult;
 use record::capacity::Capacity;
 use record::evaluation::Evaluation;
@@ -50,20 +50,20 @@ pub(crate) mod in_root {
     pub mod judge {}
     #[deprecated(since = "0.2.0", note = "use `validation`")]
     pub mod mistake {
-        pub use crate::validation::*;
+        pub use crate::format::validation::*;
         #[deprecated(since = "0.2.0", note = "use `ValidationErrors`")]
         pub type Mistakes = ValidationErrors;
         #[deprecated(since = "0.2.0", note = "use `ValidationError`")]
         pub type Mistake = ValidationError;
-        pub use crate::validation::SourceLocation as Place;
+        pub use crate::format::validation::SourceLocation as Place;
     }
     #[deprecated(since = "0.2.0", note = "use `reference`")]
     pub mod page {
-        pub use crate::reference::*;
+        pub use crate::format::reference::*;
     }
     #[deprecated(since = "0.2.0", note = "use `invariants`")]
     pub mod referees {
-        pub use crate::invariants::*;
+        pub use crate::checks::invariants::*;
         #[deprecated(since = "0.2.0", note = "use `InvariantId`")]
         pub type RefereeNumber = InvariantId;
         pub use crate::InvariantSet as Referees;
@@ -131,7 +131,7 @@ pub(crate) mod in_fault_profile {
 
 pub(crate) mod in_node {
     #[deprecated(since = "0.2.0", note = "use `Quantiles`")]
-    pub type Usual = crate::node::Quantiles;
+    pub type Usual = crate::setup::node::Quantiles;
 }
 
 pub(crate) mod in_timeline {

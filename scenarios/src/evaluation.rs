@@ -1,8 +1,24 @@
 //! Evaluates a whole run. This module collects the findings, and `record` derives the verdict from
 //! them.
+//!
+//! - `steps` and `generator`: whether the timeline took effect, and whether the generator kept up.
+//! - `overload`: whether a run in progress can only end as OVERLOADED.
+//! - `failed_checks`: the failed checks, and those that are declared as expected.
+//! - `failures`: the widespread failures that qualify a PASS.
+//! - `explanation`, `diagnosis` and `no_enrollment`: the causes of failures.
+//! - `worst_failure`: the failure that the last line names.
+//!
+//! The verdict on a single expectation belongs in `expect`. This directory may use all others except `search`, and only `search` uses it.
 
+mod diagnosis;
+mod explanation;
+pub(crate) mod failed_checks;
+mod failures;
 mod generator;
+mod no_enrollment;
+mod overload;
 mod steps;
+mod worst_failure;
 
 use record::counters::EndpointCounters;
 use record::evaluation::{Evaluation, ViolationDetails, grouped};
@@ -14,16 +30,15 @@ use record::result::{InvariantReport, RunResult};
 use record::timeline::{StepStatus, Unavailable};
 use record::verdict::{Decision, Exit, Findings, Verdict, decide};
 
+use self::failed_checks::Outcomes;
+use self::no_enrollment::Rejection;
+use crate::checks::invariants::PortalKind;
+use crate::checks::response_checks::ResponseCheck;
 use crate::expect::Evidence;
 use crate::expect::each_agent::Stage;
 use crate::expect::expectation::Expectation;
 use crate::expect::missing_data::EarlyEnd;
-use crate::failed_checks::Outcomes;
-use crate::invariants::PortalKind;
-use crate::no_enrollment::Rejection;
-use crate::response_checks::ResponseCheck;
 use crate::scenario::validated::Scenario;
-use crate::{diagnosis, failures};
 
 /// A reason for `NO_DATA` that quotes a step or an expectation, and so may not fit into the last line.
 pub(crate) struct Reason {

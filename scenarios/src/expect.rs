@@ -23,6 +23,8 @@
 //! An expectation without data is `no_data`, which prevents a pass unless it sets `allow_empty`.
 //! Shares, rates and durations cover the measurement window, which excludes the warm-up. Counts and
 //! fleet statistics cover the whole run, because they must agree with the request counters.
+//!
+//! This directory may use the others that define a scenario. The verdict on a whole run belongs in `evaluation`, which it does not use.
 
 mod budget;
 mod cohort;

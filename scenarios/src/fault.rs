@@ -7,8 +7,10 @@
 //! - `active`: the active rules, and the decision whether one triggers.
 //! - [`profile`]: the rules with which a portal starts.
 //! - `lifetime`, `overlap` and `audit`: when a timeline's rules are active, and where that differs from what it suggests.
+//! - `periods`: when they were active in a finished run.
 //!
-//! This module only describes faults. The portal, the transport and the nodes inject them.
+//! This module only describes faults. The portal, the transport and the nodes inject them. It may use the other directories that
+//! define a scenario, but neither `evaluation` nor `search`.
 
 pub(crate) mod active;
 pub(crate) mod arguments;
@@ -21,6 +23,7 @@ pub(crate) mod lifetime;
 mod names;
 mod overlap;
 mod pattern;
+pub(crate) mod periods;
 pub mod profile;
 mod properties;
 pub(crate) mod rule;

@@ -2,7 +2,11 @@
 //!
 //! Not offered to other programs: anything here may change in any release.
 
-pub use crate::declarations::parse_declarations;
+pub use crate::checks::declarations::parse_declarations;
+pub use crate::checks::response_checks::{CheckedResponse, CompiledChecks, ResponseCheck};
+pub use crate::coverage::obstacles::Obstacles;
+pub use crate::coverage::skip::processes::{NodeUse, Processes, TEST_BUILDS};
+pub use crate::coverage::skip::selection::Skips;
 pub use crate::expect::expectation::{Expectation, Expected};
 pub use crate::expect::outcomes::Outcomes;
 pub use crate::fault::active::{ActiveRule, FaultRules, TriggeredFault};
@@ -10,8 +14,6 @@ pub use crate::fault::arguments::{InvalidArguments, RuleArguments};
 pub use crate::fault::catalog::{Fault, K3s as K3sFault};
 pub use crate::fault::drops::Drops;
 pub use crate::fault::rule::{FaultRule, Injection, When};
-pub use crate::obstacles::Obstacles;
-pub use crate::response_checks::{CheckedResponse, CompiledChecks, ResponseCheck};
 pub use crate::scenario::added_faults::InvalidChange;
 pub use crate::scenario::changes::{FaultChange, Repetition};
 pub use crate::scenario::load::{UnreadableScenario, load_differences};
@@ -19,10 +21,8 @@ pub use crate::scenario::ramp::{InvalidRamp, Ramp};
 pub use crate::scenario::short_duration::DurationAdvice;
 pub use crate::scenario::tempo::{InvalidTempo, Tempo};
 pub use crate::scenario::validated::{Adjustments, NoScalableExpectation, Scenario};
-pub use crate::skip::processes::{NodeUse, Processes, TEST_BUILDS};
-pub use crate::skip::selection::Skips;
+pub use crate::setup::version::VersionRange;
 pub use crate::timeline::entry::{Action, Condition, RequestsCondition, TimelineEntry};
-pub use crate::version::VersionRange;
 
 /// The `each_agent` expectation, and the monitor that follows one agent for it.
 pub mod each_agent {

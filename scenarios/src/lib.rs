@@ -7,54 +7,46 @@
 //! To load and run a scenario from your own code, use the `load-test` crate. [`Scenario::parse`] keeps working, but rejects what later
 //! releases have added, such as response checks and `k3s` faults.
 
-pub mod capacity;
-mod clock_jumps;
-mod declarations;
+// The directories, from the file to the verdict:
+//
+// - These define a scenario, and may use each other: `format`, `setup`, `fault`, `timeline`, `expect`, `checks`, `scenario`,
+//   `coverage` and `shipped`.
+// - `evaluation` uses them to give a finished run its verdict.
+// - `search` uses all of these.
+//
+// `deprecated` has the facades of released types, and `internal` exports their successors. Any module may re-export a facade at its
+// released path. Code in this crate imports an item from its directory, not from the re-exports below.
+
+mod checks;
+mod coverage;
 #[expect(clippy::disallowed_types, reason = "defines the facades")]
 mod deprecated;
-mod diagnosis;
-pub mod draft;
 pub mod evaluation;
 pub mod expect;
-mod explanation;
-mod failed_checks;
-mod failures;
 pub mod fault;
-pub mod finding;
-mod form;
+mod format;
 #[doc(hidden)]
 pub mod internal;
-pub mod invariants;
-mod no_enrollment;
-pub mod node;
-mod obstacles;
-mod overload;
-mod periods;
-pub mod population;
-pub mod portal;
-mod raw;
-pub mod reference;
-mod response_checks;
 pub mod scenario;
-pub mod share;
+mod search;
+mod setup;
 pub mod shipped;
-mod short_forms;
-pub mod shrink;
-pub mod skip;
 pub mod timeline;
-mod unused_settings;
-pub mod validation;
-mod version;
-mod worst_failure;
+
+pub use checks::invariants;
+pub use coverage::skip;
+pub use format::{draft, reference, validation};
+pub use search::{capacity, finding, shrink};
+pub use setup::{node, population, portal, share};
 
 #[expect(clippy::disallowed_types, reason = "released path")]
 pub use expect::{Evidence, Expectation};
+pub use fault::periods::FaultPeriod;
 #[expect(clippy::disallowed_types, reason = "released path")]
 pub use fault::{Fault, FaultRule, Profile};
-pub use form::leaf::read_duration;
+pub use format::form::leaf::read_duration;
 pub use invariants::{InvariantId, InvariantSet, PortalKind};
 pub use node::{Cost, NodeModel, Spread};
-pub use periods::FaultPeriod;
 pub use population::{Arrival, Population, Stage};
 pub use portal::{DocumentSpec, PortalSpec, SiteSpec};
 #[expect(clippy::disallowed_types, reason = "released path")]

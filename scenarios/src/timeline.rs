@@ -1,4 +1,10 @@
 //! The timeline: actions that run at a given time or once a condition is met.
+//!
+//! - `entry`: a step, with its condition and its action.
+//! - `inject` and `scope`: the checks on a step's fault rule and on its `population`.
+//! - `schedule`: the time of each step.
+//!
+//! The run performs the steps. This directory may use the others that define a scenario, but neither `evaluation` nor `search`.
 
 pub(crate) mod entry;
 pub(crate) mod inject;

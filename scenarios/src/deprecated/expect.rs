@@ -12,7 +12,7 @@ use record::{Evaluation, Micros, Outcome};
 
 use crate::expect::{Evidence, Headcount, Limit, PeakLimit, Time, TimeRange};
 use crate::internal;
-use crate::share::Share;
+use crate::setup::share::Share;
 
 /// A pass criterion of a scenario, with its scope.
 #[derive(Debug, Clone, PartialEq)]

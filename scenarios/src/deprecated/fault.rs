@@ -14,11 +14,11 @@ use crate::fault::catalog::{
     Redirect, Slow, Snapshot, Task, TaskPhase, Tls,
 };
 use crate::fault::{FaultSite, NamePatterns, Profile, RuleDuration};
+use crate::format::validation::ValidationErrors;
 use crate::internal;
-use crate::node::Cost;
-use crate::population::Population;
-use crate::share::Share;
-use crate::validation::ValidationErrors;
+use crate::setup::node::Cost;
+use crate::setup::population::Population;
+use crate::setup::share::Share;
 
 /// Why the conversion of a value that was released itself cannot fail.
 pub(super) const ROUND_TRIP: &str = "it was converted from the released type";

@@ -16,17 +16,17 @@ use record::{Decision, Evaluation, Micros, RunResult};
 use super::expect::Expectation;
 use super::fault::{Injection, ROUND_TRIP};
 use super::timeline::{Action, TimelineEntry};
-use crate::capacity::Outage;
-use crate::draft::Draft;
+use crate::checks::invariants::{InvariantId, InvariantSet, PortalKind};
+use crate::coverage::skip::Skip;
 use crate::expect::Evidence;
+use crate::fault::periods::FaultPeriod;
+use crate::format::draft::Draft;
+use crate::format::validation::ValidationErrors;
 use crate::internal;
-use crate::invariants::{InvariantId, InvariantSet, PortalKind};
-use crate::periods::FaultPeriod;
-use crate::population::Population;
-use crate::portal::PortalSpec;
 use crate::scenario::{GeneratorLimits, Overrides};
-use crate::skip::Skip;
-use crate::validation::ValidationErrors;
+use crate::search::capacity::Outage;
+use crate::setup::population::Population;
+use crate::setup::portal::PortalSpec;
 
 /// A fully validated scenario.
 #[derive(Debug, Clone, PartialEq)]

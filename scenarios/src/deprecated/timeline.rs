@@ -7,9 +7,9 @@ use record::timeline::Capability;
 
 use super::fault::Injection;
 use crate::internal;
-use crate::population::Population;
-use crate::portal::{DocumentSpec, SiteSpec};
-use crate::share::Share;
+use crate::setup::population::Population;
+use crate::setup::portal::{DocumentSpec, SiteSpec};
+use crate::setup::share::Share;
 use crate::timeline::{Condition, OperationSpec, ReleaseSpec};
 
 /// One step of the timeline.

@@ -9,11 +9,11 @@ use record::result::RunResult;
 use record::timeline::StepStatus;
 
 use super::Reason;
+use crate::coverage::unused_settings::describe_empty_step;
 use crate::fault::Audit;
 use crate::fault::rule::FaultRule;
 use crate::scenario::validated::Scenario;
 use crate::timeline::entry::Action;
-use crate::unused_settings::describe_empty_step;
 
 impl Scenario {
     /// Writes each fault rule's injection count into its timeline step.

@@ -8,7 +8,7 @@ use record::outcome::Outcome;
 
 use super::expectation::{Expected, Outcomes};
 use super::{Evidence, Headcount, Limit, PeakLimit, Time};
-use crate::share::Share;
+use crate::setup::share::Share;
 
 impl Expected {
     /// A human-readable description.

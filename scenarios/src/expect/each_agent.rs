@@ -32,7 +32,7 @@ pub use self::pattern::{EndedRequest, RequestContent, RequestPattern};
 pub use self::standing::{Observation, Standing};
 pub use self::subject::{DocumentStatus, StepDocument, Subject};
 use super::TimeRange;
-use crate::share::Share;
+use crate::setup::share::Share;
 
 /// An expectation about each agent that meets a trigger.
 #[derive(Debug, Clone, PartialEq)]

@@ -8,7 +8,7 @@ use record::verdict::Verdict;
 
 use super::expectation::{Expectation, Expected};
 use super::{Evidence, Limit, PeakLimit};
-use crate::share::Share;
+use crate::setup::share::Share;
 
 impl Expectation {
     /// Describes the expectation, including its title and its population.

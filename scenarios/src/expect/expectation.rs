@@ -11,8 +11,8 @@ use record::series::Gauge;
 use super::each_agent::EachAgent;
 pub(crate) use super::outcomes::Outcomes;
 use super::{Headcount, Limit, PeakLimit, TimeRange};
-use crate::share::Share;
-use crate::version::VersionRange;
+use crate::setup::share::Share;
+use crate::setup::version::VersionRange;
 
 /// A pass criterion of a scenario, with its scope.
 #[derive(Debug, Clone, PartialEq)]

@@ -10,7 +10,7 @@ use record::{Endpoint, Evaluation, Label as _, Micros, Outcome};
 use super::concern::{is_too_low, number};
 use super::expectation::{Expectation, Expected, Outcomes};
 use super::{Evidence, PeakLimit, Time};
-use crate::response_checks::ResponseCheck;
+use crate::checks::response_checks::ResponseCheck;
 
 impl Expectation {
     /// Such as `only 83.9 % of syncs succeeded (expected 99.9 %)`. `None` without a value.

@@ -3,7 +3,7 @@
 use record::evaluation::{Bound, Quantity};
 
 use super::TimeRange;
-use crate::share::Share;
+use crate::setup::share::Share;
 
 /// The limit on the number of requests in the busiest second.
 #[derive(Debug, Clone, Copy, PartialEq)]

@@ -10,8 +10,8 @@ use record::outcome::Outcome;
 use serde_json::{Value, json};
 use toml::de::DeValue;
 
-use crate::form::{FromToml, Node, Reader};
-use crate::validation::{Suggestion, sanitize};
+use crate::format::form::{FromToml, Node, Reader};
+use crate::format::validation::{Suggestion, sanitize};
 
 const STATUS_MIN: u16 = 200;
 const STATUS_MAX: u16 = 599;

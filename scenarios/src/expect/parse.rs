@@ -10,13 +10,13 @@ use super::parse_limit::{Bounded, check_can_fail, check_nonzero_share, exactly_o
 use super::time_range::report_after_end;
 use super::written::WrittenExpectation;
 use super::{PeakLimit, Time, TimeRange};
-use crate::form::leaf::{Count, Percentile, Positive, Span, duration_text, impl_keyword};
-use crate::form::{Located, Reader, Slot};
-use crate::population::AgentCounts;
-use crate::raw;
-use crate::share::Share;
+use crate::format::form::leaf::{Count, Percentile, Positive, Span, duration_text, impl_keyword};
+use crate::format::form::{Located, Reader, Slot};
+use crate::format::raw;
+use crate::format::validation::Suggestion;
+use crate::setup::population::AgentCounts;
+use crate::setup::share::Share;
 use crate::timeline::schedule::Schedule;
-use crate::validation::Suggestion;
 
 impl Expectation {
     pub(crate) fn from_raw(

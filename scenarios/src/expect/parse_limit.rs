@@ -4,11 +4,11 @@ use serde_json::{Value, json};
 use toml::de::DeValue;
 
 use super::{Headcount, Limit};
-use crate::form::leaf::Rate;
-use crate::form::{FromToml, Located, Node, Reader, Slot, join_alternatives};
-use crate::raw;
-use crate::share::Share;
-use crate::validation::{Suggestion, sanitize, suggest};
+use crate::format::form::leaf::Rate;
+use crate::format::form::{FromToml, Located, Node, Reader, Slot, join_alternatives};
+use crate::format::raw;
+use crate::format::validation::{Suggestion, sanitize, suggest};
+use crate::setup::share::Share;
 
 /// Returns the single limit that is set. An argument is `None` if the expectation has no such key.
 pub(super) fn parse_limit<T: Bounded>(

@@ -15,7 +15,7 @@ use record::verdict::Verdict;
 
 use super::expectation::{Expectation, Expected};
 use super::{Evidence, Limit, PeakLimit};
-use crate::share::Share;
+use crate::setup::share::Share;
 
 /// A result with a lower probability than this is not attributed to random variation.
 const SIGNIFICANCE_LEVEL: f64 = 0.01;

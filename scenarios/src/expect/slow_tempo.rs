@@ -23,7 +23,7 @@ use crate::fault::catalog::Fault;
 use crate::fault::effects::Silence;
 use crate::fault::rule::FaultRule;
 use crate::scenario::validated::Scenario;
-use crate::share::Share;
+use crate::setup::share::Share;
 use crate::timeline::entry::{Action, TimelineEntry};
 
 // These are times at the real pace.

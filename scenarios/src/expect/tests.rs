@@ -18,7 +18,7 @@ use record::verdict::Verdict;
 
 use super::expectation::{Expectation, Expected};
 use super::{Evidence, Headcount, Limit, Time, TimeRange};
-use crate::share::Share;
+use crate::setup::share::Share;
 
 const WINDOW: Window = Window {
     from: Micros::from_seconds(10),

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use record::micros::{Micros, Window};
 
-use crate::form::leaf::duration_text;
-use crate::form::time::{EndTime, StartTime};
-use crate::form::{Located, Reader, Slot};
+use crate::format::form::leaf::duration_text;
+use crate::format::form::time::{EndTime, StartTime};
+use crate::format::form::{Located, Reader, Slot};
+use crate::format::validation::Suggestion;
 use crate::timeline::schedule::Schedule;
-use crate::validation::Suggestion;
 
 /// A time range, relative to the start of the run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

@@ -3,9 +3,9 @@
 use serde_json::{Value, json};
 use toml::de::DeValue;
 
-use crate::form::synonyms::with_synonyms;
-use crate::form::{FromToml, Node, Reader};
-use crate::raw;
+use crate::format::form::synonyms::with_synonyms;
+use crate::format::form::{FromToml, Node, Reader};
+use crate::format::raw;
 
 const TITLE: &str = "title";
 const SHOWN_AS: &str = "shown_as";

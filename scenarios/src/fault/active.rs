@@ -20,7 +20,7 @@ use twox_hash::XxHash3_64;
 use super::catalog::Fault;
 use super::rule::{FaultRule, Injection, When};
 use super::{FaultSite, NamePatterns, RuleDuration};
-use crate::share::Share;
+use crate::setup::share::Share;
 
 /// The maximum number of stored rules, including expired ones.
 pub const RULES_MAX: usize = 1_000;

@@ -5,8 +5,8 @@
 use serde_json::{Value, json};
 
 use super::rule::Injection;
-use crate::short_forms::notation::Notation;
-use crate::validation::{Suggestion, ValidationError, ValidationErrors, sanitize};
+use crate::format::short_forms::notation::Notation;
+use crate::format::validation::{Suggestion, ValidationError, ValidationErrors, sanitize};
 
 const OPTION_EXAMPLES: &str = "examples: 503,at=40s,lasts=10s or delay=2s,endpoint=sync,share=30% or \
                                problem.code=429,problem.retry_after=30s";

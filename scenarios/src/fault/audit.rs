@@ -9,7 +9,7 @@ use super::lifetime::{Ending, Lifetime, lifetimes};
 use super::names::FleetNames;
 use super::overlap;
 use super::rule::DEFAULT_DURATION;
-use crate::form::leaf::duration_text;
+use crate::format::form::leaf::duration_text;
 use crate::scenario::validated::Scenario;
 use crate::timeline::entry::Action;
 

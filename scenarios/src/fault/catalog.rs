@@ -10,10 +10,12 @@ use protocol::internal::string_enum;
 use protocol::problem::ProblemCode;
 use serde_json::{Value, json};
 
-use crate::form::leaf::{self, Count, HeaderLine, Positive, Span, impl_keyword, read_duration};
-use crate::form::{FromToml, Located, Node, Reader, choice, table};
-use crate::node::Cost;
-use crate::share::Share;
+use crate::format::form::leaf::{
+    self, Count, HeaderLine, Positive, Span, impl_keyword, read_duration,
+};
+use crate::format::form::{FromToml, Located, Node, Reader, choice, table};
+use crate::setup::node::Cost;
+use crate::setup::share::Share;
 
 /// A byte offset in a response, from 0, including the status line.
 type Byte = Count<0, 1_048_576>;
@@ -337,7 +339,7 @@ impl FromToml for RetryAfter {
         match node.value {
             DeValue::Table(_) => {
                 let keys: Vec<&str> = DateForm::ALL.iter().map(|form| form.word()).collect();
-                let (table, key) = crate::form::read_choice_key(node, &[], &keys, reader)?;
+                let (table, key) = crate::format::form::read_choice_key(node, &[], &keys, reader)?;
                 let form = DateForm::ALL.iter().find(|form| form.word() == key)?;
                 let span = table.required::<Span>(key, reader).value()?;
                 Some(Self::Date(*form, span.0))
@@ -371,8 +373,9 @@ impl FromToml for RetryAfter {
         let date = |form: &DateForm| {
             let help = "The next multiple of this duration after the rule became active; \
                         the same date for all agents.";
-            let field = crate::form::FieldSchema::required(form.word(), Span::schema(), help);
-            crate::form::table_schema(help, vec![field])
+            let field =
+                crate::format::form::FieldSchema::required(form.word(), Span::schema(), help);
+            crate::format::form::table_schema(help, vec![field])
         };
         let mut alternatives = vec![
             HeaderLine::schema(),

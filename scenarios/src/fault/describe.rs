@@ -14,8 +14,8 @@ use super::catalog::{
 use super::pattern::Pattern;
 use super::rule::FaultRule;
 use super::{FaultSite, NamePatterns};
-use crate::node::Cost;
-use crate::validation::sanitize;
+use crate::format::validation::sanitize;
+use crate::setup::node::Cost;
 
 /// Longer lists of names are abbreviated.
 const NAMES_MAX: usize = 3;

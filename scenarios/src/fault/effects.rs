@@ -7,7 +7,7 @@ use protocol::problem::ProblemCode;
 use record::{Class, Outcome};
 
 use super::catalog::Fault;
-use crate::node::Cost;
+use crate::setup::node::Cost;
 
 const TIMEOUT: Duration = Duration::from_secs(REQUEST_SECONDS_MAX);
 /// A shorter delay does not explain a timeout.

@@ -7,8 +7,8 @@ use record::result::Protocol;
 use super::NamePatterns;
 use super::pattern::Pattern;
 use super::rule::FaultRule;
-use crate::population::Population;
-use crate::validation::sanitize;
+use crate::format::validation::sanitize;
+use crate::setup::population::Population;
 
 /// The node and cluster names of a fleet that enrolls at the embedded portal.
 pub(super) struct FleetNames {

@@ -12,8 +12,8 @@ use super::lifetime::Lifetime;
 use super::pattern::Pattern;
 use super::rule::FaultRule;
 use super::{FaultSite, NamePatterns};
-use crate::population::Population;
-use crate::version::VersionRange;
+use crate::setup::population::Population;
+use crate::setup::version::VersionRange;
 
 /// A period in which `hidden` has no effect on the events that `by` also selects.
 #[derive(Debug)]

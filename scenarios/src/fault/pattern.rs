@@ -3,8 +3,8 @@
 use serde_json::Value;
 use toml::de::DeValue;
 
-use crate::form::{FromToml, Located, Node, Reader};
-use crate::validation::sanitize;
+use crate::format::form::{FromToml, Located, Node, Reader};
+use crate::format::validation::sanitize;
 
 /// One or more name patterns.
 #[derive(Debug, Clone, PartialEq, Eq)]

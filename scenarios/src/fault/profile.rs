@@ -7,8 +7,8 @@ use protocol::internal::string_enum;
 use serde_json::Value;
 
 use super::rule::Injection;
-use crate::form::leaf::impl_keyword;
-use crate::form::{FromToml as _, Located, form, syntax};
+use crate::format::form::leaf::impl_keyword;
+use crate::format::form::{FromToml as _, Located, form, syntax};
 
 pub use crate::deprecated::in_fault_profile::*;
 
@@ -71,7 +71,7 @@ impl Profile {
 
 /// Parses the rules of a built-in profile. A test checks that they are valid.
 fn parse_rules(text: &str) -> Vec<Injection> {
-    let mut reader = crate::form::Reader::default();
+    let mut reader = crate::format::form::Reader::default();
     let parsed = syntax::with_tree(text, syntax::BYTES_MAX, &mut reader, Rules::read);
     let rules = parsed.and_then(|rules| rules.fault.value());
     debug_assert!(reader.errors.is_empty(), "{:?}", reader.errors);

@@ -4,8 +4,8 @@ use protocol::endpoint::Endpoint;
 use protocol::problem::ProblemCode;
 
 use super::catalog::{Bit, Cut, Document, Fault, Http, Json};
-use crate::form::Keyed as _;
-use crate::share::Share;
+use crate::format::form::Keyed as _;
+use crate::setup::share::Share;
 
 /// The place at which a fault is injected. It determines which keys of `when` apply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -15,16 +15,16 @@ use super::catalog::Fault;
 use super::pattern::{NamePatterns, Pattern};
 use super::properties::FaultSite;
 use super::validation::check;
-use crate::form::leaf::{ByName, Count, Name, Positive, Span, as_json};
-use crate::form::{FromToml, Node, Reader, syntax, table};
-use crate::node::Cost;
-use crate::population::{Population, protocol_of};
-use crate::share::Share;
-use crate::short_forms::LongForm;
-use crate::short_forms::notation::Notation;
-use crate::short_forms::schema::with_short_forms;
-use crate::validation::{Suggestion, ValidationErrors, sanitize};
-use crate::version::VersionRange;
+use crate::format::form::leaf::{ByName, Count, Name, Positive, Span, as_json};
+use crate::format::form::{FromToml, Node, Reader, syntax, table};
+use crate::format::short_forms::LongForm;
+use crate::format::short_forms::notation::Notation;
+use crate::format::short_forms::schema::with_short_forms;
+use crate::format::validation::{Suggestion, ValidationErrors, sanitize};
+use crate::setup::node::Cost;
+use crate::setup::population::{Population, protocol_of};
+use crate::setup::share::Share;
+use crate::setup::version::VersionRange;
 
 /// A number of requests.
 type Requests = Count<1, 1_000_000_000>;

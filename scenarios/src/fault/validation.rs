@@ -9,10 +9,10 @@ use record::result::Protocol;
 use super::catalog::Fault;
 use super::properties::FaultSite;
 use super::rule::{FaultRule, RuleDuration, UNTIL_CLEARED, When};
-use crate::form::leaf::duration_text;
-use crate::form::{Node, Reader};
-use crate::node::Cost;
-use crate::validation::Suggestion;
+use crate::format::form::leaf::duration_text;
+use crate::format::form::{Node, Reader};
+use crate::format::validation::Suggestion;
+use crate::setup::node::Cost;
 
 /// The property by which a key of `when` selects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -15,12 +15,12 @@ use crate::expect::{PeakLimit, TimeRange};
 use crate::fault::RuleDuration;
 use crate::fault::catalog::{Fault, RetryAfter};
 use crate::fault::rule::Injection;
-use crate::form::leaf::{DURATION_MAX, duration_text, read_duration};
-use crate::population::{Arrival, Population};
-use crate::share::Share;
+use crate::format::form::leaf::{DURATION_MAX, duration_text, read_duration};
+use crate::format::validation::ValidationErrors;
+use crate::setup::population::{Arrival, Population};
+use crate::setup::share::Share;
+use crate::setup::version::VersionRange;
 use crate::timeline::entry::Action;
-use crate::validation::ValidationErrors;
-use crate::version::VersionRange;
 
 /// The keys among a result's overrides.
 const TEMPO: &str = "--tempo";

@@ -10,12 +10,12 @@ use record::internal::{Conclusion, pluralize};
 use serde_json::{Value, json};
 
 use super::validated::Scenario;
-use crate::draft::{Draft, duration_value};
 use crate::fault::RuleDuration;
 use crate::fault::arguments::{FaultOption, InvalidArguments};
-use crate::form::leaf::{duration_text, read_duration};
+use crate::format::draft::{Draft, duration_value};
+use crate::format::form::leaf::{duration_text, read_duration};
+use crate::format::validation::{ValidationError, ValidationErrors, sanitize};
 use crate::timeline::entry::{Action, TimelineEntry};
-use crate::validation::{ValidationError, ValidationErrors, sanitize};
 
 const FAULT: &str = "--fault";
 /// How long a fleet runs undisturbed before a fault without `at`.
@@ -195,8 +195,8 @@ fn round_down(time: Duration) -> Duration {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Overrides;
     use crate::internal::{Adjustments, shipped};
+    use crate::scenario::validated::Overrides;
 
     fn steady(ramp: Option<&str>, real_pace: bool) -> Scenario {
         let ramp = ramp.map(|it| it.parse().unwrap());

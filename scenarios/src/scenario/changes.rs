@@ -10,8 +10,8 @@ use serde_json::json;
 use super::added_faults::{InvalidChange, fault_name};
 use super::short_duration::DurationAdvice;
 use super::validated::Scenario;
-use crate::draft::{Draft, duration_of, duration_value};
 use crate::fault::lifetime::lifetimes;
+use crate::format::draft::{Draft, duration_of, duration_value};
 use crate::timeline::entry::TimelineEntry;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -145,8 +145,8 @@ mod tests {
     use record::micros::Window;
 
     use super::*;
-    use crate::Overrides;
     use crate::internal::{Adjustments, shipped};
+    use crate::scenario::validated::Overrides;
 
     fn parse(name: &str, adjustments: Adjustments) -> Scenario {
         Scenario::parse_with(name, shipped::find(name).unwrap().text, adjustments).unwrap()

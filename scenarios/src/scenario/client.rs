@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use record::internal::HttpClient;
 
 use super::validated::Scenario;
-use crate::population::Population;
-use crate::raw;
+use crate::format::raw;
+use crate::setup::population::Population;
 
 pub(super) const CLIENT: &str = "--client";
 

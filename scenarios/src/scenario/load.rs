@@ -5,8 +5,8 @@ use record::result::RunInfo;
 use super::ramp::RAMP;
 use super::secret_labels::hidden_as_in;
 use super::validated::{Overrides, Scenario};
+use crate::format::validation::ValidationErrors;
 use crate::timeline::entry::{Action, TimelineEntry};
-use crate::validation::ValidationErrors;
 
 /// The run whose stored scenario this version cannot parse.
 #[derive(Debug, thiserror::Error)]

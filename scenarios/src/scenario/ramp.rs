@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::form::leaf::{DURATION_MAX, Positive, Span, duration_text, read_duration};
-use crate::form::{Located, Slot};
-use crate::raw;
-use crate::validation::Origin;
+use crate::format::form::leaf::{DURATION_MAX, Positive, Span, duration_text, read_duration};
+use crate::format::form::{Located, Slot};
+use crate::format::raw;
+use crate::format::validation::Origin;
 
 pub(super) const RAMP: &str = "--ramp";
 
@@ -182,10 +182,10 @@ fn periods(arrival: &mut Slot<raw::Arrival>) -> Vec<&mut Duration> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Overrides;
-    use crate::ValidationErrors;
+    use crate::format::validation::ValidationErrors;
     use crate::internal::shipped;
     use crate::internal::{Adjustments, Scenario};
+    use crate::scenario::validated::Overrides;
 
     fn with_ramp(
         text: &str,

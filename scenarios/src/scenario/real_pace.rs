@@ -8,9 +8,9 @@ use super::adaptation::StretchError;
 use super::validated::{DURATION, Scenario, report_option};
 use crate::expect::PeakLimit;
 use crate::expect::expectation::Expected;
-use crate::form::Reader;
-use crate::raw;
-use crate::validation::{Origin, PendingError};
+use crate::format::form::Reader;
+use crate::format::raw;
+use crate::format::validation::{Origin, PendingError};
 
 pub(super) const REAL_PACE: &str = "--real-pace";
 
@@ -111,9 +111,9 @@ impl Scenario {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Overrides;
-    use crate::ValidationErrors;
+    use crate::format::validation::ValidationErrors;
     use crate::internal::{Adjustments, shipped};
+    use crate::scenario::validated::Overrides;
 
     fn parse(
         text: &str,

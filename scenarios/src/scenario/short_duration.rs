@@ -13,10 +13,10 @@ use super::tempo::Tempo;
 use super::validated::{Adjustments, DURATION, Scenario};
 use crate::expect::expectation::Expected;
 use crate::fault::RuleDuration;
-use crate::form::leaf::{duration_text, read_duration};
+use crate::format::form::leaf::{duration_text, read_duration};
+use crate::format::validation::{SourceLocation, ValidationError, ValidationErrors};
 use crate::internal::shipped;
 use crate::timeline::entry::Action;
-use crate::validation::{SourceLocation, ValidationError, ValidationErrors};
 
 /// The shortest shipped scenario.
 const SMOKE: &str = "smoke";
@@ -238,7 +238,7 @@ mod tests {
     use record::timeline::Capability;
 
     use super::*;
-    use crate::Overrides;
+    use crate::scenario::validated::Overrides;
 
     fn lasting(duration: &str) -> Adjustments {
         Adjustments::from(Overrides {

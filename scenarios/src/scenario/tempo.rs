@@ -9,7 +9,7 @@ use record::{Decision, Exit};
 use serde::{Deserialize, Serialize};
 
 use super::validated::Scenario;
-use crate::validation::ValidationErrors;
+use crate::format::validation::ValidationErrors;
 
 /// The smallest `tempo` of a population.
 const TEMPO_MIN: f64 = 0.001;

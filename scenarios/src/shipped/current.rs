@@ -1,7 +1,7 @@
 //! The shipped scenarios of this version, as the programs run them.
 
 use super::Shipped;
-use crate::validation::suggest;
+use crate::format::validation::suggest;
 
 /// All shipped scenarios.
 pub const SHIPPED: &[Shipped] = &[
@@ -156,9 +156,9 @@ pub const fn shipped() -> &'static [Shipped] {
 pub fn find(name: &str) -> Result<Shipped, String> {
     let entry = SHIPPED.iter().find(|shipped| shipped.name == name);
     entry.copied().ok_or_else(|| {
-        let name = crate::validation::sanitize(name);
+        let name = crate::format::validation::sanitize(name);
         match suggest(&name, SHIPPED.iter().map(|shipped| shipped.name)) {
-            crate::validation::Suggestion::DidYouMean(similar) => {
+            crate::format::validation::Suggestion::DidYouMean(similar) => {
                 format!("there is no scenario `{name}`; did you mean `{similar}`?")
             }
             _ => {

@@ -15,13 +15,13 @@ use record::result::Protocol;
 pub use self::condition::{AgentsCondition, Condition, RequestsCondition};
 use self::params::check_params;
 use crate::fault::rule::Injection;
-use crate::form::leaf::{Count, Name, Span, impl_keyword};
-use crate::form::{Located, Reader, Slot};
-use crate::population::{Population, PopulationIndex};
-use crate::portal::{DocumentSpec, SiteSpec};
-use crate::raw;
-use crate::share::{Part, Share};
-use crate::validation::describe_invisible;
+use crate::format::form::leaf::{Count, Name, Span, impl_keyword};
+use crate::format::form::{Located, Reader, Slot};
+use crate::format::raw;
+use crate::format::validation::describe_invisible;
+use crate::setup::population::{Population, PopulationIndex};
+use crate::setup::portal::{DocumentSpec, SiteSpec};
+use crate::setup::share::{Part, Share};
 
 /// One step of the timeline.
 #[derive(Debug, Clone, PartialEq)]

@@ -4,9 +4,9 @@ use serde_json::Value;
 
 use crate::fault::FaultSite;
 use crate::fault::rule::Injection;
-use crate::form::leaf::Name;
-use crate::form::{FromToml, Located, Node, Reader};
-use crate::validation::{Origin, describe_invisible};
+use crate::format::form::leaf::Name;
+use crate::format::form::{FromToml, Located, Node, Reader};
+use crate::format::validation::{Origin, describe_invisible};
 
 /// A fault rule, and the location of its `when.population` for errors.
 #[derive(Debug, Clone)]

@@ -9,11 +9,11 @@ use std::time::Duration;
 
 use crate::fault::RuleDuration;
 use crate::fault::rule::Injection;
-use crate::form::leaf::{Positive, Span, duration_text};
-use crate::form::time::{Edge, EndTime, Relative, StartTime, TimePoint};
-use crate::form::{Located, Reader, Slot};
-use crate::raw;
-use crate::validation::{Origin, PendingError, Suggestion};
+use crate::format::form::leaf::{Positive, Span, duration_text};
+use crate::format::form::time::{Edge, EndTime, Relative, StartTime, TimePoint};
+use crate::format::form::{Located, Reader, Slot};
+use crate::format::raw;
+use crate::format::validation::{Origin, PendingError, Suggestion};
 
 /// The maximum number of steps that all `repeat`s together expand to.
 const REPEATED_STEPS_MAX: u64 = 10_000;

@@ -3,10 +3,10 @@
 use serde_json::Value;
 use toml::de::DeValue;
 
-use crate::form::leaf::Name;
-use crate::form::{FromToml, Located, Node, Reader};
-use crate::population::PopulationIndex;
-use crate::validation::Origin;
+use crate::format::form::leaf::Name;
+use crate::format::form::{FromToml, Located, Node, Reader};
+use crate::format::validation::Origin;
+use crate::setup::population::PopulationIndex;
 
 /// A table with the additional key `population`.
 #[derive(Debug, Clone)]

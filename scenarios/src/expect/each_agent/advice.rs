@@ -6,8 +6,8 @@ use record::internal::{Reactions, pluralize};
 use record::{Evaluation, Micros, Verdict};
 
 use super::{EachAgent, Trigger};
+use crate::coverage::obstacles::INTERVAL_SECONDS;
 use crate::expect::expectation::Expectation;
-use crate::obstacles::INTERVAL_SECONDS;
 use crate::scenario::validated::Scenario;
 
 impl Scenario {

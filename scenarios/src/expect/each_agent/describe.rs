@@ -9,8 +9,8 @@ use record::{Micros, Outcome};
 use super::pattern::{OperationPattern, ProblemPattern};
 use super::{EachAgent, RequestPattern, Subject, Timing, Trigger};
 use crate::expect::outcomes::Outcomes;
-use crate::share::Share;
-use crate::version::VersionRange;
+use crate::setup::share::Share;
+use crate::setup::version::VersionRange;
 
 /// The forms of a verb.
 #[derive(Debug, Clone, Copy)]

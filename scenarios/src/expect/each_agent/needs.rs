@@ -9,10 +9,10 @@ use record::Outcome;
 use super::{EachAgent, RequestPattern, Subject, Trigger};
 use crate::expect::expectation::{Expectation, Expected};
 use crate::fault::catalog::Fault;
-use crate::population::Population;
 use crate::scenario::validated::Scenario;
+use crate::setup::population::Population;
+use crate::setup::version::VersionRange;
 use crate::timeline::entry::{Action, ReleaseSpec, TimelineEntry};
-use crate::version::VersionRange;
 
 impl Expectation {
     pub fn each_agent(&self) -> Option<&EachAgent> {

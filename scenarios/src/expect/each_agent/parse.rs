@@ -15,16 +15,18 @@ use crate::expect::outcomes::Outcomes;
 use crate::expect::parse_limit::check_nonzero_share;
 use crate::expect::time_range::report_after_end;
 use crate::expect::written::read_line;
-use crate::form::leaf::{Count, Name, Positive, impl_keyword};
-use crate::form::synonyms::with_synonyms;
-use crate::form::time::{EndTime, StartTime};
-use crate::form::{FieldSchema, FromToml, Located, Node, Reader, Slot, Table, form, table_schema};
-use crate::population::PopulationIndex;
-use crate::raw;
-use crate::share::Share;
+use crate::format::form::leaf::{Count, Name, Positive, impl_keyword};
+use crate::format::form::synonyms::with_synonyms;
+use crate::format::form::time::{EndTime, StartTime};
+use crate::format::form::{
+    FieldSchema, FromToml, Located, Node, Reader, Slot, Table, form, table_schema,
+};
+use crate::format::raw;
+use crate::format::validation::{Suggestion, sanitize};
+use crate::setup::population::PopulationIndex;
+use crate::setup::share::Share;
+use crate::setup::version::VersionRange;
 use crate::timeline::schedule::Schedule;
-use crate::validation::{Suggestion, sanitize};
-use crate::version::VersionRange;
 
 type Ordinal = Count<1, 1_000_000_000>;
 type Attempt = Count<2, 1_000_000_000>;

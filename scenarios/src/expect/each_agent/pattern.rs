@@ -11,8 +11,8 @@ use record::result::Protocol;
 use record::{Class, Micros, Outcome};
 
 use crate::expect::outcomes::Outcomes;
-use crate::population::protocol_of;
-use crate::version::VersionRange;
+use crate::setup::population::protocol_of;
+use crate::setup::version::VersionRange;
 
 /// Conditions on a request. All that are set must hold.
 #[derive(Debug, Clone, Default, PartialEq)]

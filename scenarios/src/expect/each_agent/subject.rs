@@ -5,7 +5,7 @@ use protocol::id::Generation;
 use protocol::pbx::sync::DocumentResult;
 
 use super::{EachAgent, RequestPattern};
-use crate::raw;
+use crate::format::raw;
 
 /// What a step gives to an agent, and the reaction is about.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -6,15 +6,15 @@ use std::time::Duration;
 use record::result::Protocol;
 
 use super::DURATION;
+use crate::coverage::skip::overruns::{Overrun, Part};
 use crate::expect::written::WrittenExpectation;
 use crate::fault::rule::Injection;
-use crate::form::leaf::duration_text;
-use crate::form::{Located, Reader, Slot};
-use crate::population::{PopulationIndex, protocol_of};
-use crate::raw;
-use crate::skip::overruns::{Overrun, Part};
+use crate::format::form::leaf::duration_text;
+use crate::format::form::{Located, Reader, Slot};
+use crate::format::raw;
+use crate::format::validation::{Origin, PendingError, Suggestion};
+use crate::setup::population::{PopulationIndex, protocol_of};
 use crate::timeline::entry::{Action, TimelineEntry};
-use crate::validation::{Origin, PendingError, Suggestion};
 
 /// Reports `wrong_keys` if the Manager does not require keys.
 pub(super) fn check_keys(raw: &raw::Scenario, reader: &mut Reader) {

@@ -7,13 +7,13 @@ use serde::{Deserialize, Serialize};
 
 use record::internal::HttpClient;
 
-use crate::form::leaf::{Count, DURATION_MAX, Positive, read_duration};
-use crate::form::{Located, Reader, Slot};
-use crate::population::{AGENTS_MAX, apportion};
-use crate::raw;
+use crate::format::form::leaf::{Count, DURATION_MAX, Positive, read_duration};
+use crate::format::form::{Located, Reader, Slot};
+use crate::format::raw;
+use crate::format::validation::{Origin, PendingError, Suggestion, describe_invisible};
 use crate::scenario::ramp::Ramp;
-use crate::share::Share;
-use crate::validation::{Origin, PendingError, Suggestion, describe_invisible};
+use crate::setup::population::{AGENTS_MAX, apportion};
+use crate::setup::share::Share;
 
 pub(super) const AGENTS: &str = "--agents";
 
@@ -116,7 +116,7 @@ pub(super) fn apply_overrides(
                     Some(character) => format!("it contains the invisible character {character}"),
                     None => reason.to_owned(),
                 };
-                let text = crate::validation::sanitize(text);
+                let text = crate::format::validation::sanitize(text);
                 reader.errors.push(PendingError {
                     origin: Origin::Option(DURATION),
                     key: String::new(),

@@ -11,26 +11,28 @@ use super::cross_checks::{
 };
 use super::overrides::{AGENTS, Adjustments, DURATION, Overrides, SEED, apply_overrides};
 use super::{GeneratorLimits, Scenario};
+use crate::checks::invariants::InvariantSet;
+use crate::checks::response_checks::parse_checks;
+use crate::coverage::skip::overruns::{Overrun, Part};
 use crate::expect::expectation::Expectation;
 use crate::expect::written::WrittenExpectation;
 use crate::fault::rule::Injection;
-use crate::form::leaf::{Count, Positive, Span, duration_text};
-use crate::form::{FromToml as _, Located, Reader, Slot, syntax};
+use crate::format::form::leaf::{Count, Positive, Span, duration_text};
+use crate::format::form::{FromToml as _, Located, Reader, Slot, syntax};
+use crate::format::raw;
+use crate::format::short_forms::LongForm;
+use crate::format::validation::{Origin, PendingError, Suggestion, ValidationErrors};
 use crate::internal::Processes;
-use crate::invariants::InvariantSet;
-use crate::population::{AGENTS_MAX, AgentCounts, Population, PopulationIndex, check_arrival};
-use crate::portal::PortalSpec;
-use crate::raw;
-use crate::response_checks::parse_checks;
 use crate::scenario::client::{CLIENT, ClientSettings};
 use crate::scenario::ramp::{InvalidRamp, RAMP, RampChange};
 use crate::scenario::real_pace::{REAL_PACE, RealPace};
 use crate::scenario::written_times::WrittenTimes;
-use crate::short_forms::LongForm;
-use crate::skip::overruns::{Overrun, Part};
+use crate::setup::population::{
+    AGENTS_MAX, AgentCounts, Population, PopulationIndex, check_arrival,
+};
+use crate::setup::portal::PortalSpec;
 use crate::timeline::entry::TimelineEntry;
 use crate::timeline::schedule::Schedule;
-use crate::validation::{Origin, PendingError, Suggestion, ValidationErrors};
 
 /// The maximum size of [`Scenario::text`]. Redaction can make it longer than the file: `a="",` grows from 5 bytes to 13.
 const REDACTED_BYTES_MAX: usize = 3 * syntax::BYTES_MAX;

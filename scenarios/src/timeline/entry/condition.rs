@@ -7,9 +7,9 @@ use record::series::Gauge;
 use record::{Outcome, RequestCounters};
 
 use crate::expect::outcomes::{CountedOutcomes, Outcomes};
-use crate::form::leaf::Count;
-use crate::form::{choice, table};
-use crate::share::Share;
+use crate::format::form::leaf::Count;
+use crate::format::form::{choice, table};
+use crate::setup::share::Share;
 
 choice! {
     /// The condition that a timeline step waits for.

@@ -10,8 +10,8 @@ use protocol::json::JsonError;
 use protocol::pbx::operation::{OperationKind, OperationOffer, ParamsError};
 use protocol::seal::Sealed;
 
-use crate::form::{Located, Reader};
-use crate::validation::{Origin, PendingError, Suggestion, describe_invisible, sanitize};
+use crate::format::form::{Located, Reader};
+use crate::format::validation::{Origin, PendingError, Suggestion, describe_invisible, sanitize};
 
 /// Validates the parameters by parsing them as an agent would. Plaintext secrets are replaced with
 /// a placeholder for the box that the portal will seal. Keys that the parser ignores are reported

@@ -1,0 +1,389 @@
+//! The decisions of a capacity search: which expectations apply, whether a fleet size passed, and the final verdict.
+//!
+//! [`Search`] chooses the sizes, and [`Settling`] decides when a resized fleet is ready to be measured.
+
+mod ascent;
+mod explanation;
+mod history;
+mod median;
+mod search;
+mod settling;
+
+use std::time::Duration;
+
+use protocol::endpoint::Endpoint;
+use record::capacity::{Capacity, LimitedBy, Measurement, Purpose};
+use record::evaluation::{Bound, Evaluation, Quantity, grouped};
+use record::internal::{Conclusion, CpuPressure, Details};
+use record::outcome::Outcome;
+use record::series::Gauge;
+use record::statistics::Distribution;
+use record::verdict::{Decision, Exit, Findings, Verdict, decide};
+use record::{Histogram, Micros, RunResult, invariant};
+
+use self::ascent::LatencyLimit;
+use self::history::{Condition, History};
+pub use self::search::Search;
+pub use self::settling::Settling;
+use crate::checks::invariants::InvariantSet;
+use crate::evaluation::failed_checks::Outcomes;
+use crate::evaluation::{interrupted, never_responded};
+use crate::expect::expectation::{Expectation, Expected};
+use crate::expect::{Evidence, Headcount, Limit, Time};
+use crate::scenario::validated::{NoScalableExpectation, Scenario};
+use crate::setup::share::Share;
+
+/// An outage before each measurement, and the recovery that is expected after it.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub struct Outage {
+    /// How long the portal refuses connections.
+    pub lasts: Duration,
+    /// The share of the agents that must recover.
+    pub share: Share,
+    /// The time in which they must recover.
+    pub within: Duration,
+}
+
+impl Scenario {
+    /// The outage of a search. The scenario's first `recovery` expectation sets its limits; by default all agents must recover
+    /// within `within`.
+    pub fn outage(&self, lasts: Duration, within: Duration) -> Outage {
+        let configured = self
+            .expect
+            .iter()
+            .find_map(|expectation| match expectation.expected {
+                Expected::Recovery { share, within, .. } => Some((share, within)),
+                _ => None,
+            });
+        let (share, within) = configured.unwrap_or((Share::ALL, within));
+        Outage {
+            lasts,
+            share,
+            within,
+        }
+    }
+
+    /// Removes the parts of the scenario that a capacity search does not use, and returns a warning
+    /// for each.
+    ///
+    /// # Errors
+    /// If no expectation can be evaluated at each fleet size.
+    pub fn for_capacity(
+        mut self,
+        has_outage: bool,
+    ) -> Result<(Self, Vec<String>), NoScalableExpectation> {
+        let mut ignored = Vec::new();
+        if !std::mem::take(&mut self.timeline).is_empty() {
+            ignored.push("ignored in a capacity search: the timeline".to_owned());
+        }
+        self.expect.retain(|expectation| {
+            let is_built_in = match expectation.expected {
+                Expected::Enrolled { .. } | Expected::DuplicateIdentities { .. } => true,
+                Expected::Recovery { .. } => has_outage,
+                _ => false,
+            };
+            let applies = applies_to_any_size(&expectation.expected, has_outage)
+                && !expectation.needs_cohort();
+            if !applies && !is_built_in {
+                ignored.push(format!(
+                    "ignored in a capacity search: {}",
+                    expectation.text()
+                ));
+            }
+            applies
+        });
+        if self.expect.is_empty() && !has_outage {
+            return Err(NoScalableExpectation(self.name));
+        }
+        if self.has_own_invariants() {
+            ignored.push(
+                "ignored in a capacity search: the list `invariants`; violations still count"
+                    .to_owned(),
+            );
+        }
+        self.referees = InvariantSet::Named([].into());
+        // A search derives its times from the tempo.
+        self.slowed_from = None;
+        Ok((self, ignored))
+    }
+
+    /// Like [`Search::next`], and approaches the scenario's latency limits from below.
+    pub fn next_size(&self, search: &Search, steps: &[Measurement]) -> Option<(u64, Purpose)> {
+        let limits = self
+            .expect
+            .iter()
+            .filter_map(|expectation| match expectation.expected {
+                Expected::Latency {
+                    of: Time::Response | Time::Service,
+                    outcome,
+                    percentile,
+                    at_most,
+                    ..
+                } if outcome.is_none_or(|outcome| outcome.is_success()) => Some(LatencyLimit {
+                    percentile,
+                    at_most: at_most.into(),
+                }),
+                _ => None,
+            });
+        search.next_within(steps, &limits.collect::<Vec<_>>())
+    }
+
+    /// Evaluates one fleet size. `evidence.agents` is the number of running agents.
+    pub fn measure(
+        &self,
+        evidence: &Evidence<'_>,
+        purpose: Purpose,
+        outage: Option<Outage>,
+    ) -> (Measurement, Vec<Evaluation>) {
+        let enrolled = Expected::Enrolled {
+            limit: Limit::Exactly(Headcount::All),
+        };
+        let recovery = outage.map(|it| Expected::Recovery {
+            after: evidence.window.from.into(),
+            share: it.share,
+            within: it.within,
+        });
+        let built_in = [enrolled]
+            .into_iter()
+            .chain(recovery)
+            .map(Expectation::plain);
+        let mut evaluations = Vec::new();
+        let mut problems = Vec::new();
+        for expectation in self.expect.iter().cloned().chain(built_in) {
+            // A limit applies as written at every size, and the agents that `broke` names may be from an earlier step.
+            let expectation = Expectation {
+                each: Vec::new(),
+                agents: 0,
+                ..expectation
+            };
+            let evaluation = Evaluation {
+                broke: None,
+                ..expectation.evaluate(evidence)
+            };
+            let may_be_empty = expectation.allow_empty && evaluation.figure.is_none();
+            if evaluation.verdict != Verdict::Pass && !may_be_empty {
+                let measured = evaluation
+                    .formatted_value()
+                    .unwrap_or_else(|| "no data".to_owned());
+                problems.push((
+                    evaluation.verdict,
+                    format!("{}: {measured}", evaluation.text),
+                ));
+            }
+            evaluations.push(evaluation);
+        }
+        let mut successes = Histogram::new();
+        let mut completed = 0;
+        for (_, outcome, cell) in evidence.samples.cells() {
+            completed += cell.count * u64::from(outcome != Outcome::Aborted);
+            if outcome.is_success() {
+                successes.add(&cell.response);
+            }
+        }
+        if completed == 0 && has_waiting_agents(evidence) {
+            let reason = "no request was made, because the agents were waiting to retry";
+            problems.push((Verdict::Fail, reason.to_owned()));
+            evaluations.push(Evaluation {
+                text: "at least 1 request ends".to_owned(),
+                verdict: Verdict::Fail,
+                figure: Some(Quantity::Count(0)),
+                of: None,
+                bound: Bound::AtLeast(Quantity::Count(1)),
+                place: "while the agents waited to retry".to_owned(),
+                broke: None,
+            });
+        }
+        let worst = problems
+            .into_iter()
+            .min_by_key(|(verdict, _)| *verdict != Verdict::Fail);
+        let overload = self
+            .overload(evidence)
+            .map(|cause| (Verdict::Overloaded, cause));
+        let (verdict, reason) = overload.or(worst).unwrap_or((Verdict::Pass, String::new()));
+        let measurement = Measurement {
+            agents: evidence.agents,
+            purpose,
+            window: evidence.window,
+            verdict,
+            reason,
+            requests_per_second: evidence.window.rate(completed).unwrap_or_default(),
+            error_share: (completed > 0)
+                .then(|| (completed - successes.count()) as f64 / completed as f64),
+            response: Distribution::of(&successes),
+            lateness_p99: evidence.samples.lateness.quantile(0.99),
+        };
+        (measurement, evaluations)
+    }
+
+    /// Returns the reason if the generator was the bottleneck in this window.
+    fn overload(&self, evidence: &Evidence<'_>) -> Option<String> {
+        let limit = Micros::from(self.generator.lateness_p99_at_most);
+        let lateness = evidence
+            .samples
+            .lateness
+            .quantile(0.99)
+            .filter(|it| *it > limit);
+        let exhausted = evidence
+            .samples
+            .cells()
+            .find_map(|(_, outcome, _)| match outcome {
+                Outcome::ClientPorts => Some("it ran out of source ports".to_owned()),
+                Outcome::ClientFiles => Some("it ran out of file descriptors".to_owned()),
+                _ => None,
+            });
+        exhausted.or(lateness
+            .map(|lateness| format!("its p99 lateness is {lateness}, and {limit} is allowed")))
+    }
+
+    /// Writes the search, the `evaluations` of its deciding step and the verdict into `result`.
+    pub fn evaluate_capacity(
+        &self,
+        result: &mut RunResult,
+        capacity: Capacity,
+        evaluations: Vec<Evaluation>,
+    ) -> Decision {
+        self.evaluate_search(result, &mut Details::default(), capacity, evaluations)
+    }
+
+    /// Like [`Self::evaluate_capacity`], with the scenario's own checks and the declarations.
+    pub fn evaluate_search(
+        &self,
+        result: &mut RunResult,
+        details: &mut Details,
+        capacity: Capacity,
+        mut evaluations: Vec<Evaluation>,
+    ) -> Decision {
+        // Probes overload the machine on purpose, so timing invariants would blame the agents
+        // wrongly.
+        result
+            .referees
+            .retain(|it| !invariant::checks_durations(it.number));
+        let declarations = details.declarations.clone();
+        let mut outcomes = Outcomes::new(&declarations, details);
+        outcomes.record_invariants(result);
+        let mut findings = Findings {
+            interrupted: interrupted(result),
+            preflight: never_responded(&result.account.total()),
+            broken: self.invariant_violations(result),
+            overloaded: crate::evaluation::panics(details),
+            ..Findings::default()
+        };
+        evaluations.extend(self.evaluate_checks(&mut outcomes, details, &mut findings));
+        let has_failed_check = !findings.not_held.is_empty();
+        let history = History::new(&capacity.steps);
+        let mut summary = explanation::summary(&capacity, &history);
+        let allowed = Micros::from(self.generator.lateness_p99_at_most);
+        let bound = capacity
+            .steps
+            .iter()
+            .rfind(|it| Some(it.agents) == capacity.upper_bound);
+        if capacity.limited_by == Some(LimitedBy::Generator)
+            && bound.is_some_and(|it| it.lateness_p99 > Some(allowed))
+            && let Some(pressure) = CpuPressure::worst(&details.cpu_pressure)
+        {
+            summary.push_str(&format!("; {pressure}"));
+        }
+        let cause = explanation::cause(&capacity, &history);
+        if let Some(clause) = cause.as_ref().and_then(|it| it.clause.as_ref()) {
+            summary.push_str(&format!("; {clause}"));
+        }
+        details.findings = cause.map_or_else(Vec::new, |cause| vec![cause.finding]);
+        if let Some(reason) = &result.stopped {
+            summary.push_str(&format!("; stopped early: {reason}"));
+        }
+        // Their invariants are unchecked.
+        let missing: u64 = result
+            .populations
+            .iter()
+            .map(|it| it.count.saturating_sub(it.agent_count()))
+            .sum();
+        if missing > 0 && capacity.limited_by.is_some() {
+            findings.overloaded.push(format!(
+                "{} agents are missing from this result; {summary}",
+                grouped(missing)
+            ));
+        }
+        let failure = history.failure().map(|it| it.verdict);
+        match (capacity.agents, capacity.limited_by, failure) {
+            (Some(_), ..) => {}
+            // Only an interruption, or a stopped or lost shard, leaves a search unfinished.
+            (_, None, _) | (.., Some(Verdict::Overloaded)) => {
+                findings.overloaded.push(summary.clone());
+            }
+            (.., Some(Verdict::Fail)) => findings.not_held.push(summary.clone()),
+            _ => findings.no_data.push(summary.clone()),
+        }
+        let mut decision = decide(&findings);
+        match decision.exit {
+            Exit::Held | Exit::Interrupted => decision.reason = summary,
+            Exit::Broken => decision.reason.push_str(&format!("; {summary}")),
+            Exit::NotHeld if has_failed_check => decision.reason.push_str(&format!("; {summary}")),
+            _ => {}
+        }
+        let clauses = outcomes.finish(result, details);
+        let mut conclusion = match decision.exit {
+            Exit::Held => Conclusion::of_pass(&decision.reason, &clauses),
+            exit => Conclusion::of_failures(exit, &[vec![decision.reason.clone()]], &clauses),
+        };
+        for clause in clauses {
+            decision.reason.push_str(&format!("; {clause}"));
+        }
+        let real_pace = capacity.agents.and_then(|it| self.real_pace_clause(it));
+        if let Some(mut clause) = real_pace.filter(|_| decision.exit == Exit::Held) {
+            if history.condition() == Condition::FleetGrowth {
+                clause.push_str(", but that many enrolled agents would be slower");
+            }
+            decision.reason.push_str(&format!("; {clause}"));
+            conclusion.add_note(decision.exit, &clause);
+        }
+        details.conclusion = Some(conclusion);
+        result.capacity = Some(capacity);
+        result.expectations = evaluations;
+        result.set_decision(&decision);
+        decision
+    }
+}
+
+/// The index of the step whose expectations the result lists: the last pass of its size, or without a size, the failure that
+/// gives the verdict.
+#[doc(hidden)]
+pub fn deciding_step(capacity: &Capacity) -> Option<usize> {
+    let failure = History::new(&capacity.steps).failure();
+    capacity
+        .steps
+        .iter()
+        .rposition(|step| match (capacity.agents, failure) {
+            (Some(agents), _) => step.agents == agents && step.passed(),
+            (None, Some(failure)) => std::ptr::eq(step, failure.measurement),
+            (None, None) => !step.passed(),
+        })
+}
+
+/// Whether any agent spent part of the window in a backoff, or in a delay that the portal requested.
+fn has_waiting_agents(evidence: &Evidence<'_>) -> bool {
+    [Gauge::BackingOff, Gauge::ToldToWait]
+        .into_iter()
+        .flat_map(|gauge| evidence.series.shares_during(evidence.window, gauge))
+        .any(|share| share > 0.0)
+}
+
+/// Whether an expectation describes the steady state of a fleet of any size. Syncs are necessarily missing during an outage.
+fn applies_to_any_size(expected: &Expected, has_outage: bool) -> bool {
+    let is_periodic =
+        |endpoint| matches!(endpoint, None | Some(Endpoint::Sync | Endpoint::CheckIn));
+    expected.during().is_unbounded()
+        && match *expected {
+            Expected::Latency {
+                of: Time::Connect, ..
+            } => has_outage,
+            Expected::Latency {
+                of: Time::Lateness, ..
+            } => false,
+            Expected::Latency { endpoint, .. } | Expected::Retries { endpoint, .. } => {
+                is_periodic(endpoint)
+            }
+            Expected::Share { endpoint, .. } => is_periodic(Some(endpoint)),
+            Expected::SyncDeficit { .. } | Expected::Staleness { .. } => !has_outage,
+            _ => false,
+        }
+}
