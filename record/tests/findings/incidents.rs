@@ -365,13 +365,37 @@ fn requests_that_overtake_the_final_queue_do_not_end_a_slow_period() {
 }
 
 #[test]
-fn last_request_alone_does_not_end_a_slow_period() {
+fn few_fast_requests_at_the_end_do_not_end_a_queue() {
+    let portals: [fn(u64) -> Reply; 3] = [
+        |at| match at {
+            240..1_199 => Ms(4_000),
+            _ => NORMAL,
+        },
+        |at| match at {
+            240..1_197 => Ms(4_000),
+            _ => NORMAL,
+        },
+        // An unfair lock lets a request overtake the queue now and then, and also the last one.
+        |at| match at {
+            240.. if at % 23 != 3 => Ms(4_000),
+            _ => NORMAL,
+        },
+    ];
+    for portal in portals {
+        let found = rows(portal);
+        assert!(found[0].starts_with("24 s to the end | slow"), "{found:#?}");
+        assert!(found[0].ends_with("did not recover"), "{found:#?}");
+    }
+}
+
+#[test]
+fn many_fast_requests_at_the_end_do_end_a_queue() {
     let found = rows(|at| match at {
-        240..1_199 => Ms(4_000),
+        240..1_192 => Ms(4_000),
         _ => NORMAL,
     });
-    assert!(found[0].starts_with("24 s to the end | slow"), "{found:#?}");
-    assert!(found[0].ends_with("did not recover"), "{found:#?}");
+    assert!(!found[0].contains("to the end"), "{found:#?}");
+    assert!(!found[0].ends_with("did not recover"), "{found:#?}");
 }
 
 #[test]

@@ -171,21 +171,23 @@ fn reaches_end(episode: &Episode<'_>, agents: &AffectedAgents, during: Counts, l
     if agents.unrecovered >= agents.count && (agents.are_concentrated(episode) || later == 0) {
         return true;
     }
-    // An unfair lock lets a single request overtake its queue.
-    let has_one_fast_agent = matches!(episode.symptom(), Symptom::Slow { .. })
-        && later == 0
-        && agents.unrecovered >= REQUESTS_MIN
-        && agents.unrecovered + 1 == agents.count;
-    if has_one_fast_agent || ends_in_queue(series) {
+
+    let distance = length.0 / during.affected.max(1);
+    let last_sent = requests.observed.sent.last_sent(series.track.endpoint);
+    let is_recent = last_sent.since(last).0 / DISTANCES_MAX <= distance;
+    // By Little's law, several slow requests were still waiting at the end. An unfair lock lets a few others overtake such a queue.
+    let wait = episode.durations().median();
+    let has_queue = matches!(episode.symptom(), Symptom::Slow { .. })
+        && wait >= rest
+        && wait.0 / REQUESTS_MIN >= distance;
+    if is_recent && has_queue || ends_in_queue(series) {
         return true;
     }
+
     if during.share() >= TOTAL_SHARE && agents.recovered_by_us > last {
         return false;
     }
-    let distance = length.0 / during.affected.max(1);
-    let last_sent = requests.observed.sent.last_sent(series.track.endpoint);
-    last_sent.since(last).0 / DISTANCES_MAX <= distance
-        && during.gap_probability(later) >= 10.0 * SIGNIFICANCE_LEVEL
+    is_recent && during.gap_probability(later) >= 10.0 * SIGNIFICANCE_LEVEL
 }
 
 /// Whether most of the last requests were already slow when the end of the run aborted them.
