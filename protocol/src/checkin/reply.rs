@@ -95,6 +95,7 @@ pub fn read_reply(status: u16, headers: &[(&str, &[u8])], body: &[u8]) -> Reply 
             message: message.map(truncate),
         })
     };
+
     match status {
         304 => Reply::NotModified,
         200 => match parse_snapshot(body) {

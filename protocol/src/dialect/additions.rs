@@ -224,6 +224,7 @@ impl Addition {
         if let Some(field) = fields.iter().find(|it| it.wire.starts_with(path)) {
             return Err(collision(field));
         }
+
         let mut parents = Vec::new();
         let mut outermost = None;
         let last = path.len() - 1;
@@ -238,6 +239,7 @@ impl Addition {
                     name: name.clone(),
                 });
             }
+
             let field = fields.iter().find(|it| it.wire == wire);
             let is_list = path[index + 1] == ITEM;
             parents.push(match (field.map(|it| (it, it.kind)), is_list) {
@@ -256,6 +258,7 @@ impl Addition {
                 (Some((field, _)), false) => return Err(collision(field)),
             });
         }
+
         let location = Location {
             parents,
             name: path[last].clone(),

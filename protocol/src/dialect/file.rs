@@ -314,15 +314,16 @@ impl DialectFile {
 
     /// Checks the settings that have a single value.
     pub(super) fn check(&self) -> Result<(), DialectError> {
-        let reject = |member, value: &str, reason| {
+        let reject = |key, value: &str, reason| {
             let value = value.to_owned();
             Err(InvalidDialectSetting {
-                member,
+                member: key,
                 value,
                 why: reason,
             }
             .into())
         };
+
         if !self.base_path.is_empty()
             && (!is_path(&self.base_path) || self.base_path.ends_with('/'))
         {
@@ -333,38 +334,32 @@ impl DialectFile {
             let reason = "it cannot have a placeholder; move that part to each path in [paths]";
             return reject("base_path", &self.base_path, reason);
         }
+
         let headers = self.header_names();
-        for NameSetting {
-            key,
-            canonical,
-            name,
-        } in headers
-        {
-            if !is_header_name(name) {
-                return reject(key, name, "it must be a header name");
+        for header in headers {
+            if !is_header_name(header.name) {
+                return reject(header.key, header.name, "it must be a header name");
             }
             let duplicates = headers
                 .iter()
-                .filter(|it| it.name.eq_ignore_ascii_case(name));
-            if name != canonical && duplicates.count() > 1 {
-                return reject(key, name, "another header has that name");
+                .filter(|it| it.name.eq_ignore_ascii_case(header.name));
+            if header.name != header.canonical && duplicates.count() > 1 {
+                return reject(header.key, header.name, "another header has that name");
             }
         }
+
         let fields = self.error_field_names();
-        for NameSetting {
-            key,
-            canonical,
-            name,
-        } in fields
-        {
-            if name.is_empty() || RESERVED_ERROR_FIELDS.contains(&name) {
+        for field in fields {
+            if field.name.is_empty() || RESERVED_ERROR_FIELDS.contains(&field.name) {
                 let reason = "it must not be empty, nor type, title, status, detail or release";
-                return reject(key, name, reason);
+                return reject(field.key, field.name, reason);
             }
-            if name != canonical && fields.iter().filter(|it| it.name == name).count() > 1 {
-                return reject(key, name, "another field has that name");
+            let duplicates = fields.iter().filter(|it| it.name == field.name);
+            if field.name != field.canonical && duplicates.count() > 1 {
+                return reject(field.key, field.name, "another field has that name");
             }
         }
+
         if !ERROR_CONTENT_TYPES.contains(&self.error_content_type.as_str()) {
             let reason = "use application/problem+json or application/json";
             return reject("error_content_type", &self.error_content_type, reason);
@@ -379,6 +374,7 @@ impl DialectFile {
                           sealing cannot be turned off";
             return Err(DialectError::new(&["sealed_form"], reason));
         }
+
         Ok(())
     }
 }

@@ -185,10 +185,12 @@ impl HeaderTemplate {
         if others.iter().any(|other| is_same_name(&other.name)) {
             return Err(HeaderError::DuplicateName);
         }
+
         let is_printable = template.bytes().all(|byte| matches!(byte, b' '..=b'~'));
         if !is_printable || template.trim() != template {
             return Err(HeaderError::InvalidText);
         }
+
         let text_before =
             |rest: &str| rest[..rest.find(['{', '}']).unwrap_or(rest.len())].to_owned();
         let mut header = Self {
@@ -206,6 +208,7 @@ impl HeaderTemplate {
             if header.has(field) || others.iter().any(|other| other.has(field)) {
                 return Err(HeaderError::DuplicatePlaceholder { placeholder });
             }
+
             let suffix = text_before(&rest[placeholder.len()..]);
             rest = &rest[placeholder.len() + suffix.len()..];
             let can_contain = |byte: u8| {
@@ -216,6 +219,7 @@ impl HeaderTemplate {
             }
             header.fields.push(TemplateField { field, suffix });
         }
+
         Ok(header)
     }
 }
@@ -243,6 +247,7 @@ pub(super) fn compile(file: &DialectFile) -> Result<Vec<HeaderTemplate>, Dialect
                 .map_err(|reason| DialectError::new(&[key], reason))?,
         );
     }
+
     for (name, template) in &file.headers {
         let is_digest = DIGEST_HEADERS
             .iter()
@@ -261,6 +266,7 @@ pub(super) fn compile(file: &DialectFile) -> Result<Vec<HeaderTemplate>, Dialect
                 .map_err(|reason| DialectError::new(&["headers", name], reason))?,
         );
     }
+
     for placeholder in ["{nonce}", "{key_id}"] {
         if file.signed_string.contains(placeholder) && !is_placed(placeholder) {
             return Err(DialectError::new(
@@ -275,5 +281,6 @@ pub(super) fn compile(file: &DialectFile) -> Result<Vec<HeaderTemplate>, Dialect
             "an unsigned nonce protects nothing; add {nonce} to signed_string",
         ));
     }
+
     Ok(headers)
 }

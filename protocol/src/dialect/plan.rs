@@ -389,6 +389,7 @@ impl Compiler<'_> {
                     [parent.path, &[self.file.field_naming.apply(name)]].concat(),
                 ),
             };
+
             let relative = wire.strip_prefix(wire_prefix);
             let Some(relative) =
                 relative.filter(|it| !it.is_empty() && it.iter().all(|step| step != ITEM))
@@ -402,6 +403,7 @@ impl Compiler<'_> {
                 };
                 return Err(error(key.as_deref(), reason));
             };
+
             let index = fields.len();
             fields.push(Field {
                 path: Pair {
@@ -419,6 +421,7 @@ impl Compiler<'_> {
                 key: key.clone(),
                 is_optional_object: matches!(kind, Kind::Optional(_)),
             });
+
             if let Kind::Object(inner) | Kind::Optional(inner) = kind {
                 self.add(
                     fields,
@@ -449,6 +452,7 @@ impl Compiler<'_> {
                 wire,
             })
         };
+
         let conversion = match kind {
             Kind::Plain | Kind::Object(_) | Kind::Optional(_) => Conversion::Copy,
             Kind::List(Kind::Object(table)) => {
@@ -488,6 +492,7 @@ impl Compiler<'_> {
                 },
             }),
         };
+
         Ok(if conversion.changes() {
             conversion
         } else {

@@ -86,51 +86,9 @@ pub(super) struct SignedString {
 impl SignedString {
     /// `has_query` is whether any request of the dialect has a query.
     pub(super) fn parse(file: &DialectFile, has_query: bool) -> Result<Self, SignedStringError> {
-        let mut parts = Vec::new();
-        let mut rest = file.signed_string.as_str();
-        while !rest.is_empty() {
-            let text = &rest[..rest.find(['{', '}']).unwrap_or(rest.len())];
-            let placeholder = PLACEHOLDERS.iter().find(|(name, _)| rest.starts_with(name));
-            let (length, part) = match placeholder {
-                Some((name, part)) if parts.contains(part) => {
-                    return Err(SignedStringError::DuplicatePlaceholder { placeholder: name });
-                }
-                Some((name, part)) => (name.len(), part.clone()),
-                None if text.is_empty() => {
-                    let unknown = rest.split_inclusive('}').next().unwrap_or(rest);
-                    return Err(SignedStringError::UnknownPlaceholder {
-                        text: crate::id::truncate_for_error(unknown).to_owned(),
-                    });
-                }
-                None if text.contains(r"\n") => return Err(SignedStringError::LiteralBackslashN),
-                None => (text.len(), Segment::Text(text.to_owned())),
-            };
-            // RFC 9421 defines this component as the whole path of the request's URL.
-            let is_component =
-                matches!(parts.last(), Some(Segment::Text(text)) if text.ends_with("\"@path\": "));
-            parts.push(match part {
-                Segment::Path if is_component => Segment::FullPath,
-                part => part,
-            });
-            rest = &rest[length..];
-        }
-        let required: [(&[Segment], &str); 4] = [
-            (&[Segment::Method], "{method}"),
-            (
-                &[Segment::Path, Segment::FullPath, Segment::EndpointPath],
-                "{path} or {endpoint_path}",
-            ),
-            (&[Segment::Timestamp], "{timestamp}"),
-            (
-                &[Segment::BodyHash, Segment::Body],
-                "{body_sha256} or {body}",
-            ),
-        ];
-        for (alternatives, placeholders) in required {
-            if !alternatives.iter().any(|part| parts.contains(part)) {
-                return Err(SignedStringError::MissingPart { placeholders });
-            }
-        }
+        let parts = parse_segments(&file.signed_string)?;
+        require_parts(&parts)?;
+
         let has_separate_query = parts.contains(&Segment::Query);
         if has_query && !has_separate_query && file.signed_string.contains("\"@path\": ") {
             return Err(SignedStringError::UnsignedQuery);
@@ -195,6 +153,61 @@ impl SignedString {
     }
 }
 
+/// Splits a template into its texts and placeholders.
+fn parse_segments(mut rest: &str) -> Result<Vec<Segment>, SignedStringError> {
+    let mut parts = Vec::new();
+    while !rest.is_empty() {
+        let text = &rest[..rest.find(['{', '}']).unwrap_or(rest.len())];
+        let placeholder = PLACEHOLDERS.iter().find(|(name, _)| rest.starts_with(name));
+        let (length, part) = match placeholder {
+            Some((name, part)) if parts.contains(part) => {
+                return Err(SignedStringError::DuplicatePlaceholder { placeholder: name });
+            }
+            Some((name, part)) => (name.len(), part.clone()),
+            None if text.is_empty() => {
+                let unknown = rest.split_inclusive('}').next().unwrap_or(rest);
+                return Err(SignedStringError::UnknownPlaceholder {
+                    text: crate::id::truncate_for_error(unknown).to_owned(),
+                });
+            }
+            None if text.contains(r"\n") => return Err(SignedStringError::LiteralBackslashN),
+            None => (text.len(), Segment::Text(text.to_owned())),
+        };
+
+        // RFC 9421 defines this component as the whole path of the request's URL.
+        let is_component =
+            matches!(parts.last(), Some(Segment::Text(text)) if text.ends_with("\"@path\": "));
+        parts.push(match part {
+            Segment::Path if is_component => Segment::FullPath,
+            part => part,
+        });
+        rest = &rest[length..];
+    }
+    Ok(parts)
+}
+
+/// Checks that the signature covers the method, the path, the timestamp and the body.
+fn require_parts(parts: &[Segment]) -> Result<(), SignedStringError> {
+    let required: [(&[Segment], &str); 4] = [
+        (&[Segment::Method], "{method}"),
+        (
+            &[Segment::Path, Segment::FullPath, Segment::EndpointPath],
+            "{path} or {endpoint_path}",
+        ),
+        (&[Segment::Timestamp], "{timestamp}"),
+        (
+            &[Segment::BodyHash, Segment::Body],
+            "{body_sha256} or {body}",
+        ),
+    ];
+    for (alternatives, placeholders) in required {
+        if !alternatives.iter().any(|part| parts.contains(part)) {
+            return Err(SignedStringError::MissingPart { placeholders });
+        }
+    }
+    Ok(())
+}
+
 /// Splits the template from both ends for as long as each part's boundary can be found. At most one part may remain.
 fn check_unambiguous(
     parts: &[Segment],
@@ -227,6 +240,7 @@ fn check_unambiguous(
         }
         Segment::Body => true,
     };
+
     let is_self_delimiting = |part: &Segment| match part {
         Segment::Text(_) | Segment::BodyHash => true,
         Segment::Timestamp => file.header_time_format == TimeFormat::Rfc3339,
@@ -253,6 +267,7 @@ fn check_unambiguous(
             _ => ends_before(part, previous),
         }
     };
+
     let mut rest = parts;
     loop {
         rest = match rest {

@@ -337,6 +337,7 @@ impl Mode {
     ) -> Result<Node<'a>, JsonError> {
         let from = self.source();
         let to = self.source().other();
+
         let converted = match conversion {
             _ if node.is_null() => return Ok(node),
             Conversion::Copy | Conversion::Object { .. } => return Ok(node),
@@ -391,6 +392,7 @@ impl Mode {
                 }
             }
         };
+
         match converted {
             Ok(value) => Ok(Node::of(&value)),
             Err(_) if self == Self::Write => Ok(node),
