@@ -519,6 +519,7 @@ impl Apply {
     ) -> Progress {
         self.read_unit(host_state);
         self.missing_workers = host_state.nginx_missing_workers;
+
         let desired =
             match snapshot.map(|snapshot| (self.managed.wants)(snapshot, facts, host_state)) {
                 Some(Ok(desired)) => desired,
@@ -530,22 +531,75 @@ impl Apply {
                 }
                 None => DesiredFiles::default(),
             };
+
         let all_content: String = desired
             .files
             .iter()
             .map(|file| format!("{} {:o}\n{}\n", file.path, file.mode, file.content))
             .collect();
         self.content_hash = Sha256Hex::of(all_content.as_bytes());
-        self.postsrsd_is_down = forwarding::postsrsd_is_down(&desired.files, host_state);
-        let main_file = desired.files.first();
+        self.skipped = desired.lacking;
+        self.record_findings(snapshot, facts, host_state, &desired.files);
+
+        let has_blocking_leases = has_blocking_leases(&desired.files, host_state);
+        self.changed = desired
+            .files
+            .into_iter()
+            .filter(|file| !host_state.has_file(file))
+            .collect();
+        self.needs_restart = self
+            .changed
+            .iter()
+            .any(|file| LocalSettings::need_restart(file, host_state));
+        let to_replacement = |file: &File| FileReplacement {
+            path: file.path.clone(),
+            was_there: host_state.files.contains_key(&file.path),
+        };
+        self.replacements = self.changed.iter().map(to_replacement).collect();
+
+        self.is_waiting = !self.changed.is_empty() && self.must_wait();
+        if self.is_waiting {
+            self.changed.clear();
+            self.replacements.clear();
+            // A mail service is not started with files from before its claim.
+            if self.managed.is_switched && !self.is_claimed {
+                return self.finish(RemainingWork::Nothing);
+            }
+        } else if has_blocking_leases {
+            self.follow_ups.push_front(Step::ReleaseLeases);
+        }
+
+        let differs = |directory: &DirectorySpec| !host_state.has_directory(directory);
+        self.directories = desired.folders.into_iter().filter(differs).collect();
+        if host_state.left_over.is_empty() {
+            return self.create_directories();
+        }
+        let leftovers = host_state.left_over.iter().map(|path| FileReplacement {
+            path: path.clone(),
+            was_there: false,
+        });
+        self.step = Step::Sweep(leftovers.collect());
+        Progress::Running
+    }
+
+    /// Records the problems and follow-up steps that the host's state shows. `skipped` must already have those of the rendering.
+    fn record_findings(
+        &mut self,
+        snapshot: Option<&RawSnapshot>,
+        facts: &BootFacts,
+        host_state: &HostState,
+        files: &[File],
+    ) {
+        self.postsrsd_is_down = forwarding::postsrsd_is_down(files, host_state);
+        let main_file = files.first();
         self.has_own_files =
             main_file.is_some_and(|file| host_state.text(&file.path).starts_with(MANAGED_HEADER));
-        let has_blocking_leases = has_blocking_leases(&desired.files, host_state);
+
         self.local_files = LocalSettings::found(host_state);
         let probe = health_probe(self.service(), facts, !self.local_files.is_empty());
         self.follow_ups.extend(probe.map(Step::Verify));
         self.warnings.extend(old_workers_warning(host_state));
-        self.skipped = desired.lacking;
+
         for domain in host_state.certificate_details.keys() {
             if let Some(problem) = host_state
                 .expiry(domain)
@@ -562,42 +616,6 @@ impl Apply {
             self.skipped.extend(self.udp_limit.clone());
         }
         self.skipped.extend(host_state.udp_drops_error.clone());
-        self.changed = desired
-            .files
-            .into_iter()
-            .filter(|file| !host_state.has_file(file))
-            .collect();
-        self.needs_restart = self
-            .changed
-            .iter()
-            .any(|file| LocalSettings::need_restart(file, host_state));
-        let to_replacement = |file: &File| FileReplacement {
-            path: file.path.clone(),
-            was_there: host_state.files.contains_key(&file.path),
-        };
-        self.replacements = self.changed.iter().map(to_replacement).collect();
-        self.is_waiting = !self.changed.is_empty() && self.must_wait();
-        if self.is_waiting {
-            self.changed.clear();
-            self.replacements.clear();
-            // A mail service is not started with files from before its claim.
-            if self.managed.is_switched && !self.is_claimed {
-                return self.finish(RemainingWork::Nothing);
-            }
-        } else if has_blocking_leases {
-            self.follow_ups.push_front(Step::ReleaseLeases);
-        }
-        let differs = |directory: &DirectorySpec| !host_state.has_directory(directory);
-        self.directories = desired.folders.into_iter().filter(differs).collect();
-        if host_state.left_over.is_empty() {
-            return self.create_directories();
-        }
-        let leftovers = host_state.left_over.iter().map(|path| FileReplacement {
-            path: path.clone(),
-            was_there: false,
-        });
-        self.step = Step::Sweep(leftovers.collect());
-        Progress::Running
     }
 
     /// Replaces the observation from before the check-in with the unit's current status.
@@ -700,6 +718,7 @@ impl Apply {
             None => self.changed.into_iter().map(|file| file.path).collect(),
             Some(_) => Vec::new(),
         };
+
         let suspension = self.suspension.map(|it| it.to_string());
         let hint = (has_failed && !self.local_files.is_empty())
             .then(|| format!("check your settings in {}", self.local_files.join(" and ")));
@@ -717,6 +736,7 @@ impl Apply {
         } else {
             LastApply::Failure
         };
+
         if self.is_waiting {
             findings.problems_while_waiting = (!problems.is_empty()).then(|| problems.join("; "));
         } else {
@@ -725,6 +745,7 @@ impl Apply {
             findings.is_otherwise_applied =
                 !problems.is_empty() && problems.len() == own_conditions;
         }
+
         problems.extend(self.warnings);
         let all = problems.join("; ");
         let (detail, overflow) = if all.chars().count() <= DETAIL_CHARS_MAX {
@@ -733,6 +754,7 @@ impl Apply {
             let summary = format!("{} problems, all in the host's log: {all}", problems.len());
             (summary.chars().take(DETAIL_CHARS_MAX).collect(), problems)
         };
+
         ApplyOutcome {
             overflow,
             last,

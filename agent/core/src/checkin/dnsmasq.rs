@@ -75,6 +75,7 @@ pub(super) fn desired_files(
     if !unset(&site).is_empty() {
         return Ok(DesiredFiles::default());
     }
+
     let mut skipped = Skipped::default();
     let previous = |option| {
         host_state
@@ -95,6 +96,7 @@ pub(super) fn desired_files(
         include_str!("templates/dnsmasq.conf"),
         &json!({"domain": domain, "range": range, "is_isolated": forwarders.is_none()}),
     )?;
+
     let gateway = match site.optional("gateway").map(|it| skipped.ok(it.read(ipv4))) {
         Some(Some(address)) => Some(format!("option:router,{address}\n")),
         Some(None) if !host_state.text(OPTIONS).is_empty() => None,
@@ -114,6 +116,7 @@ pub(super) fn desired_files(
                 text.unwrap_or_else(|| host_state.text(path).into_owned()),
             )
         });
+
     Ok(DesiredFiles {
         files: std::iter::once(File::world_readable(PATH, main))
             .chain(lists)

@@ -204,6 +204,7 @@ pub(super) fn opendkim(
     let mut table = String::new();
     let mut signed = String::new();
     let current_table = host_state.text(&format!("{directory}/opendkim-keytable"));
+
     for (index, key) in mail.dkim.iter().enumerate() {
         let field = |key_name: &str| format!("mail.dkim[{index}].{key_name}");
         let domain = name(|| field("domain"), &key.domain)?;
@@ -216,6 +217,7 @@ pub(super) fn opendkim(
         }
         let public = format!("{selector}._domainkey.{domain}");
         let line = format!("{public} {domain}:{selector}:{path}\n");
+
         let mut content = pem(|| field("privateKey"), &key.private_key.0)?;
         if let Some(Err(error)) = host_state.probe_result(&Probe::DkimKey(key.private_key.clone()))
         {
@@ -235,6 +237,7 @@ pub(super) fn opendkim(
             }
             content = previous.into_owned();
         }
+
         table.push_str(&line);
         signed.push_str(&format!("*@{domain} {public}\n"));
         keys.push(File {
@@ -243,6 +246,7 @@ pub(super) fn opendkim(
             ..File::world_readable(path, content)
         });
     }
+
     let context = json!({"socket": facts.mail.opendkim_socket, "folder": directory});
     let main = render_template(
         "opendkim.conf",
@@ -340,6 +344,7 @@ pub(super) fn postfix(
     let relay = Relay::read(mail, host_state)?;
     let tables = SqlTables::new(&mail.db, facts.mail.postfix_password.as_ref())?;
     let forwarding = Forwarding::plan(hostname.as_deref(), &names(mail)?, &tables, host_state)?;
+
     let in_queue = |directory: &str| {
         let relative = directory.strip_prefix(QUEUE).unwrap_or(directory);
         relative.trim_start_matches('/').to_owned()
@@ -365,6 +370,7 @@ pub(super) fn postfix(
     let main = LocalSettings::PostfixMain.merge(main, host_state)?;
     let master = include_str!("templates/postfix-master.cf").to_owned();
     let master = LocalSettings::PostfixMaster.merge(master, host_state)?;
+
     let mut domains = receive_domains(mail).collect::<Result<BTreeSet<_>, _>>()?;
     // Bounces are addressed to the rewritten sender.
     domains.extend(forwarding.srs_domain.map(str::to_owned));
@@ -382,6 +388,7 @@ pub(super) fn postfix(
         .iter()
         .filter_map(|it| it.chain(host_state));
     let chains: BTreeMap<_, _> = chains.map(|it| (it.path.clone(), it)).collect();
+
     let secret = |path: &str, content: String| File {
         mode: 0o600,
         ..File::world_readable(path, content)
@@ -393,6 +400,7 @@ pub(super) fn postfix(
         secret("/etc/postfix/sni_map", by_name.collect()),
         secret("/etc/postfix/sasl_passwd", relay.credentials),
     ];
+
     let mut problems = [certificates.problems, relay.problems, forwarding.problems].concat();
     for table in ACCOUNT_TABLES {
         if let Some(Err(error)) = host_state.probe_result(&tables.probe(table.query)) {
@@ -400,6 +408,7 @@ pub(super) fn postfix(
         }
     }
     problems.dedup();
+
     Ok(DesiredFiles {
         files: files
             .into_iter()

@@ -107,6 +107,7 @@ pub(super) fn desired_files(
         && ![BACKEND_NAME_OFF, BACKEND_VERIFY_ON, "proxy_ssl_name"]
             .iter()
             .any(|setting| own.sets("http", setting));
+
     // Everything in `loaded`, the running configuration, still works even if it could not be loaded
     // again.
     let render = |loaded: &str| -> Result<File, RenderError> {
@@ -133,6 +134,7 @@ pub(super) fn desired_files(
             .keys()
             .filter(|server| !loaded.contains(&format!("proxy_pass {server}/oauth2/auth;")))
             .collect();
+
         let context = TemplateContext {
             access_log_is_off: own.sets("http", ACCESS_LOG_OFF),
             stream_log_is_off: own.sets("stream", ACCESS_LOG_OFF),
@@ -150,13 +152,34 @@ pub(super) fn desired_files(
         }
         Ok(File::world_readable(PATH, main))
     };
+
     let current = host_state.text(PATH);
     let is_degraded =
         !host_state.no_certificate.is_empty() || !host_state.bad_auth_servers.is_empty();
     let keep_current =
         host_state.nginx_runs && is_degraded && host_state.has_file(&render(&current)?);
     let loaded = if keep_current { &current } else { "" };
+
     let mut problems = [entries.skipped.reasons.clone(), port_problems].concat();
+    problems.extend(host_problems(host_state, loaded));
+
+    let mut files = vec![render(loaded)?];
+    // The drop-in of an earlier release could lower the operator's limit.
+    if capacity.master_sockets > SOCKETS_WITHOUT_LIMITS_MAX || host_state.files.contains_key(LIMITS)
+    {
+        let limits = include_str!("templates/nginx-limits.conf");
+        files.push(File::world_readable(LIMITS, limits.to_owned()));
+    }
+    Ok(DesiredFiles {
+        files,
+        folders: vec![DirectorySpec::world_readable(CACHE)],
+        lacking: problems,
+    })
+}
+
+/// Describes the unusable or expired certificates and the unusable auth servers. `loaded` is the configuration that nginx keeps running, if any.
+fn host_problems(host_state: &HostState, loaded: &str) -> Vec<String> {
+    let mut problems = Vec::new();
     for (domain, reason) in &host_state.no_certificate {
         let is_loaded = recorded_mark(loaded, &host_state.certificate_path(domain)).is_some();
         let suffix = if is_loaded {
@@ -175,18 +198,7 @@ pub(super) fn desired_files(
             .keys()
             .filter_map(|it| host_state.expiry(it)),
     );
-    let mut files = vec![render(loaded)?];
-    // The drop-in of an earlier release could lower the operator's limit.
-    if capacity.master_sockets > SOCKETS_WITHOUT_LIMITS_MAX || host_state.files.contains_key(LIMITS)
-    {
-        let limits = include_str!("templates/nginx-limits.conf");
-        files.push(File::world_readable(LIMITS, limits.to_owned()));
-    }
-    Ok(DesiredFiles {
-        files,
-        folders: vec![DirectorySpec::world_readable(CACHE)],
-        lacking: problems,
-    })
+    problems
 }
 
 fn own_settings(host_state: &HostState) -> Result<OwnSettings, RenderError> {
@@ -375,6 +387,7 @@ impl<'a> TemplateContext<'a> {
                 auth_server,
             })
         });
+
         let domains = entries.domains.iter().filter_map(|name| {
             let (certificate, key) = host_state.certificate_files(name);
             Some(Domain {
@@ -384,6 +397,7 @@ impl<'a> TemplateContext<'a> {
                 key,
             })
         });
+
         let has_stream_ids = streams.iter().any(|stream| stream.id.is_some());
         let streams = streams.iter().map(|stream| Stream {
             id: stream.id,
@@ -391,6 +405,7 @@ impl<'a> TemplateContext<'a> {
             is_udp: stream.is_udp,
             backend: stream.backend.to_string(),
         });
+
         Self {
             build,
             capacity,

@@ -162,10 +162,12 @@ impl Machine for Agent {
             | Input::Probed(..)
             | Input::Leased(..) => return,
         };
+
         if self.pending_ticket != Some(ticket) {
             return;
         }
         self.pending_ticket = None;
+
         match completion {
             Completion::Stored(result) => {
                 let duty_result = result.clone().map_err(|failure| failure.message);
@@ -178,22 +180,7 @@ impl Machine for Agent {
                     self.store_error = Some(message);
                 }
             }
-            Completion::Observed(observation) => {
-                let is_running =
-                    |state: &UnitState| !matches!(state, UnitState::Inactive | UnitState::Failed);
-                let states = observation
-                    .states
-                    .iter()
-                    .filter(|(_, state)| is_running(state));
-                self.running = states.map(|(service, _)| *service).collect();
-                self.stopped = observation
-                    .states
-                    .keys()
-                    .copied()
-                    .filter(|it| !self.running.contains(it))
-                    .collect();
-                self.stage = Stage::CheckingIn(Box::new(observation));
-            }
+            Completion::Observed(observation) => self.handle_observation(observation),
             Completion::Reply(reply) => self.handle_reply(reply),
             Completion::Performed(result) => self.handle_task_result(result),
         }
@@ -212,6 +199,7 @@ impl Machine for Agent {
             {
                 return Some(Action::Store(self.ticket(), durable));
             }
+
             match &self.stage {
                 Stage::Observing => return Some(Action::Observe(self.ticket())),
                 Stage::CheckingIn(observation) => {
@@ -315,6 +303,23 @@ impl Agent {
         }
     }
 
+    fn handle_observation(&mut self, observation: Observation) {
+        let is_running =
+            |state: &UnitState| !matches!(state, UnitState::Inactive | UnitState::Failed);
+        let states = observation
+            .states
+            .iter()
+            .filter(|(_, state)| is_running(state));
+        self.running = states.map(|(service, _)| *service).collect();
+        self.stopped = observation
+            .states
+            .keys()
+            .copied()
+            .filter(|it| !self.running.contains(it))
+            .collect();
+        self.stage = Stage::CheckingIn(Box::new(observation));
+    }
+
     fn handle_reply(&mut self, reply: Result<Reply, Unreachable>) {
         let is_last = self.check_ins > PASSES_MAX;
         let mut is_changed = false;
@@ -398,6 +403,7 @@ impl Agent {
             .into_iter()
             .partition(|it| it.service.group() == Group::Mail);
         let mut jobs: VecDeque<Job> = active.into_iter().map(Job::Service).collect();
+
         // rule MAIL-3: disable the services of a group that was removed from the settings.
         let to_disable = others
             .into_iter()
@@ -408,6 +414,7 @@ impl Agent {
                 self.duty_results.insert(Duty::Stop(service), Ok(()));
             }
         }
+
         let volumes = snapshot.volumes();
         let listed: BTreeSet<VolumeId> = volumes.iter().map(|volume| volume.id).collect();
         if self.journal.volumes.keys().any(|id| !listed.contains(id)) {
@@ -423,11 +430,13 @@ impl Agent {
         if !volumes.is_empty() {
             jobs.push_back(Job::Volumes(volumes));
         }
+
         if !mail_services.is_empty() && !matches!(snapshot.mail(), Ok(None)) {
             jobs.push_back(Job::ReportVolumes);
         }
         jobs.extend(mail_services.into_iter().map(Job::Service));
         jobs.extend(to_disable);
+
         let has_mail = self.facts.groups.contains(&Group::Mail);
         match snapshot.mail().ok().flatten().filter(|_| has_mail) {
             Some(mail) if self.outcome == RunOutcome::Finished => {
@@ -437,6 +446,7 @@ impl Agent {
             Some(_) => {}
             None => self.record_collection(Ok(Vec::new())),
         }
+
         self.start_next_job(jobs);
     }
 
@@ -484,6 +494,7 @@ impl Agent {
         let Stage::Applying(job, jobs) = mem::replace(&mut self.stage, Stage::Exiting) else {
             return None;
         };
+
         let (work, task) = match &*job {
             Job::Service(managed) => {
                 self.begin_service(managed, jobs);
@@ -513,6 +524,7 @@ impl Agent {
             Job::Mailboxes(_) => (Work::Anytime, Task::ReadMailboxes),
             Job::Collect(plan) => (Work::Anytime, Task::CollectMailboxes(plan.clone())),
         };
+
         match self.journal.recorded(StepRecord { work, attempt: 1 }, task) {
             Some(task) => {
                 self.stage = Stage::Applying(job, jobs);
@@ -541,6 +553,7 @@ impl Agent {
         let current_snapshot = snapshot.as_ref();
         let request =
             current_snapshot.map(|snapshot| managed.inspect_request(snapshot, &self.facts));
+
         // An apply enables a mail service itself.
         let may_need_start = match &request {
             Some(Ok(Some(_))) => !managed.is_switched,
@@ -550,6 +563,7 @@ impl Agent {
         if may_need_start {
             jobs.push_front(Job::Start(service));
         }
+
         match request {
             Some(Ok(Some(request))) => {
                 let apply = Apply::begin(managed, request, is_running, is_enabled);

@@ -115,6 +115,7 @@ impl Certificates {
             .filter(|it| values::name(String::new, it.strip_prefix("*.").unwrap_or(it)).is_ok());
         let own = hostname.and_then(|it| choose(it, host_state));
         let is_current = |it: &Certificate| host_state.expiry(&it.domain).is_none();
+
         // An expired certificate is served only to a mail name, and only for lack of a current default.
         let mut needed = BTreeSet::new();
         if !own.as_ref().is_some_and(is_current) {
@@ -127,6 +128,7 @@ impl Certificates {
             .into_iter()
             .filter_map(|it| choose(it, host_state))
             .partition(|it| is_current(it) || needed.contains(&it.domain));
+
         // A certificate is optional, but half of a pair is an error.
         let unusable = host_state.no_certificate.iter().filter(|(name, _)| {
             !host_state.absent_certificates.contains(*name)
@@ -138,6 +140,7 @@ impl Certificates {
             .collect();
         let withdrawn = withdrawn.iter().filter(|it| names.contains(&it.name));
         let withdrawn: BTreeSet<_> = withdrawn.map(|it| &it.file).collect();
+
         Self {
             problems: unusable
                 .map(|(name, reason)| format!("no certificate for {name}: {reason}"))

@@ -40,6 +40,7 @@ pub(super) fn read(snapshot: &RawSnapshot) -> Result<Option<(Mail, Problems)>, R
         }
         return Err(error.into());
     }
+
     let mut postfix = Skipped::default();
     let mut opendkim = Skipped::default();
     let mut helper = Skipped::default();
@@ -54,6 +55,7 @@ pub(super) fn read(snapshot: &RawSnapshot) -> Result<Option<(Mail, Problems)>, R
             .map_err(|_| size.error("expected a whole number"))
     });
     let keys = mail.get("unsubscribe").get("keys").items()?;
+
     let parsed = Mail {
         hostname: mail
             .optional("hostname")
@@ -79,6 +81,7 @@ pub(super) fn read(snapshot: &RawSnapshot) -> Result<Option<(Mail, Problems)>, R
             keys: keys.iter().filter_map(|it| helper.ok(it.parse())).collect(),
         },
     };
+
     let problems = Problems::from([
         (Service::Postfix, postfix),
         (Service::Opendkim, opendkim),

@@ -101,6 +101,7 @@ impl<'a> Forwarding<'a> {
                 tables.file(FORWARD_ONLY, FORWARD_ONLY_QUERY),
             ]);
         }
+
         let obstacle = match (hostname, host_state.probe_result(&Probe::PostsrsdUsable)) {
             (Some(domain), Some(Ok(()))) => {
                 let own_domains = own_domains
@@ -125,6 +126,7 @@ impl<'a> Forwarding<'a> {
                 "forwarded mail keeps its sender and may fail SPF: {obstacle}"
             ));
         }
+
         Ok(plan)
     }
 }

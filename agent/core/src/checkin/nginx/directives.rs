@@ -43,6 +43,7 @@ pub(super) fn top_level(text: &str) -> Vec<Directive> {
     let mut body_start = 0;
     let mut depth = 0_usize;
     let mut quote = None;
+
     let mut chars = text.char_indices();
     while let Some((at, c)) = chars.next() {
         match c {
@@ -56,6 +57,7 @@ pub(super) fn top_level(text: &str) -> Vec<Directive> {
             ' ' | '\t' | '\r' | '\n' | ';' | '{' | '}' => {
                 let finished = std::mem::take(&mut word);
                 words.extend((depth == 0 && !finished.is_empty()).then_some(finished));
+
                 if (c, depth) == ('{', 0) {
                     body_start = at + 1;
                 }
@@ -68,6 +70,7 @@ pub(super) fn top_level(text: &str) -> Vec<Directive> {
                     });
                     start = at + 1;
                 }
+
                 match c {
                     '{' => depth += 1,
                     '}' => depth = depth.saturating_sub(1),
@@ -77,6 +80,7 @@ pub(super) fn top_level(text: &str) -> Vec<Directive> {
             _ => word.push(c),
         }
     }
+
     directives
 }
 

@@ -1,12 +1,13 @@
 //! Handles the results of a run's host tasks: persists and logs them, and schedules retries.
 
+use std::collections::VecDeque;
 use std::mem;
 
 use protocol::checkin::snapshot::ListedVolume;
 use protocol::checkin::{LastApply, Service, VolumeResult};
 
 use super::{Agent, Job, Stage, volume_hash};
-use crate::checkin::apply::{self, FailedContent, NextAttempt};
+use crate::checkin::apply::{self, Apply, FailedContent, NextAttempt};
 use crate::checkin::backoff::{self, Backoff};
 use crate::checkin::durable::{REQUESTED, Retry, ServiceStatus, VolumeStatus};
 use crate::checkin::duties::Duty;
@@ -24,149 +25,155 @@ impl Agent {
         let Stage::Applying(job, mut jobs) = mem::replace(&mut self.stage, Stage::Exiting) else {
             return;
         };
+
         match *job {
-            Job::Service(_) | Job::ReportVolumes => self.start_next_job(jobs),
-            Job::Start(service) => {
-                let problem = match result {
-                    Ok(TaskOutput::Suspended(suspension)) => Some(suspension.to_string()),
-                    Ok(_) => None,
-                    Err(error) => Some(format!("not running: {error}")),
-                };
-                match problem {
-                    None => {
-                        self.has_unreported = true;
-                        self.log(LogEvent::Idle {
-                            service,
-                            why: "started, because it was not running".to_owned(),
-                        });
-                    }
-                    // The error of the apply is the more likely cause, and has a retry schedule.
-                    Some(problem) if self.has_failed(service) => {
-                        let findings = self.findings.entry(service).or_default();
-                        findings.problems_while_waiting.get_or_insert(problem);
-                    }
-                    Some(_) => self.record_service_outcome(
-                        service,
-                        apply::ApplyOutcome {
-                            has_failed: false,
-                            ..apply::ApplyOutcome::without_files(problem)
-                        },
-                    ),
-                }
-                self.start_next_job(jobs);
-            }
-            Job::Apply(mut apply) => {
-                let snapshot = self.journal.snapshot.clone();
-                let service = apply.service();
-                let is_clearing = apply.is_clearing();
-                match apply.advance(result, snapshot.as_deref(), &self.facts) {
-                    apply::Progress::Finished { .. } if is_clearing => self.start_next_job(jobs),
-                    apply::Progress::Running => {
-                        self.stage = Stage::Applying(Box::new(Job::Apply(apply)), jobs);
-                    }
-                    apply::Progress::WillEnable => {
-                        if apply.is_enabling_delayed() {
-                            self.findings.insert(service, apply.findings());
-                            self.start_next_job(jobs);
-                            return;
-                        }
-                        if !self.journal.enabled.contains(&service) {
-                            self.change().enabled.insert(service);
-                        }
-                        self.stage = Stage::Applying(Box::new(Job::Apply(apply)), jobs);
-                    }
-                    apply::Progress::WillReplace(replacements) => {
-                        let status = self.journal.services.get(&service);
-                        let retry = status.and_then(|status| status.retry);
-                        let unknown_status = ServiceStatus {
-                            last: LastApply::Unknown,
-                            detail: None,
-                            retry,
-                        };
-                        let durable = self.change();
-                        durable.underway.insert(service, replacements);
-                        durable.services.insert(service, unknown_status);
-                        self.stage = Stage::Applying(Box::new(Job::Apply(apply)), jobs);
-                    }
-                    apply::Progress::Finished {
-                        outcome,
-                        needs_cleanup,
-                    } => {
-                        self.record_service_outcome(service, outcome);
-                        if needs_cleanup {
-                            jobs.push_front(Job::Apply(apply));
-                        }
-                        self.start_next_job(jobs);
-                    }
-                }
-            }
-            Job::Volumes(volumes) => {
-                for volume in volumes.into_iter().rev() {
-                    let directory = match (&volume.volume, &result) {
-                        (Err(error), _) => Err(error.to_string()),
-                        (Ok(volume), Ok(TaskOutput::Mounts(mounts))) => {
-                            resolve_directory(mounts, volume).map_err(|error| error.to_string())
-                        }
-                        (Ok(_), Ok(_)) => Err("cannot read the mount table".to_owned()),
-                        (Ok(_), Err(failure)) => Err(failure.message.clone()),
-                    };
-                    match directory {
-                        Ok(directory) => {
-                            let status = self.journal.volumes.get(&volume.id);
-                            let directory = Directory {
-                                is_in_use: status
-                                    .is_none_or(|status| status.of == volume_hash(&volume)),
-                                ..directory
-                            };
-                            jobs.push_front(Job::Volume(volume, directory));
-                        }
-                        Err(error) => self.record_volume_result(&volume, Some(error)),
-                    }
-                }
-                self.start_next_job(jobs);
-            }
+            Job::Service(_) | Job::ReportVolumes => {}
+            Job::Start(service) => self.record_start(service, result),
+            Job::Apply(apply) => return self.advance_apply(apply, result, jobs),
+            Job::Volumes(volumes) => self.plan_volumes(volumes, &result, &mut jobs),
             Job::Volume(volume, _) => {
                 let error = result.err().map(|failure| failure.message);
                 self.record_volume_result(&volume, error);
-                self.start_next_job(jobs);
             }
-            Job::Disable(managed) => {
-                let service = managed.service;
-                let result = result.map_err(|failure| failure.message);
-                if result.is_ok() && self.journal.enabled.contains(&service) {
-                    self.change().enabled.remove(&service);
-                    self.log(LogEvent::Ended { service });
-                }
-                // Neither the report nor the status lists such a service.
-                if !self.facts.groups.contains(&service.group()) {
-                    self.duty_results
-                        .insert(Duty::Stop(service), result.clone().map(drop));
-                }
-                self.record_service_outcome(
-                    service,
-                    apply::ApplyOutcome::without_files(result.err()),
-                );
-                self.start_next_job(jobs);
-            }
-            Job::Mailboxes(accounts) => {
-                match result {
-                    Ok(TaskOutput::Mailboxes(scan)) => {
-                        let retention = self.facts.mail.retention;
-                        match collect(scan, &accounts, retention) {
-                            Some(plan) => jobs.push_back(Job::Collect(plan)),
-                            None => self.record_collection(Ok(Vec::new())),
-                        }
+            Job::Disable(managed) => self.record_disable(managed.service, result),
+            Job::Mailboxes(accounts) => match result {
+                Ok(TaskOutput::Mailboxes(scan)) => {
+                    let retention = self.facts.mail.retention;
+                    match collect(scan, &accounts, retention) {
+                        Some(plan) => jobs.push_back(Job::Collect(plan)),
+                        None => self.record_collection(Ok(Vec::new())),
                     }
-                    Ok(_) => {}
-                    Err(error) => self.record_collection(Err(error)),
                 }
-                self.start_next_job(jobs);
+                Ok(_) => {}
+                Err(error) => self.record_collection(Err(error)),
+            },
+            Job::Collect(plan) => self.record_collection(result.map(|_| plan.remove)),
+        }
+        self.start_next_job(jobs);
+    }
+
+    fn record_start(&mut self, service: Service, result: Result<TaskOutput, TaskFailure>) {
+        let problem = match result {
+            Ok(TaskOutput::Suspended(suspension)) => Some(suspension.to_string()),
+            Ok(_) => None,
+            Err(error) => Some(format!("not running: {error}")),
+        };
+
+        match problem {
+            None => {
+                self.has_unreported = true;
+                self.log(LogEvent::Idle {
+                    service,
+                    why: "started, because it was not running".to_owned(),
+                });
             }
-            Job::Collect(plan) => {
-                self.record_collection(result.map(|_| plan.remove));
-                self.start_next_job(jobs);
+            // The error of the apply is the more likely cause, and has a retry schedule.
+            Some(problem) if self.has_failed(service) => {
+                let findings = self.findings.entry(service).or_default();
+                findings.problems_while_waiting.get_or_insert(problem);
+            }
+            Some(_) => self.record_service_outcome(
+                service,
+                apply::ApplyOutcome {
+                    has_failed: false,
+                    ..apply::ApplyOutcome::without_files(problem)
+                },
+            ),
+        }
+    }
+
+    /// Passes a task's result to the apply, and persists what it is about to do. Starts the next job if the apply goes no further.
+    fn advance_apply(
+        &mut self,
+        mut apply: Box<Apply>,
+        result: Result<TaskOutput, TaskFailure>,
+        mut jobs: VecDeque<Job>,
+    ) {
+        let snapshot = self.journal.snapshot.clone();
+        let service = apply.service();
+        let is_clearing = apply.is_clearing();
+
+        match apply.advance(result, snapshot.as_deref(), &self.facts) {
+            apply::Progress::Running => {}
+            apply::Progress::WillEnable if apply.is_enabling_delayed() => {
+                self.findings.insert(service, apply.findings());
+                return self.start_next_job(jobs);
+            }
+            apply::Progress::WillEnable => {
+                if !self.journal.enabled.contains(&service) {
+                    self.change().enabled.insert(service);
+                }
+            }
+            apply::Progress::WillReplace(replacements) => {
+                let status = self.journal.services.get(&service);
+                let retry = status.and_then(|status| status.retry);
+                let unknown_status = ServiceStatus {
+                    last: LastApply::Unknown,
+                    detail: None,
+                    retry,
+                };
+                let durable = self.change();
+                durable.underway.insert(service, replacements);
+                durable.services.insert(service, unknown_status);
+            }
+            apply::Progress::Finished { .. } if is_clearing => return self.start_next_job(jobs),
+            apply::Progress::Finished {
+                outcome,
+                needs_cleanup,
+            } => {
+                self.record_service_outcome(service, outcome);
+                if needs_cleanup {
+                    jobs.push_front(Job::Apply(apply));
+                }
+                return self.start_next_job(jobs);
             }
         }
+        self.stage = Stage::Applying(Box::new(Job::Apply(apply)), jobs);
+    }
+
+    /// Puts a job for each volume at the front of `jobs`, or records why the mount table gives it no directory.
+    fn plan_volumes(
+        &mut self,
+        volumes: Vec<ListedVolume>,
+        result: &Result<TaskOutput, TaskFailure>,
+        jobs: &mut VecDeque<Job>,
+    ) {
+        for volume in volumes.into_iter().rev() {
+            let directory = match (&volume.volume, result) {
+                (Err(error), _) => Err(error.to_string()),
+                (Ok(volume), Ok(TaskOutput::Mounts(mounts))) => {
+                    resolve_directory(mounts, volume).map_err(|error| error.to_string())
+                }
+                (Ok(_), Ok(_)) => Err("cannot read the mount table".to_owned()),
+                (Ok(_), Err(failure)) => Err(failure.message.clone()),
+            };
+            match directory {
+                Ok(directory) => {
+                    let status = self.journal.volumes.get(&volume.id);
+                    let directory = Directory {
+                        is_in_use: status.is_none_or(|status| status.of == volume_hash(&volume)),
+                        ..directory
+                    };
+                    jobs.push_front(Job::Volume(volume, directory));
+                }
+                Err(error) => self.record_volume_result(&volume, Some(error)),
+            }
+        }
+    }
+
+    fn record_disable(&mut self, service: Service, result: Result<TaskOutput, TaskFailure>) {
+        let result = result.map_err(|failure| failure.message);
+        if result.is_ok() && self.journal.enabled.contains(&service) {
+            self.change().enabled.remove(&service);
+            self.log(LogEvent::Ended { service });
+        }
+
+        // Neither the report nor the status lists such a service.
+        if !self.facts.groups.contains(&service.group()) {
+            self.duty_results
+                .insert(Duty::Stop(service), result.clone().map(drop));
+        }
+        self.record_service_outcome(service, apply::ApplyOutcome::without_files(result.err()));
     }
 
     /// Logs the removed mailboxes, or the error.
@@ -252,6 +259,7 @@ impl Agent {
         if outcome.is_waiting && !awaits_start {
             return;
         }
+
         let previous = self.journal.services.get(&service).cloned();
         let was_attempted = self.journal.underway.contains_key(&service);
         let retry = if awaits_start {
@@ -268,6 +276,7 @@ impl Agent {
             detail: outcome.detail,
             retry,
         };
+
         let should_report = previous.as_ref().is_none_or(|previous| {
             (previous.last, &previous.detail) != (status.last, &status.detail) || was_attempted
         });
@@ -290,6 +299,7 @@ impl Agent {
                 });
             }
         }
+
         if outcome.is_suspended || !outcome.replaced.is_empty() {
             self.stopped.remove(&service);
         }
@@ -299,6 +309,7 @@ impl Agent {
                 files: outcome.replaced,
             });
         }
+
         if previous.as_ref() != Some(&status) {
             self.change().services.insert(service, status);
         }
