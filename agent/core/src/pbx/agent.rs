@@ -26,7 +26,6 @@ mod slots;
 mod state;
 mod store_retry;
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 
 use protocol::mutant;
@@ -48,9 +47,8 @@ use super::portal::pacing::Pacer;
 use super::portal::sync::SyncScheduler;
 use super::release::update::{self, Updater};
 use super::state::durable::{Durable, IdleReason};
-use super::state::shared::{Leadership, Shared};
-use crate::duties::Duties;
-use crate::journal::{Journal, Work};
+use super::state::shared::Shared;
+use crate::journal::Work;
 use crate::log_event::LogEvent;
 use crate::machine::{Action, Input, Machine, Wake, WakeReason};
 use crate::seed::{Purpose, Seed};
@@ -69,26 +67,11 @@ impl Machine for Agent {
     type LeaseReply = LeaseReply;
 
     fn boot(durable: Arc<Durable>, facts: BootFacts, seed: Seed, now: Now) -> Self {
-        let mut shared = Shared {
-            facts,
-            journal: Journal::boot(durable),
-            log_events: VecDeque::new(),
-            conditions: None,
-            k3s_restarted_at: None,
-            has_released_host: false,
-            now,
-            previous_input_at: now.monotonic,
-            clock_offset_ms: 0,
-            last_response_at: None,
-            update_comes_first: false,
-            update_error: None,
-            leadership: Leadership::Unknown,
-            last_portal_time: None,
-            duties: Duties::default(),
-        };
+        let mut shared = Shared::boot(durable, facts, now);
         if mutant!("forgets-what-it-was-doing") {
             shared.journal.change().operation = None;
         }
+
         shared.log(LogEvent::Booted {
             enrolled: shared.journal.identity.is_some(),
             operation: shared
@@ -103,6 +86,7 @@ impl Machine for Agent {
                 .clone()
                 .filter(|reason| !matches!(reason, IdleReason::Revoked { .. })),
         });
+
         let rechecks_revocation = matches!(shared.journal.idle, Some(IdleReason::Revoked { .. }));
         let start = if shared.journal.idle.is_some() && !rechecks_revocation {
             EnrollStatus::Idle
@@ -110,6 +94,7 @@ impl Machine for Agent {
             Enroller::boot(seed, &mut shared)
         };
         let update = Updater::boot(seed, &mut shared);
+
         // rule SYNC-10: after a self-update, the first sync is sent immediately.
         let begins_with_sync = match &start {
             EnrollStatus::Complete => true,
@@ -128,6 +113,7 @@ impl Machine for Agent {
                 None
             }
         };
+
         let operate = OperationRunner::boot(&mut shared);
         Self {
             pacer,

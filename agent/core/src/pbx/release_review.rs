@@ -125,6 +125,7 @@ fn review_addons(manifest: &Manifest, rollout: Rollout<'_>) -> Vec<Finding> {
     let mut names = BTreeSet::new();
     let mut owners: BTreeMap<ObjectId, &AddonName> = BTreeMap::new();
     let mut findings = Vec::new();
+
     for addon in &manifest.addons {
         let name = &addon.name;
         let about = |message: String| format!("add-on {name}: {message}");
@@ -134,12 +135,14 @@ fn review_addons(manifest: &Manifest, rollout: Rollout<'_>) -> Vec<Finding> {
             )));
             continue;
         }
+
         let is_enabled = rollout.enabled(name).is_some();
         let mut problems = relation_problems(manifest, addon, rollout);
         if let Some(cycle) = requirements.cycle(name) {
             let cycle: Vec<_> = cycle.iter().map(AddonName::as_str).collect();
             problems.push(format!("dependency cycle: {}", cycle.join(" -> ")));
         }
+
         match render_addon(manifest, addon, rollout) {
             Ok(objects) => {
                 for object in objects.iter().filter(|_| is_enabled) {
@@ -162,6 +165,7 @@ fn review_addons(manifest: &Manifest, rollout: Rollout<'_>) -> Vec<Finding> {
                 "not enabled, and fails without options: {error}"
             )))),
         }
+
         findings.extend(problems.into_iter().map(about).map(Finding::Rejected));
     }
     findings

@@ -316,6 +316,7 @@ impl Round {
             self.are_applications_deleting =
                 matches!(result, Ok(TaskOutput::ApplicationsDeleting(_)));
         }
+
         let action_result = match (stage, result) {
             (
                 Stage::Observe,
@@ -354,6 +355,7 @@ impl Round {
             (_, Ok(other)) => ActionResult::Failed(unexpected_output(&other)),
             (_, Err(failure)) => ActionResult::Failed(failure.message),
         };
+
         self.has_acted = true;
         self.objects = Vec::new();
         if let Some(name) = self.names.get(self.next).cloned() {
@@ -450,6 +452,7 @@ impl Round {
         if self.manifest.is_some() {
             return;
         }
+
         let verified = shared
             .facts
             .release_keys
@@ -470,9 +473,20 @@ impl Round {
                 return;
             }
         }
+
         self.adopt(shared);
         self.unrecorded = self.unrecorded_releases(shared, desired);
-        let mut all: Vec<AddonName> = Vec::new();
+
+        let all = self.relevant_names(shared, desired);
+        let order = Requirements::new(self.addons()).order(&all);
+        let (enabled, disabled): (Vec<_>, Vec<_>) = order
+            .into_iter()
+            .partition(|name| is_enabled(desired, name));
+        self.names = disabled.into_iter().rev().chain(enabled).collect();
+    }
+
+    /// The add-ons that the document lists or that may have objects in the cluster, each once.
+    fn relevant_names(&self, shared: &Shared, desired: &DesiredState) -> Vec<AddonName> {
         let listed = desired.addons.iter().map(|addon| &addon.name);
         let recorded = shared.journal.addons.iter().map(|record| &record.name);
         let unrecorded = self.unrecorded.iter().map(|(name, _)| name);
@@ -483,16 +497,14 @@ impl Round {
             .is_some_and(|it| it.may_hide_platform);
         let templates = self.addons().iter().map(|addon| &addon.name);
         let hidden = templates.filter(|name| may_hide && name.as_str() == PLATFORM_ADDON);
+
+        let mut all: Vec<AddonName> = Vec::new();
         for name in listed.chain(recorded).chain(unrecorded).chain(hidden) {
             if !all.contains(name) {
                 all.push(name.clone());
             }
         }
-        let order = Requirements::new(self.addons()).order(&all);
-        let (enabled, disabled): (Vec<_>, Vec<_>) = order
-            .into_iter()
-            .partition(|name| is_enabled(desired, name));
-        self.names = disabled.into_iter().rev().chain(enabled).collect();
+        all
     }
 
     /// Evaluates add-ons until one needs a task, and returns whether one does.
@@ -505,6 +517,7 @@ impl Round {
         if !matches!(self.stage, Stage::Observe) {
             return true;
         }
+
         self.assumes_platform = self.may_miss_platform(shared, previous);
         while let Some(name) = self.names.get(self.next).cloned() {
             let mut comparison = Comparison::Unknown;
@@ -546,6 +559,7 @@ impl Round {
                 }
             }
         }
+
         self.states.sort_by_key(|state| {
             let listed = desired
                 .addons

@@ -144,6 +144,7 @@ fn run_template(inputs: Inputs<'_>) -> Result<String, RenderError> {
             TemplateValue::from(secret_name(inputs.addon)),
         ),
     ]);
+
     let rendered = bounded::render(inputs.addon.as_str(), inputs.template, context.into());
     let text = rendered.map_err(|error| {
         let mut message = error.to_string();
@@ -155,6 +156,7 @@ fn run_template(inputs: Inputs<'_>) -> Result<String, RenderError> {
         }
         RenderError::Template(one_line(&message))
     })?;
+
     if text.len() > TEXT_BYTES_MAX {
         let message = format!("it writes more than {TEXT_BYTES_MAX} bytes");
         return Err(RenderError::Template(message));
@@ -200,22 +202,10 @@ fn parse_object(inputs: Inputs<'_>, document: Value) -> Result<Object, RenderErr
     let Value::Object(mut fields) = document else {
         return Err(RenderError::Yaml("a document is not a mapping".to_owned()));
     };
-    let mut take_string = |field: &str| match fields.remove(field) {
-        Some(Value::String(text)) => Ok(text),
-        _ => Err(RenderError::Yaml(format!("an object has no {field}"))),
-    };
-    let api_version = take_string("apiVersion")?;
-    let kind = take_string("kind")?;
-    let known = ObjectKind::ALL
-        .into_iter()
-        .find(|it| it.name() == kind && it.allows(&api_version))
-        .filter(|it| *it != ObjectKind::Platform || inputs.addon.as_str() == PLATFORM_ADDON);
-    let Some(kind) = known else {
-        let description = format!("a {kind} of {api_version}");
-        return Err(RenderError::NotAllowed {
-            what: one_line(&description),
-        });
-    };
+    let api_version = take_string(&mut fields, "apiVersion")?;
+    let kind = take_string(&mut fields, "kind")?;
+    let kind = allowed_kind(inputs.addon, &api_version, &kind)?;
+
     let Some(Value::Object(mut metadata)) = fields.remove("metadata") else {
         return Err(RenderError::Yaml(format!(
             "a {} has no metadata",
@@ -242,12 +232,14 @@ fn parse_object(inputs: Inputs<'_>, document: Value) -> Result<Object, RenderErr
         };
         return Err(shape_error(&id, advice));
     }
+
     let mut labels = take_string_map(&id, &mut metadata, "labels")?;
     let annotations = take_string_map(&id, &mut metadata, "annotations")?;
     if let Some(other) = metadata.keys().next() {
         return Err(shape_error(&id, format!("metadata.{}", one_line(other))));
     }
     labels.extend(labels_of(inputs.addon));
+
     let content = match kind {
         ObjectKind::Secret => parse_secret(inputs, &id, &mut fields)?,
         ObjectKind::HelmChart | ObjectKind::HelmChartConfig | ObjectKind::Platform => {
@@ -263,23 +255,55 @@ fn parse_object(inputs: Inputs<'_>, document: Value) -> Result<Object, RenderErr
             format!("an unexpected field {}", one_line(other)),
         ));
     }
-    if let Content::Spec(spec) = &content
+
+    let object = Object {
+        id,
+        labels,
+        annotations,
+        content,
+    };
+    reject_misplaced_secrets(inputs, &object)?;
+    Ok(object)
+}
+
+fn take_string(fields: &mut Map<String, Value>, field: &str) -> Result<String, RenderError> {
+    match fields.remove(field) {
+        Some(Value::String(text)) => Ok(text),
+        _ => Err(RenderError::Yaml(format!("an object has no {field}"))),
+    }
+}
+
+/// Looks a kind up in the allowlist (ADD-2). Only the platform add-on may create a Platform.
+fn allowed_kind(
+    addon: &AddonName,
+    api_version: &str,
+    kind: &str,
+) -> Result<ObjectKind, RenderError> {
+    ObjectKind::ALL
+        .into_iter()
+        .find(|it| it.name() == kind && it.allows(api_version))
+        .filter(|it| *it != ObjectKind::Platform || addon.as_str() == PLATFORM_ADDON)
+        .ok_or_else(|| RenderError::NotAllowed {
+            what: one_line(&format!("a {kind} of {api_version}")),
+        })
+}
+
+/// Rejects a secret option in an object's spec, labels or annotations (ADD-4).
+fn reject_misplaced_secrets(inputs: Inputs<'_>, object: &Object) -> Result<(), RenderError> {
+    let id = &object.id;
+    if let Content::Spec(spec) = &object.content
         && spec
             .iter()
             .any(|(key, value)| contains_placeholder(key) || value_contains_placeholder(value))
     {
         return Err(misplaced_secret(inputs, id.to_string()));
     }
-    let mut plain = labels.iter().chain(&annotations);
+
+    let mut plain = object.labels.iter().chain(&object.annotations);
     if plain.any(|(key, value)| contains_placeholder(key) || contains_placeholder(value)) {
         return Err(misplaced_secret(inputs, format!("the metadata of {id}")));
     }
-    Ok(Object {
-        id,
-        labels,
-        annotations,
-        content,
-    })
+    Ok(())
 }
 
 /// Removes and returns the labels or annotations.
@@ -368,6 +392,7 @@ fn secret_text(inputs: Inputs<'_>, id: &ObjectId, text: &str) -> Result<SecretTe
         advice: advice.to_owned(),
     };
     let altered = || secret_error("its placeholder was altered; use the option without filters");
+
     let mut pieces = Vec::new();
     let mut rest = text;
     let mut previous = None;
@@ -379,6 +404,7 @@ fn secret_text(inputs: Inputs<'_>, id: &ObjectId, text: &str) -> Result<SecretTe
             .values()
             .nth(index)
             .ok_or_else(altered)?;
+
         if plain.contains(PLACEHOLDER_END) {
             return Err(altered());
         }
@@ -395,6 +421,7 @@ fn secret_text(inputs: Inputs<'_>, id: &ObjectId, text: &str) -> Result<SecretTe
                 return Err(secret_error("it must be the entire value"));
             }
         };
+
         if !plain.is_empty() {
             pieces.push(Piece::Text(plain.to_owned()));
         }
@@ -405,6 +432,7 @@ fn secret_text(inputs: Inputs<'_>, id: &ObjectId, text: &str) -> Result<SecretTe
         rest = tail;
         previous = Some(PLACEHOLDER_END);
     }
+
     if rest.contains(PLACEHOLDER_END) {
         return Err(altered());
     }

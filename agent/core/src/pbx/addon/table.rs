@@ -147,6 +147,7 @@ fn decide_enabled(facts: &Facts) -> Decision {
         let path: Vec<&str> = path.iter().map(AddonName::as_str).collect();
         return failed(format!("requires itself: {}", path.join(" → ")));
     }
+
     if let Some(disabled) = facts.requires.iter().find(|other| !other.is_enabled) {
         return failed(format!("requires add-on {}, which is off", disabled.name));
     }
@@ -163,12 +164,14 @@ fn decide_enabled(facts: &Facts) -> Decision {
     if let Some(other) = facts.requires.iter().find(|other| !other.is_applied) {
         return pending(format!("waiting for add-on {}", other.name));
     }
+
     if let Some(object) = &cluster_state.deleting {
         return uninstalling(
             cluster_state,
             format!("waiting for the deletion of {object}"),
         );
     }
+
     match &facts.comparison {
         Comparison::Unknown => with_action(AddonAction::Compare, pending("checking")),
         Comparison::Invalid(reason) => failed(reason.as_str()),
@@ -196,6 +199,7 @@ fn decide_disabled(facts: &Facts) -> Decision {
     if facts.required_by.iter().any(|other| other.is_enabled) {
         return failed("still required");
     }
+
     if !cluster_state.is_present {
         return if cluster_state.is_removal_confirmed {
             settled(AddonState::Removed)
@@ -203,12 +207,14 @@ fn decide_disabled(facts: &Facts) -> Decision {
             with_action(AddonAction::ObserveAgain, pending("confirming the removal"))
         };
     }
+
     if let Some(other) = facts.required_by.iter().find(|other| other.is_present) {
         let other = &other.name;
         return pending(format!(
             "waiting for the dependent add-on {other} to be removed"
         ));
     }
+
     if let Some(reason) = &facts.action_error {
         return failed_transiently(reason.as_str());
     }
@@ -217,38 +223,40 @@ fn decide_disabled(facts: &Facts) -> Decision {
             "cannot check for a Platform and SaaSApplications, so the agent removes nothing: {cause}"
         ));
     }
-    if let Some(platform) = &cluster_state.platform {
-        let Platform {
-            applications,
-            are_applications_deleting,
-            removal_blocker,
-            is_empty,
-            is_cleared,
-        } = platform;
-        if *are_applications_deleting {
-            let names = list_applications(applications);
-            return pending(format!(
-                "waiting for the deletion of the SaaSApplications {names}"
-            ));
-        }
-        if !applications.is_empty() {
-            return failed_transiently(applications_exist_message(applications));
-        }
-        if let Some(reason) = removal_blocker {
-            return failed_transiently(reason.as_str());
-        }
-        if !is_empty {
-            return with_action(AddonAction::EmptyPlatform, pending(WAITING_FOR_FLUX));
-        }
-        if !is_cleared {
-            return pending(WAITING_FOR_FLUX);
-        }
+
+    if let Some(decision) = cluster_state.platform.as_ref().and_then(decide_platform) {
+        return decision;
     }
     if cluster_state.has_deletable {
         with_action(AddonAction::Delete, pending(WAITING_FOR_DELETION))
     } else {
         uninstalling(cluster_state, WAITING_FOR_DELETION)
     }
+}
+
+/// The row for a Platform that keeps its add-on from being deleted (ADD-15). `None` once it is cleared.
+fn decide_platform(platform: &Platform) -> Option<Decision> {
+    let applications = &platform.applications;
+    if platform.are_applications_deleting {
+        let names = list_applications(applications);
+        return Some(pending(format!(
+            "waiting for the deletion of the SaaSApplications {names}"
+        )));
+    }
+    if !applications.is_empty() {
+        return Some(failed_transiently(applications_exist_message(applications)));
+    }
+    if let Some(reason) = &platform.removal_blocker {
+        return Some(failed_transiently(reason.as_str()));
+    }
+
+    if !platform.is_empty {
+        return Some(with_action(
+            AddonAction::EmptyPlatform,
+            pending(WAITING_FOR_FLUX),
+        ));
+    }
+    (!platform.is_cleared).then(|| pending(WAITING_FOR_FLUX))
 }
 
 /// Waits for a deletion, unless the uninstall has failed.

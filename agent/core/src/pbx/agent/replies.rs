@@ -3,6 +3,7 @@
 use protocol::endpoint::Endpoint;
 use protocol::id::ReleaseVersion;
 use protocol::pbx::call::{Reply, Request, ResponseBody};
+use protocol::pbx::sync::SyncResponse;
 use protocol::problem::ProblemCode;
 use protocol::time::Timestamp;
 
@@ -83,35 +84,7 @@ impl Agent {
         let shared = &mut self.shared;
         match disposition {
             Disposition::Success(ResponseBody::Sync(response)) => {
-                self.has_synced = true;
-                shared.last_portal_time = Some(PortalTime {
-                    time: response.portal_time,
-                    received_at: shared.now.monotonic,
-                });
-                self.sync.handle_success(shared);
-                let is_trusted = self.converge.is_manifest_trusted();
-                let offer = response.desired.as_ref();
-                if self.document.handle_offer(shared, is_trusted, offer) {
-                    self.converge.restore_status(shared, &mut self.document);
-                }
-                self.update.handle_sync_success(shared);
-                let running_task = self.slots.host.as_deref();
-                let restarts_k3s = running_task.is_some_and(RunningTask::restarts_k3s);
-                let operation = response.operation.as_ref();
-                self.deliver.handle_offer(operation.map(|it| &it.id));
-                let enroll = self.enroll.as_deref();
-                let awaits_first_start = enroll.is_some_and(|it| it.delays_operations(shared));
-                // An operation must not overlap a self-update or a k3s restart. The portal offers
-                // it again with the next sync.
-                if !update::is_past_arming(shared)
-                    && !restarts_k3s
-                    && let Some(finished) =
-                        self.operate
-                            .handle_offer(shared, operation, awaits_first_start)
-                {
-                    self.deliver.resend_outcome(shared, &finished);
-                }
-                self.count_running_days(response.portal_time);
+                self.handle_sync_response(&response);
             }
             Disposition::Resend => self.sync.resend(shared),
             Disposition::BadRequest(bad_request) => {
@@ -132,6 +105,43 @@ impl Agent {
             }
             Disposition::Success(_) | Disposition::Revoked => self.sync.handle_failure(shared),
         }
+    }
+
+    /// Passes the parts of a successful sync to their sub-state machines.
+    fn handle_sync_response(&mut self, response: &SyncResponse) {
+        let shared = &mut self.shared;
+        self.has_synced = true;
+        shared.last_portal_time = Some(PortalTime {
+            time: response.portal_time,
+            received_at: shared.now.monotonic,
+        });
+        self.sync.handle_success(shared);
+
+        let is_trusted = self.converge.is_manifest_trusted();
+        let offer = response.desired.as_ref();
+        if self.document.handle_offer(shared, is_trusted, offer) {
+            self.converge.restore_status(shared, &mut self.document);
+        }
+        self.update.handle_sync_success(shared);
+
+        let running_task = self.slots.host.as_deref();
+        let restarts_k3s = running_task.is_some_and(RunningTask::restarts_k3s);
+        let operation = response.operation.as_ref();
+        self.deliver.handle_offer(operation.map(|it| &it.id));
+        let enroll = self.enroll.as_deref();
+        let awaits_first_start = enroll.is_some_and(|it| it.delays_operations(shared));
+        // An operation must not overlap a self-update or a k3s restart. The portal offers
+        // it again with the next sync.
+        if !update::is_past_arming(shared)
+            && !restarts_k3s
+            && let Some(finished) = self
+                .operate
+                .handle_offer(shared, operation, awaits_first_start)
+        {
+            self.deliver.resend_outcome(shared, &finished);
+        }
+
+        self.count_running_days(response.portal_time);
     }
 
     fn handle_manifest_reply(&mut self, release: &ReleaseVersion, disposition: Disposition) {

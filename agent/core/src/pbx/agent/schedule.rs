@@ -33,6 +33,7 @@ impl Agent {
         if self.update.should_exit(&self.shared) {
             return Some(Action::Exit);
         }
+
         if self.stands_for_election()
             && let Some(action) = self.start_lease_call()
         {
@@ -43,6 +44,7 @@ impl Agent {
         {
             return Some(action);
         }
+
         if !update::is_past_arming(&self.shared) {
             if let Some(action) = self.start_decryption_check() {
                 return Some(action);
@@ -57,6 +59,7 @@ impl Agent {
                 return Some(action);
             }
         }
+
         if self.update.is_downloading()
             && let Some(action) = self.start_update_task()
         {

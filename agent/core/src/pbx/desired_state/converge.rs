@@ -333,6 +333,7 @@ impl Converger {
         {
             self.report_status(shared, document, &accepted);
         }
+
         let Some(conditions) = shared.conditions else {
             return;
         };
@@ -348,6 +349,7 @@ impl Converger {
             );
             return;
         }
+
         let is_due = self.reapply_at <= shared.now.monotonic && shared.may_change_cluster();
         // Without a leader, no server applies the cluster's configuration, so the document is pending again (FAIL-8).
         let lacks_leader =
@@ -358,6 +360,7 @@ impl Converger {
                 last_step: Some(DocumentStep::LetGoOfManifests),
             });
         }
+
         let Some(accepted) = &shared.journal.document else {
             return;
         };
@@ -369,6 +372,7 @@ impl Converger {
                 last_step: Some(step),
             });
         }
+
         let Some(progress) = self.progress else {
             return;
         };
@@ -471,6 +475,7 @@ impl Converger {
         if !is_latest(shared, &accepted) {
             return None;
         }
+
         let task = match step {
             DocumentStep::WriteDropIns => {
                 Task::WriteDropIns(DropIns::from(&self.desired_state(&accepted)?.host))
@@ -489,6 +494,7 @@ impl Converger {
             DocumentStep::Addons => self.addons.get_or_insert_default().task(shared),
         };
         self.is_chart_task = matches!(task, Task::CheckCharts { .. });
+
         let work = Work::Document {
             generation: accepted.generation,
             step,
@@ -516,6 +522,7 @@ impl Converger {
         if !is_latest(shared, accepted) {
             return;
         }
+
         if let Err(failure) = &result {
             let generation = accepted.generation;
             let message = failure.message.clone();
@@ -533,6 +540,7 @@ impl Converger {
             }
             return;
         }
+
         let duty = if self.is_chart_task {
             Duty::Charts
         } else {
@@ -555,6 +563,7 @@ impl Converger {
                 }
             }
         };
+
         match is_complete {
             Ok(is_complete) => {
                 if is_complete || self.is_chart_task {
@@ -563,6 +572,7 @@ impl Converger {
                 self.retry.succeed();
                 self.retry_at = None;
                 self.has_scanned_cluster |= is_complete && step == DocumentStep::Addons;
+
                 match step {
                     DocumentStep::RestartK3s => {
                         record_restart(shared);

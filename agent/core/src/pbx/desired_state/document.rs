@@ -185,6 +185,7 @@ impl DocumentIntake {
         offer: Option<&RawJson>,
     ) -> bool {
         let Some(raw) = offer else { return false };
+
         let accepted = shared.journal.document.clone();
         // A document whose manifest is no longer trusted is validated again, because the portal may
         // have re-signed the manifest with another key.
@@ -192,6 +193,7 @@ impl DocumentIntake {
         if trusted.is_some_and(|accepted| accepted.raw == *raw) {
             return self.handle_repeated_offer();
         }
+
         if let Some(candidate) = self
             .candidate
             .as_deref_mut()
@@ -202,6 +204,7 @@ impl DocumentIntake {
             }
             return false;
         }
+
         let earlier_rejection = self
             .rejected
             .as_ref()
@@ -210,6 +213,7 @@ impl DocumentIntake {
             return false;
         }
         let is_new = earlier_rejection.is_none();
+
         self.candidate = None;
         let desired = match DesiredState::of(raw) {
             Ok(desired) => desired,
@@ -225,6 +229,7 @@ impl DocumentIntake {
                 return false;
             }
         };
+
         // A portal may serialize the same document with a different field order or different
         // escapes each time.
         let is_equivalent = |accepted: &AcceptedDocument| {
@@ -233,6 +238,7 @@ impl DocumentIntake {
         if trusted.is_some_and(is_equivalent) {
             return self.handle_repeated_offer();
         }
+
         let is_stale = |accepted: &&AcceptedDocument| {
             desired.generation < accepted.generation && !mutant!("takes-an-older-document")
         };
@@ -248,6 +254,7 @@ impl DocumentIntake {
             self.reject(raw, true);
             return false;
         }
+
         if is_new {
             self.set_status(
                 shared,
@@ -476,6 +483,7 @@ impl DocumentIntake {
             );
             return;
         }
+
         let Some(candidate) = self.candidate.take() else {
             return;
         };
@@ -487,11 +495,13 @@ impl DocumentIntake {
         else {
             return;
         };
+
         if desired.agent_version != shared.facts.agent_version {
             shared.log(LogEvent::AgentVersionWanted {
                 wanted: desired.agent_version,
             });
         }
+
         let durable = shared.journal.change();
         durable.floor = durable.floor.max(floor);
         durable.in_force = false;
@@ -501,6 +511,7 @@ impl DocumentIntake {
             raw,
             manifest: signed,
         }));
+
         self.rejected = None;
         self.set_status(
             shared,

@@ -214,6 +214,7 @@ impl LeaderElection {
         let Some(request) = self.in_flight.take_if(|request| request.ticket == ticket) else {
             return;
         };
+
         let now = shared.now.monotonic;
         let limits = &shared.facts.limits;
         let wait_ms = match reply {
@@ -224,6 +225,7 @@ impl LeaderElection {
             _ => limits.lease_retry_ms,
         };
         self.due = now.plus_ms(wait_ms);
+
         let was_failing = std::mem::replace(&mut self.is_failing, reply.is_err());
         match reply {
             Ok(LeaseReply::Read { lease, servers }) => {
@@ -297,6 +299,7 @@ impl LeaderElection {
         let Some(own) = self.holder(shared) else {
             return;
         };
+
         // The unconfirmed write took effect, so this process holds the Lease.
         if let (Some(attempt), Some(lease)) = (attempt, &lease)
             && *lease.holder == *own.to_string()
@@ -305,6 +308,7 @@ impl LeaderElection {
             self.hold(shared, lease, attempt.started_at);
             return;
         }
+
         if let LeaseState::Following { observed, .. } | LeaseState::Acquiring { observed, .. } =
             &self.state
             && let (Some(previous), Some(current)) = (observed, &lease)
@@ -343,6 +347,7 @@ impl LeaderElection {
             | LeaseState::Following { .. }
             | LeaseState::Acquiring { .. } => now,
         };
+
         let unchanged_ms = request.started_at.since(since).as_millis();
         let has_expired = unchanged_ms >= u128::from(shared.facts.limits.lease_ms)
             || mutant!("takes-a-lease-that-lasts");

@@ -12,6 +12,27 @@ struct Field {
     value_names: &'static str,
 }
 
+impl Field {
+    /// Whether one item of the field's comma-separated list is valid: a value or a range, with an optional step.
+    fn accepts(&self, item: &str) -> bool {
+        let (range, step) = item.split_once('/').unwrap_or((item, "1"));
+        let (from, to) = range.split_once('-').unwrap_or((range, range));
+        let bounds = self.value(from).zip(self.value(to));
+        step.parse::<u32>().is_ok_and(|step| step > 0)
+            && (matches!(range, "*" | "?") || bounds.is_some_and(|(from, to)| from <= to))
+    }
+
+    /// Parses a number or a name, within the field's range.
+    fn value(&self, text: &str) -> Option<usize> {
+        let mut names = self.value_names.split_whitespace();
+        names
+            .position(|it| it.eq_ignore_ascii_case(text))
+            .map(|index| self.min + index)
+            .or(text.parse().ok())
+            .filter(|it| (self.min..=self.max).contains(it))
+    }
+}
+
 const FIELDS: [Field; 5] = [
     Field {
         name: "minute",
@@ -74,6 +95,7 @@ pub(crate) fn validate(mut schedule: &str) -> Result<(), InvalidSchedule> {
         }
         schedule = rest.trim();
     }
+
     if let Some(duration) = schedule.strip_prefix("@every ") {
         return if is_duration(duration) {
             Ok(())
@@ -87,35 +109,13 @@ pub(crate) fn validate(mut schedule: &str) -> Result<(), InvalidSchedule> {
     ) {
         return Ok(());
     }
+
     if schedule.split_whitespace().count() != FIELDS.len() {
         return Err(InvalidSchedule::FieldCount);
     }
-    for (field, definition) in schedule.split_whitespace().zip(FIELDS) {
-        let Field {
-            name,
-            min,
-            max,
-            value_names,
-        } = definition;
-        let value = |text: &str| {
-            let named = value_names
-                .split_whitespace()
-                .position(|it| it.eq_ignore_ascii_case(text));
-            named
-                .map(|index| min + index)
-                .or(text.parse().ok())
-                .filter(|it| (min..=max).contains(it))
-        };
-        let is_valid = |part: &str| {
-            let (range, step) = part.split_once('/').unwrap_or((part, "1"));
-            let (from, to) = range.split_once('-').unwrap_or((range, range));
-            step.parse::<u32>().is_ok_and(|step| step > 0)
-                && (matches!(range, "*" | "?")
-                    || value(from)
-                        .zip(value(to))
-                        .is_some_and(|(from, to)| from <= to))
-        };
-        if !field.split_terminator(',').all(is_valid) {
+    for (text, field) in schedule.split_whitespace().zip(FIELDS) {
+        if !text.split_terminator(',').all(|part| field.accepts(part)) {
+            let Field { name, min, max, .. } = field;
             return Err(InvalidSchedule::Field { name, min, max });
         }
     }

@@ -212,6 +212,7 @@ fn record_outcome(
             None => prefix,
         });
     }
+
     let final_event = OperationEvent {
         sequence,
         message: outcome.message.as_deref().map(truncate),
@@ -232,6 +233,7 @@ fn record_outcome(
             },
         );
     }
+
     let day = durable.days.seen;
     let finished = Arc::make_mut(&mut durable.finished);
     finished.push(FinishedOperation {
@@ -245,6 +247,7 @@ fn record_outcome(
     finished.drain(..surplus);
     forget_large_results(finished);
     finished.shrink_to_fit();
+
     shared.log(LogEvent::OperationEnded {
         operation: offer.id.clone(),
         kind: offer.kind.clone(),

@@ -117,6 +117,7 @@ impl OperationRunner {
         if is_after_loss {
             shared.journal.change().is_after_loss = false;
         }
+
         let Some(offer) = maybe_offer else {
             self.changed = None;
             return None;
@@ -128,6 +129,7 @@ impl OperationRunner {
             shared.log(LogEvent::OperationForAnother { operation, target });
             return None;
         }
+
         let blocks_offer = |running: &&RunningOperation| {
             running.offer.id == offer.id || !mutant!("begins-a-second-operation")
         };
@@ -139,6 +141,7 @@ impl OperationRunner {
             }
             return None;
         }
+
         let mut finished = shared.journal.finished.iter();
         let finished = finished.find(|finished| finished.id == offer.id).cloned();
         if let Some(finished) = finished.filter(|_| !mutant!("runs-again-what-has-ended")) {
@@ -150,6 +153,7 @@ impl OperationRunner {
             );
             return Some(finished);
         }
+
         self.changed = None;
         if is_after_loss {
             // rule FILE-13: the operation may have been started, and its progress is unknown.
@@ -164,6 +168,7 @@ impl OperationRunner {
         if awaits_first_start && !offer.kind.runs_without_api() {
             return None;
         }
+
         match admit(offer, shared) {
             Ok((first, data)) => self.begin(shared, offer, first, data),
             Err(outcome) => events::end_unstarted(shared, offer, outcome),

@@ -250,6 +250,7 @@ impl Verification {
         {
             return Err(cause.clone().into());
         }
+
         let at_second_start = |cause: String| format!("at its second start, {cause}");
         let pending = Ok(Progress::ContinueAfter(limits.health_look_ms));
         *self = match self {
@@ -283,6 +284,7 @@ impl Verification {
                 if !watch.record(result, now, limits).map_err(explain)? {
                     return pending;
                 }
+
                 let is_silent = watch.kubelet().is_some() && !watch.has_kubelet_reported;
                 let mut findings = Vec::new();
                 if is_silent {

@@ -99,6 +99,7 @@ impl Enroller {
         if stored.is_none() && shared.journal.identity.is_some() {
             return EnrollStatus::Complete;
         }
+
         let stored = stored.unwrap_or_else(settings::unstarted);
         let needs_request = stored.step <= EnrollStep::StoreAnswer;
         if needs_request && stored.refusals > TOKEN_REFUSALS_MAX {
@@ -109,10 +110,12 @@ impl Enroller {
             shared.log(LogEvent::NoToken);
             return EnrollStatus::Idle;
         }
+
         let rejections = stored.refusals.min(TOKEN_REFUSALS_MAX - 1);
         let is_last_repeated = stored.refusals == TOKEN_REFUSALS_MAX;
         let is_syncing = stored.may_have_synced();
         let wait_ms = remaining_wait_ms(&stored, shared);
+
         let resumed = match stored.step {
             // The crash lost the response. Repeating the request returns the same one (ENR-10).
             EnrollStep::StoreAnswer => Enrollment {
@@ -126,6 +129,7 @@ impl Enroller {
             },
         };
         shared.journal.change().enrollment = Some(Box::new(resumed));
+
         EnrollStatus::InProgress(Self {
             rejections,
             is_last_repeated,

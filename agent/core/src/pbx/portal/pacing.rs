@@ -1,9 +1,9 @@
 //! Decides when the agent may send requests, and how it reacts to each response status (ANS-1 to
 //! ANS-10).
 //!
-//! One [`Pacer`] gates all of an agent's requests. [`Pacer::classify`] is the response table, with
-//! one match arm per row. The sub-state machines handle response bodies and endpoint-specific codes
-//! (ENR-7, ENR-8, OPS-8).
+//! One [`Pacer`] gates all of an agent's requests. [`Pacer::classify`] and
+//! [`Pacer::classify_error`] are the response table, with one match arm per row. The sub-state
+//! machines handle response bodies and endpoint-specific codes (ENR-7, ENR-8, OPS-8).
 
 use std::borrow::Cow;
 use std::collections::VecDeque;
@@ -237,6 +237,7 @@ impl Pacer {
             shared.journal.change().idle = None;
             shared.log(LogEvent::RevocationLifted);
         }
+
         let error_response = match reply {
             // ANS-1
             Ok(Reply::Done(body)) if body.endpoint() == endpoint => {
@@ -265,6 +266,17 @@ impl Pacer {
             }
             Ok(Reply::Refused(error_response)) => error_response,
         };
+        self.classify_error(shared, endpoint, history, error_response)
+    }
+
+    /// The rows of the table for a response with an error status.
+    fn classify_error(
+        &mut self,
+        shared: &mut Shared,
+        endpoint: Endpoint,
+        history: &mut RequestHistory,
+        error_response: ErrorResponse,
+    ) -> Disposition {
         let is_signed = endpoint.authentication() == Authentication::Signature;
         match (error_response.status, error_response.code) {
             // ANS-3

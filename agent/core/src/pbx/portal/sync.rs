@@ -98,8 +98,10 @@ impl SyncScheduler {
                 .plus_ms(shared.facts.limits.sync_interval_ms);
             return;
         }
+
         self.sequence += 1;
         self.history = RequestHistory::default();
+
         let ReportContents {
             leader,
             rolled_back_from,

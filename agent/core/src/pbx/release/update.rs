@@ -387,6 +387,7 @@ impl Updater {
     /// the portal's time.
     pub(crate) fn handle_sync_success(&mut self, shared: &mut Shared) {
         self.end_stalled_demand(shared);
+
         let trial = shared
             .journal
             .update
@@ -409,40 +410,8 @@ impl Updater {
                 }
             }
         }
-        let Some(time) = shared.portal_time() else {
-            return;
-        };
-        let latest_ms = shared.facts.limits.ban_ms;
-        let latest = time.unix_ms().saturating_add_unsigned(latest_ms);
-        let latest = Timestamp::from_unix_ms(latest);
-        let is_expired = |until: Option<Timestamp>| until.is_some_and(|until| until <= time);
-        let needs_clamping = |until: Option<Timestamp>| until.is_none_or(|until| until > latest);
-        let bans = shared.journal.bans.iter().map(|ban| ban.until);
-        let rejected = shared
-            .journal
-            .tried
-            .as_deref()
-            .map(|rejected| rejected.until);
-        let needs_change = bans
-            .chain(rejected)
-            .any(|until| is_expired(until) || needs_clamping(until));
-        if !needs_change {
-            return;
-        }
-        let durable = shared.journal.change();
-        durable.bans.retain(|ban| !is_expired(ban.until));
-        durable.tried.take_if(|rejected| is_expired(rejected.until));
-        let bans = durable.bans.iter_mut().map(|ban| &mut ban.until);
-        let rejected = durable
-            .tried
-            .as_deref_mut()
-            .map(|rejected| &mut rejected.until);
-        for until in bans.chain(rejected) {
-            // A clock change must not extend a ban beyond six hours.
-            if needs_clamping(*until) {
-                *until = Some(latest);
-            }
-        }
+
+        expire_bans(shared);
     }
 }
 
@@ -528,6 +497,46 @@ fn complete_step(shared: &mut Shared, step: UpdateStep) {
         UpdateStep::Swap => set_step(shared, UpdateStep::Trial),
         UpdateStep::Trial => {}
         UpdateStep::Commit => finish_commit(shared),
+    }
+}
+
+/// Dates new bans and rejected releases by the portal's time, and removes the expired ones.
+fn expire_bans(shared: &mut Shared) {
+    let Some(time) = shared.portal_time() else {
+        return;
+    };
+    let latest_ms = shared.facts.limits.ban_ms;
+    let latest = time.unix_ms().saturating_add_unsigned(latest_ms);
+    let latest = Timestamp::from_unix_ms(latest);
+    let is_expired = |until: Option<Timestamp>| until.is_some_and(|until| until <= time);
+    let needs_clamping = |until: Option<Timestamp>| until.is_none_or(|until| until > latest);
+
+    let bans = shared.journal.bans.iter().map(|ban| ban.until);
+    let rejected = shared
+        .journal
+        .tried
+        .as_deref()
+        .map(|rejected| rejected.until);
+    let needs_change = bans
+        .chain(rejected)
+        .any(|until| is_expired(until) || needs_clamping(until));
+    if !needs_change {
+        return;
+    }
+
+    let durable = shared.journal.change();
+    durable.bans.retain(|ban| !is_expired(ban.until));
+    durable.tried.take_if(|rejected| is_expired(rejected.until));
+    let bans = durable.bans.iter_mut().map(|ban| &mut ban.until);
+    let rejected = durable
+        .tried
+        .as_deref_mut()
+        .map(|rejected| &mut rejected.until);
+    for until in bans.chain(rejected) {
+        // A clock change must not extend a ban beyond six hours.
+        if needs_clamping(*until) {
+            *until = Some(latest);
+        }
     }
 }
 

@@ -1,6 +1,7 @@
 //! The state shared by all sub-state machines: settings, journal, log events and time.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 use protocol::pbx::sync::BootReport;
 use protocol::seal::Sealed;
@@ -99,6 +100,26 @@ fn is_wrong_image(durable: &Durable, boot: &BootReport) -> bool {
 }
 
 impl Shared {
+    pub(crate) fn boot(durable: Arc<Durable>, facts: BootFacts, now: Now) -> Self {
+        Self {
+            facts,
+            journal: Journal::boot(durable),
+            log_events: VecDeque::new(),
+            conditions: None,
+            k3s_restarted_at: None,
+            has_released_host: false,
+            now,
+            previous_input_at: now.monotonic,
+            clock_offset_ms: 0,
+            last_response_at: None,
+            update_comes_first: false,
+            update_error: None,
+            leadership: Leadership::Unknown,
+            last_portal_time: None,
+            duties: Duties::default(),
+        }
+    }
+
     /// Whether this agent may change the cluster's configuration: it is the leader, and the
     /// Kubernetes API is up (SYNC-6).
     pub(crate) fn may_change_cluster(&self) -> bool {

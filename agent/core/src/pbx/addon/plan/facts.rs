@@ -227,6 +227,7 @@ impl Round {
                 is_cleared: true,
             });
         }
+
         if let Some(Release { name, namespace }) = self.release_without_chart(shared, name) {
             let cause = format!(
                 "it remains after its HelmChart was deleted, for example because a pre-delete \
@@ -238,6 +239,7 @@ impl Round {
                 cause,
             });
         }
+
         for (observed, _) in self.objects_of(shared, name) {
             if observed.is_deleting {
                 cluster_state.deleting = Some(observed.id.to_string());
@@ -282,6 +284,7 @@ impl Round {
                 _ => {}
             }
         }
+
         cluster_state
     }
 

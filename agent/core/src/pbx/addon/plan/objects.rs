@@ -255,6 +255,7 @@ impl Round {
             .objects_of(shared, name)
             .map(|(observed, _)| observed.id.clone())
             .collect();
+
         self.evict_old_record(shared, desired, name);
         let record = record_mut(shared, name);
         record.deployments = deployments;
@@ -276,6 +277,7 @@ impl Round {
             entry.was_deployed |= deployed.contains(&entry.id);
             record.objects.push(entry);
         }
+
         // Evict the oldest records, which come first, of objects that no longer exist.
         while record.objects.len() > OBJECT_RECORDS_MAX {
             let is_obsolete = |record: &ObjectRecord| {

@@ -127,6 +127,7 @@ fn longest_chain(source: &str) -> usize {
         start: usize,
         deepest: usize,
     }
+
     let mut brackets: Vec<Bracket> = Vec::new();
     // The depth before each open `if`.
     let mut conditions = Vec::new();
@@ -134,6 +135,7 @@ fn longest_chain(source: &str) -> usize {
     let mut depth = 0;
     let mut longest = 0;
     let mut is_keyword = false;
+
     for (token, _) in
         machinery::tokenize(source, false, SyntaxConfig::default()).map_while(Result::ok)
     {
@@ -166,6 +168,7 @@ fn longest_chain(source: &str) -> usize {
             Token::Str(_) | Token::String(_) | Token::Int(_) | Token::Float(_) => {}
             _ => depth += 1,
         }
+
         is_keyword = starts_block;
         longest = longest.max(depth);
     }

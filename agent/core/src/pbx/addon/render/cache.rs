@@ -45,6 +45,7 @@ pub(super) fn documents(inputs: Inputs<'_>) -> Result<Vec<Value>, RenderError> {
         release,
     );
     let variables = serde_json::to_string(&variables).expect("options have string keys only");
+
     CACHE.with_borrow_mut(|cache| {
         let position = cache.iter().position(|entry| {
             entry.variables == variables
@@ -71,6 +72,7 @@ pub(super) fn documents(inputs: Inputs<'_>) -> Result<Vec<Value>, RenderError> {
                 }
             }
         };
+
         let documents = entry.documents.clone();
         cache.truncate(ENTRIES_MAX - 1);
         cache.push_front(entry);

@@ -107,6 +107,7 @@ pub(super) fn handle_output(
     else {
         return Err(unexpected_output(&output));
     };
+
     let progress = match (step, revoked, output) {
         (Step::WaitApi | Step::ForgetStaleNodes, revoked, TaskOutput::Accounts(accounts)) => {
             let mut names = match revoked.take() {
@@ -140,6 +141,7 @@ pub(super) fn handle_output(
         }
         (_, _, output) => Err(unexpected_output(&output)),
     }?;
+
     // The Nodes go first if the accounts could not be deleted before.
     let is_clean = has_forgotten_nodes(data) && revocation_task(durable, data).is_none();
     Ok(if is_clean {

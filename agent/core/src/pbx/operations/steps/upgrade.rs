@@ -156,6 +156,7 @@ pub(super) fn handle_output(
     let Some(image) = &upgrade.image else {
         return Err(unexpected_output(&output));
     };
+
     match (step, output) {
         (Step::Preflight, TaskOutput::Inspected { facts, .. }) => {
             check_preconditions(&facts, image)?;
@@ -166,6 +167,7 @@ pub(super) fn handle_output(
                 }
                 return Ok(Progress::ContinueAfter(limits.health_look_ms));
             }
+
             upgrade.looks = 0;
             let deployments = facts.deployments.into_iter().map(|it| it.name);
             upgrade.from = Some(PreUpgradeState {
