@@ -8,9 +8,10 @@ pub use crate::successor::{Port, Successor, TaskRunner, perform_released, probe_
 pub mod pbx {
     pub use crate::pbx::agent::Agent;
     pub use crate::pbx::host::host_task::{PlatformLookupFailure, Task, TaskOutput};
-    pub use crate::pbx::host::resolution::{Before, NewData, Resolution, Situation, resolve};
-    pub use crate::pbx::operations::undo::{Reversal, Undone};
-    pub use crate::pbx::operations::verification::{ClusterStatus, K3sStatus, KubeletStatus};
+    pub use crate::pbx::host::k3s_status::{ClusterStatus, K3sStatus, KubeletStatus};
+    pub use crate::pbx::host::resolution::{
+        Before, NewData, Resolution, Reversal, Situation, Undone, resolve,
+    };
     pub use crate::pbx::portal::enroll::FIRST_START_MS;
     pub use crate::pbx::portal::enroll::settings::{Correction, EnrollmentSettings};
     pub use crate::pbx::state::duty::{Duty, FailingDuty};

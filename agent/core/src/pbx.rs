@@ -20,7 +20,7 @@ pub mod addon;
 pub(crate) mod agent;
 mod desired_state;
 pub(crate) mod host;
-pub(crate) mod operations;
+mod operations;
 pub(crate) mod portal;
 pub(crate) mod release;
 pub(crate) mod release_review;

@@ -10,7 +10,7 @@
 //! | [`host_task`], [`task`], [`uid`] | Host tasks, their outputs and their parameters |
 //! | [`lease`] | Requests for the leader's Lease |
 //! | [`k3s`], [`cron`] | Rendering k3s drop-ins and Secrets, and validating snapshot schedules |
-//! | [`resolution`] | Which data a server keeps after a restore or a rejoin |
+//! | [`k3s_status`], [`resolution`] | The state of k3s, and which data a server keeps, after a restore or a rejoin |
 //! | [`diagnostics`] | The permitted content of a diagnostic bundle |
 
 pub mod boot;
@@ -19,6 +19,7 @@ pub mod diagnostics;
 pub mod facts;
 pub(crate) mod host_task;
 pub mod k3s;
+pub(crate) mod k3s_status;
 pub mod lease;
 pub(crate) mod resolution;
 pub mod task;

@@ -15,5 +15,5 @@ pub(super) mod events;
 pub(super) mod operate;
 pub(super) mod rotate;
 pub(super) mod steps;
-pub(crate) mod undo;
-pub(crate) mod verification;
+mod undo;
+mod verification;

@@ -10,6 +10,8 @@ use protocol::seal::{Kubeconfig, Sealed, SealingPublicKey};
 use protocol::sign::Signature;
 
 use super::boot::{Booted, Health, Image, NodeFacts};
+use super::k3s_status::K3sStatus;
+use super::resolution::Undone;
 use super::task::{
     Account, AccountName, Bucket, DeletionTarget, DropIns, KeySlot, Program, RestoreSource,
     Secrets, StopReason, Uid,
@@ -18,8 +20,6 @@ use crate::limits::Limits;
 use crate::machine::{Deadline, KeyHandle, TaskFailure};
 use crate::pbx::addon::object::{Object, ObjectId};
 use crate::pbx::addon::observed::{AddonQuery, AppliedObject, ObservedAddons};
-use crate::pbx::operations::undo::Undone;
-use crate::pbx::operations::verification::K3sStatus;
 use crate::time::Monotonic;
 
 /// A task for the host.

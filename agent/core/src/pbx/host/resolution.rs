@@ -1,6 +1,6 @@
 //! Decides which datastore a server keeps at the end of a restore or a rejoin (OP-14).
 //!
-//! Real and simulated hosts collect the facts, call [`resolve`] and carry out its result.
+//! Real and simulated hosts collect the facts, call [`resolve`] and carry out its result. They report an undo as [`Undone`].
 
 use protocol::mutant;
 use serde::{Deserialize, Serialize};
@@ -84,6 +84,66 @@ pub fn resolve(situation: Situation) -> Resolution {
         }
         (NewData::Unusable, Before::FailingAsNewMember) => Resolution::StayOut,
         (NewData::Restored | NewData::Unusable, _) => Resolution::JoinAgain,
+    }
+}
+
+/// The result of [`Task::UndoDatastore`](super::host_task::Task::UndoDatastore).
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub struct Undone {
+    /// The cause that the first attempt was given.
+    pub cause: String,
+    pub datastore: Reversal,
+    /// Whether k3s was running before the operation. If so, it has been started again.
+    pub was_running: bool,
+    /// Whether its API was ready too.
+    pub was_ready: bool,
+    /// Anything else that the operator must know.
+    pub remarks: Vec<String>,
+}
+
+/// The datastore with which the server remains. Only the first three may be stored, because earlier agents read them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Reversal {
+    Unchanged,
+    Restored,
+    /// Without its etcd member, the previous datastore is unusable.
+    JoinsAgain,
+    KeptNew,
+    VotesOnly,
+    StaysOut,
+}
+
+impl Reversal {
+    pub fn describe(self) -> &'static str {
+        match self {
+            Self::Unchanged => "k3s keeps its previous data",
+            Self::Restored => "k3s has its previous data again",
+            Self::JoinsAgain => {
+                "this server's etcd member was removed, so k3s joins its cluster again with its previous settings"
+            }
+            Self::KeptNew => "k3s keeps the new data",
+            Self::VotesOnly => {
+                "k3s keeps the new data and runs only etcd, because the other servers may need its vote and it cannot leave"
+            }
+            Self::StaysOut => {
+                "this server has left etcd, and k3s is stopped and disabled so that it cannot cost the others their quorum"
+            }
+        }
+    }
+
+    /// The operator's next step, if the server has not returned to its previous state.
+    pub fn remedy(self) -> Option<&'static str> {
+        match self {
+            Self::Unchanged | Self::Restored | Self::JoinsAgain => None,
+            Self::KeptNew => Some(
+                "correct the cause, and send cluster.restore again with this or another snapshot",
+            ),
+            Self::VotesOnly => {
+                Some("start k3s on the other servers, and the agent completes the undo")
+            }
+            Self::StaysOut => Some("correct the cause, and send server.rejoin again"),
+        }
     }
 }
 

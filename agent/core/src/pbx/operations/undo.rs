@@ -4,77 +4,17 @@
 //! An agent that restarts resumes the step, which fails at once with that cause, and the undo continues.
 
 use protocol::pbx::operation::Reason;
-use serde::{Deserialize, Serialize};
 
 use super::steps::common::{Progress, StepFailure};
 use super::verification::StartWatch;
 use crate::limits::Limits;
 use crate::machine::TaskFailure;
 use crate::pbx::host::host_task::{Task, TaskOutput};
+use crate::pbx::host::resolution::{Reversal, Undone};
 use crate::time::Monotonic;
 
 /// The attempts at [`Task::UndoDatastore`].
 const ATTEMPTS_MAX: u32 = 5;
-
-/// The result of [`Task::UndoDatastore`].
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub struct Undone {
-    /// The cause that the first attempt was given.
-    pub cause: String,
-    pub datastore: Reversal,
-    /// Whether k3s was running before the operation. If so, it has been started again.
-    pub was_running: bool,
-    /// Whether its API was ready too.
-    pub was_ready: bool,
-    /// Anything else that the operator must know.
-    pub remarks: Vec<String>,
-}
-
-/// The datastore with which the server remains. Only the first three may be stored, because earlier agents read them.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Reversal {
-    Unchanged,
-    Restored,
-    /// Without its etcd member, the previous datastore is unusable.
-    JoinsAgain,
-    KeptNew,
-    VotesOnly,
-    StaysOut,
-}
-
-impl Reversal {
-    pub fn describe(self) -> &'static str {
-        match self {
-            Self::Unchanged => "k3s keeps its previous data",
-            Self::Restored => "k3s has its previous data again",
-            Self::JoinsAgain => {
-                "this server's etcd member was removed, so k3s joins its cluster again with its previous settings"
-            }
-            Self::KeptNew => "k3s keeps the new data",
-            Self::VotesOnly => {
-                "k3s keeps the new data and runs only etcd, because the other servers may need its vote and it cannot leave"
-            }
-            Self::StaysOut => {
-                "this server has left etcd, and k3s is stopped and disabled so that it cannot cost the others their quorum"
-            }
-        }
-    }
-
-    /// The operator's next step, if the server has not returned to its previous state.
-    pub fn remedy(self) -> Option<&'static str> {
-        match self {
-            Self::Unchanged | Self::Restored | Self::JoinsAgain => None,
-            Self::KeptNew => Some(
-                "correct the cause, and send cluster.restore again with this or another snapshot",
-            ),
-            Self::VotesOnly => {
-                Some("start k3s on the other servers, and the agent completes the undo")
-            }
-            Self::StaysOut => Some("correct the cause, and send server.rejoin again"),
-        }
-    }
-}
 
 #[derive(Debug)]
 pub(super) struct Undo {
@@ -178,7 +118,7 @@ fn describe(undone: &Undone, k3s: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::pbx::operations::verification::K3sStatus;
+    use crate::pbx::host::k3s_status::K3sStatus;
 
     // rule OP-14: a k3s that hangs still votes, and one with its previous data is no new voter.
     #[test]
