@@ -1,12 +1,12 @@
 //! Applies one service's configuration, and rolls it back on failure (SVC-2, SVC-5, SVC-6).
 //!
 //! ```text
-//! scan ─► stage ─► test ─► replace ─► settle ─► load ─► applied
-//!           └────────┴─► unchanged  └───┴─────────┴─► roll back ─► settle ─► load ─► unchanged
+//! scan ─► stage ─► test ─► replace ─► post-replace ─► load ─► applied
+//!           └────────┴─► unchanged  └───┴───────────────┴─► roll back ─► post-replace ─► load ─► unchanged
 //! ```
 //!
-//! The settle commands need the files at their final paths: they build lookup tables, and some
-//! services can only test their files there.
+//! The post-replace commands need the files at their final paths: they build lookup tables, and
+//! some services can only test their files there.
 //!
 //! A service that the operator keeps down goes through the same steps, but its host does not load it.
 //!
@@ -136,8 +136,8 @@ enum Step {
     Stage,
     Test,
     Replace,
-    /// Runs the settle command with this index.
-    Settle(usize),
+    /// Runs the post-replace command with this index.
+    PostReplace(usize),
     Load,
     Enable,
     ReleaseLeases,
@@ -146,8 +146,8 @@ enum Step {
     /// Checks that the running service works.
     Verify(Probe),
     RollBack,
-    /// Runs the settle commands on the restored files.
-    SettleAgain(usize),
+    /// Runs the post-replace commands on the restored files.
+    PostReplaceAgain(usize),
     LoadAgain,
     Clear,
 }
@@ -375,8 +375,8 @@ impl Apply {
             Step::CreateDirectories => Task::MakeFolders(self.directories.clone()),
             Step::Stage => Task::Stage(self.changed.clone()),
             Step::Test => Task::Run(self.managed.test_command(&self.changed).unwrap_or_default()),
-            Step::Settle(index) | Step::SettleAgain(index) => {
-                let args = self.managed.settles[*index].iter();
+            Step::PostReplace(index) | Step::PostReplaceAgain(index) => {
+                let args = self.managed.post_replace[*index].iter();
                 Task::Run(args.map(|arg| (*arg).to_owned()).collect())
             }
             Step::Enable => Task::Enable(self.service()),
@@ -428,7 +428,7 @@ impl Apply {
                 return self.follow_up();
             }
             (Step::ReloadForWorkers(before), Ok(TaskOutput::Plain)) => {
-                self.warnings.push(before.repair_note());
+                self.warnings.push(before.repair_warning());
                 return self.follow_up();
             }
             (Step::Verify(_) | Step::ReleaseLeases | Step::ReloadForWorkers(_), Err(error)) => {
@@ -469,8 +469,8 @@ impl Apply {
             self.error = Some(error.clone());
         }
         let succeeded = result.is_ok();
-        let has_next = |index: usize| index + 1 < self.managed.settles.len();
-        let has_settle_commands = !self.managed.settles.is_empty();
+        let has_next = |index: usize| index + 1 < self.managed.post_replace.len();
+        let has_post_replace = !self.managed.post_replace.is_empty();
         self.step = match self.step {
             Step::Sweep(_) if succeeded => return self.create_directories(),
             Step::CreateDirectories if succeeded => return self.start_staging(),
@@ -478,9 +478,11 @@ impl Apply {
                 Step::Test
             }
             Step::Stage | Step::Test if succeeded => Step::Replace,
-            Step::Replace if succeeded && has_settle_commands => Step::Settle(0),
-            Step::Settle(index) if succeeded && has_next(index) => Step::Settle(index + 1),
-            Step::Replace | Step::Settle(_) if succeeded => {
+            Step::Replace if succeeded && has_post_replace => Step::PostReplace(0),
+            Step::PostReplace(index) if succeeded && has_next(index) => {
+                Step::PostReplace(index + 1)
+            }
+            Step::Replace | Step::PostReplace(_) if succeeded => {
                 self.was_loaded = true;
                 Step::Load
             }
@@ -489,13 +491,13 @@ impl Apply {
             Step::Verify(_) | Step::ReleaseLeases | Step::ReloadForWorkers(_) => {
                 return self.follow_up();
             }
-            Step::Replace | Step::Settle(_) | Step::Load => Step::RollBack,
+            Step::Replace | Step::PostReplace(_) | Step::Load => Step::RollBack,
 
             Step::RollBack if !succeeded => return self.finish(RemainingWork::Rollback),
-            Step::RollBack if has_settle_commands => Step::SettleAgain(0),
-            Step::SettleAgain(index) if has_next(index) => Step::SettleAgain(index + 1),
+            Step::RollBack if has_post_replace => Step::PostReplaceAgain(0),
+            Step::PostReplaceAgain(index) if has_next(index) => Step::PostReplaceAgain(index + 1),
             // A mail service is not started with files from before its claim.
-            Step::RollBack | Step::SettleAgain(_)
+            Step::RollBack | Step::PostReplaceAgain(_)
                 if self.was_loaded && (self.is_on || self.is_claimed) =>
             {
                 Step::LoadAgain
@@ -504,7 +506,11 @@ impl Apply {
             Step::Inspect(_) | Step::Sweep(_) | Step::CreateDirectories | Step::Clear => {
                 return self.finish(RemainingWork::Nothing);
             }
-            Step::Stage | Step::Test | Step::RollBack | Step::SettleAgain(_) | Step::LoadAgain => {
+            Step::Stage
+            | Step::Test
+            | Step::RollBack
+            | Step::PostReplaceAgain(_)
+            | Step::LoadAgain => {
                 return self.finish(RemainingWork::Cleanup);
             }
         };

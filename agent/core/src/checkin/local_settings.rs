@@ -110,7 +110,7 @@ impl LocalSettings {
             .filter_map(|line| self.postfix_key(line).ok())
             .collect();
         let mut is_replaced = false;
-        let kept = managed.split_inclusive('\n').filter(|line| {
+        let unreplaced = managed.split_inclusive('\n').filter(|line| {
             if !is_continuation(line) {
                 is_replaced = self
                     .postfix_key(line)
@@ -118,7 +118,7 @@ impl LocalSettings {
             }
             !is_replaced
         });
-        Ok([kept.collect(), self.heading(), settings.clone()].concat())
+        Ok([unreplaced.collect(), self.heading(), settings.clone()].concat())
     }
 
     /// The name of a parameter, or the name and type of a service. The error is the expected form.

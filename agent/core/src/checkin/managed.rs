@@ -25,7 +25,7 @@ pub struct ManagedService {
     test: Option<FileTest>,
     /// Commands that must succeed once the files are at their final paths. They also run after a
     /// rollback.
-    pub settles: &'static [&'static [&'static str]],
+    pub post_replace: &'static [&'static [&'static str]],
     /// Selects the reload method, given the files that changed.
     pub load: fn(&[FileReplacement]) -> Load,
     /// A command to run after loading. Its failure is ignored.
@@ -56,7 +56,7 @@ pub const MANAGED: &[ManagedService] = &[
             path: nginx::PATH,
             command: &["nginx", "-q", "-t", "-c"],
         }),
-        settles: &[],
+        post_replace: &[],
         load: |_| Load::Reload,
         after: None,
         is_switched: false,
@@ -72,7 +72,7 @@ pub const MANAGED: &[ManagedService] = &[
             path: dnsmasq::PATH,
             command: &["dnsmasq", "--test", "-C"],
         }),
-        settles: &[],
+        post_replace: &[],
         load: |changed| {
             let main = changed.iter().any(|file| file.path == dnsmasq::PATH);
             if main { Load::Restart } else { Load::Hangup }
@@ -99,7 +99,7 @@ pub const MANAGED: &[ManagedService] = &[
         },
         // OpenDKIM's test also reads the tables, so it must run after the files are replaced.
         test: None,
-        settles: &[&["opendkim", "-n"]],
+        post_replace: &[&["opendkim", "-n"]],
         // A restart fails the messages in transfer, but a reload does not change the socket or the user.
         load: |changed| {
             let main = changed.iter().any(|file| file.path == mail::OPENDKIM_CONF);
@@ -123,7 +123,7 @@ pub const MANAGED: &[ManagedService] = &[
             path: "/etc/dovecot/dovecot.conf",
             command: &["doveconf", "-n", "-c"],
         }),
-        settles: &[],
+        post_replace: &[],
         load: |_| Load::Command,
         after: Some(&["doveadm", "auth", "cache", "flush"]),
         is_switched: true,
@@ -141,7 +141,7 @@ pub const MANAGED: &[ManagedService] = &[
             mail::desired_files(snapshot, facts, host_state, Service::Postfix, mail::postfix)
         },
         test: None,
-        settles: &[
+        post_replace: &[
             &["postmap", "-F", "hash:/etc/postfix/sni_map"],
             &["postfix", "check"],
         ],
@@ -168,7 +168,7 @@ pub const MANAGED: &[ManagedService] = &[
             )
         },
         test: None,
-        settles: &[],
+        post_replace: &[],
         load: |_| Load::Restart,
         after: None,
         is_switched: true,

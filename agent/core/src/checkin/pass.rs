@@ -67,7 +67,7 @@ pub struct Agent {
     /// The volumes whose results are in the current check-in.
     reported_volumes: Vec<VolumeId>,
     /// Whether a volume's result has changed since the last check-in.
-    has_volume_news: bool,
+    has_unreported_volumes: bool,
     /// The rest of the pass, during a check-in within it.
     paused_jobs: Option<VecDeque<Job>>,
     has_applied: bool,
@@ -135,7 +135,7 @@ impl Machine for Agent {
             has_new_snapshot: false,
             has_unreported: false,
             reported_volumes: Vec::new(),
-            has_volume_news: false,
+            has_unreported_volumes: false,
             paused_jobs: None,
             has_applied: false,
             running: BTreeSet::new(),
@@ -361,7 +361,7 @@ impl Agent {
     /// Marks the results in the last check-in as delivered.
     fn mark_delivered(&mut self) {
         self.has_unreported = false;
-        self.has_volume_news = false;
+        self.has_unreported_volumes = false;
         for volume in mem::take(&mut self.reported_volumes) {
             self.change().undelivered.remove(&volume);
         }
@@ -506,7 +506,7 @@ impl Agent {
             }
             // The check-in after this one must still be allowed to deliver a snapshot.
             Job::ReportVolumes
-                if self.has_volume_news
+                if self.has_unreported_volumes
                     && self.outcome == RunOutcome::Finished
                     && self.check_ins + 1 < PASSES_MAX =>
             {

@@ -56,7 +56,7 @@ const fn entry<const INDEX: usize>() -> ManagedService {
         wants: |snapshot, facts, state| {
             (internal::MANAGED[INDEX].wants)(snapshot, facts, &state.clone().into())
         },
-        settles: successor.settles,
+        settles: successor.post_replace,
         load: successor.load,
         after: successor.after,
         is_switched: successor.is_switched,

@@ -168,7 +168,7 @@ impl Machine for Agent {
             self.converge.plan(&mut self.shared, &mut self.document);
             self.fail_on_rejected_manifest();
         }
-        if self.winds_down() && self.slots.host.is_none() {
+        if self.must_finish_replacement() && self.slots.host.is_none() {
             self.operate.wind_down(&mut self.shared);
         }
     }

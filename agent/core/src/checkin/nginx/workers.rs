@@ -80,7 +80,7 @@ impl WorkerCount {
 
 impl MissingWorkers {
     /// The note for a reload that has brought them back.
-    pub(crate) fn repair_note(self) -> String {
+    pub(crate) fn repair_warning(self) -> String {
         let WorkerCount {
             running, expected, ..
         } = self.count;

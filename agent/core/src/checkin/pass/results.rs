@@ -341,7 +341,7 @@ impl Agent {
         let is_unchanged = previous
             .as_ref()
             .is_some_and(|previous| previous.result == result);
-        self.has_volume_news |= !is_unchanged;
+        self.has_unreported_volumes |= !is_unchanged;
         if !is_unchanged || self.has_new_snapshot || !result.applied {
             self.has_unreported = true;
             self.change().undelivered.insert(volume.id, result.clone());

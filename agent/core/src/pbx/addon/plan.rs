@@ -74,7 +74,7 @@ impl AddonReconciler {
     }
 
     /// Whether the cluster's configuration must be reapplied in this cycle (ADD-12).
-    pub(in crate::pbx) fn wants_every_cycle(&self) -> bool {
+    pub(in crate::pbx) fn needs_reapply(&self) -> bool {
         self.recheck && self.wait.is_none()
     }
 

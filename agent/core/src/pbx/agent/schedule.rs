@@ -16,7 +16,7 @@ impl Agent {
     pub(super) fn next_action(&mut self) -> Option<Action<Self>> {
         if self.pacer.is_closed() {
             // rule FAIL-6: nothing is sent, and only a restore or a rejoin that would leave k3s down goes on.
-            if !self.winds_down() {
+            if !self.must_finish_replacement() {
                 return None;
             }
             return self.start_operation_task();
@@ -72,7 +72,7 @@ impl Agent {
     /// after every successful sync, even if the next is already due. Otherwise a portal that is
     /// slower than the sync interval would never receive an operation's result.
     fn begin_call(&mut self) -> Option<Action<Self>> {
-        let others_first = self.has_synced || self.update.wants_manifest().is_some();
+        let others_first = self.has_synced || self.update.needed_manifest().is_some();
         if others_first && let Some(call) = self.begin_other_call() {
             return Some(call);
         }
@@ -104,10 +104,10 @@ impl Agent {
         if !self.may_call() {
             return None;
         }
-        if enroll.wants_observation(&self.shared) {
+        if enroll.needs_observation(&self.shared) {
             return Some(self.observe());
         }
-        if enroll.wants_call(&self.shared) {
+        if enroll.needs_call(&self.shared) {
             if !enroll.is_ready_to_call(&mut self.shared) {
                 return self.write();
             }
@@ -203,8 +203,8 @@ impl Agent {
         if !self.may_call() {
             return None;
         }
-        let release = self.update.wants_manifest();
-        let release = release.or_else(|| self.document.wants_manifest());
+        let release = self.update.needed_manifest();
+        let release = release.or_else(|| self.document.needed_manifest());
         let manifest = release.cloned().map(Request::Manifest);
         let request = manifest
             .or_else(|| self.operate.request(&self.shared))
@@ -244,15 +244,15 @@ impl Agent {
         let gate = self.pacer.opens_at(self.shared.now.monotonic);
         if let Some(enroll) = self.exclusive_enrollment() {
             return gate.filter(|_| {
-                enroll.wants_observation(&self.shared) || enroll.wants_call(&self.shared)
+                enroll.needs_observation(&self.shared) || enroll.needs_call(&self.shared)
             });
         }
         let sync = self.sync.wake();
         let others_pending = !self.pacer.is_rechecking_revocation()
-            && (self.update.wants_manifest().is_some()
-                || self.document.wants_manifest().is_some()
+            && (self.update.needed_manifest().is_some()
+                || self.document.needed_manifest().is_some()
                 || self.operate.request(&self.shared).is_some()
-                || self.deliver.wants_call(&self.shared));
+                || self.deliver.needs_call(&self.shared));
         match gate {
             Some(gate) if others_pending || gate.at > sync.at => Some(gate),
             _ => Some(sync),
@@ -261,7 +261,7 @@ impl Agent {
 
     /// The time of the next scheduled host task.
     pub(super) fn next_task_wake(&self) -> Option<Wake> {
-        if self.winds_down() && self.slots.host.is_none() {
+        if self.must_finish_replacement() && self.slots.host.is_none() {
             return self.operate.wake(&self.shared);
         }
         if self.pacer.is_closed()

@@ -60,7 +60,7 @@ impl Agent {
     }
 
     /// Whether the agent was revoked during a restore or a rejoin, and has yet to leave k3s working.
-    pub(super) fn winds_down(&self) -> bool {
+    pub(super) fn must_finish_replacement(&self) -> bool {
         self.pacer.is_closed() && OperationRunner::is_replacing_datastore(&self.shared)
     }
 
@@ -95,7 +95,7 @@ impl Agent {
 
     /// Fails an operation that needs a manifest which the portal has permanently rejected (ANS-2).
     pub(super) fn fail_on_rejected_manifest(&mut self) {
-        if let Some(release) = self.operate.wants_manifest(&self.shared)
+        if let Some(release) = self.operate.needed_manifest(&self.shared)
             && let Some(code) = self.document.abandoned_code(&release)
         {
             let operate = &mut self.operate;

@@ -210,7 +210,7 @@ impl Converger {
         let addons_pending = self
             .addons
             .as_deref()
-            .is_some_and(AddonReconciler::wants_every_cycle);
+            .is_some_and(AddonReconciler::needs_reapply);
         if !may_change || addons_pending {
             self.reapply_at = shared.now.monotonic;
         }

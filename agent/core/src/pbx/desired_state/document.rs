@@ -354,7 +354,7 @@ impl DocumentIntake {
     }
 
     /// The release whose manifest must be requested.
-    pub(crate) fn wants_manifest(&self) -> Option<&ReleaseVersion> {
+    pub(crate) fn needed_manifest(&self) -> Option<&ReleaseVersion> {
         let candidate = self.candidate.as_deref()?;
         matches!(candidate.manifest, ManifestState::Needed).then_some(&candidate.desired.release)
     }

@@ -273,13 +273,13 @@ impl LeaderElection {
     }
 
     /// Records that some server has written the Lease. A successful read alone does not show that the election works.
-    fn note_renewal(&mut self, shared: &mut Shared) {
+    fn record_renewal(&mut self, shared: &mut Shared) {
         self.has_failed_write = false;
         shared.duties.succeed(Duty::Lease);
     }
 
     fn hold(&mut self, shared: &mut Shared, lease: &Lease, since: Monotonic) {
-        self.note_renewal(shared);
+        self.record_renewal(shared);
         self.state = LeaseState::Holding {
             version: lease.version.clone(),
             renewed_at: lease.renewed_at,
@@ -314,7 +314,7 @@ impl LeaderElection {
             && let (Some(previous), Some(current)) = (observed, &lease)
             && previous != current
         {
-            self.note_renewal(shared);
+            self.record_renewal(shared);
         }
         let since = match &self.state {
             // The last renewal did not take effect and no other agent has written, so retry it.

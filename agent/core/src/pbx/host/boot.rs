@@ -1,7 +1,7 @@
 //! The data that an upgrade works with: the target image, the boot entries, and the node's state
 //! before and after (OP-5, OP-6).
 //!
-//! The decisions are in `steps::upgrade`.
+//! The decisions are in `operations::steps::upgrade`.
 
 use std::fmt;
 

@@ -88,7 +88,7 @@ const EVENTS_BYTES_MAX: usize = BODY_BYTES_MAX - 1024;
 
 impl EventSender {
     /// Whether there are persisted events to send.
-    pub(crate) fn wants_call(&self, shared: &Shared) -> bool {
+    pub(crate) fn needs_call(&self, shared: &Shared) -> bool {
         self.batch.is_some()
             || !shared.journal.on_disk().outbox.is_empty() && !shared.journal.outbox.is_empty()
     }

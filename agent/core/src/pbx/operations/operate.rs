@@ -567,8 +567,8 @@ impl OperationRunner {
     }
 
     /// The release whose manifest the step needs.
-    pub(crate) fn wants_manifest(&self, shared: &Shared) -> Option<ReleaseVersion> {
-        upgrade::wants_manifest(shared.journal.operation.as_deref()?)
+    pub(crate) fn needed_manifest(&self, shared: &Shared) -> Option<ReleaseVersion> {
+        upgrade::needed_manifest(shared.journal.operation.as_deref()?)
     }
 
     /// Verifies a manifest before it is used. If that fails, the operation fails (SYNC-4, UPD-4,
@@ -579,7 +579,7 @@ impl OperationRunner {
         release: &ReleaseVersion,
         signed: &SignedManifest,
     ) {
-        if self.wants_manifest(shared).as_ref() != Some(release) {
+        if self.needed_manifest(shared).as_ref() != Some(release) {
             return;
         }
         match verified_image(shared, release, signed) {
@@ -603,7 +603,7 @@ impl OperationRunner {
         release: &ReleaseVersion,
         code: &str,
     ) {
-        if self.wants_manifest(shared).as_ref() == Some(release) {
+        if self.needed_manifest(shared).as_ref() == Some(release) {
             let message =
                 format!("the request for the manifest of release {release} returned {code}");
             let StepFailure { message, reason } = upgrade::rejected(message);

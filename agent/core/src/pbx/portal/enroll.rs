@@ -175,12 +175,12 @@ impl Enroller {
     }
 
     /// Whether the node must be observed, to learn which image was actually booted (ENR-3).
-    pub(crate) fn wants_observation(&self, shared: &Shared) -> bool {
+    pub(crate) fn needs_observation(&self, shared: &Shared) -> bool {
         self.is_requesting(shared) && self.image.is_none()
     }
 
     /// Whether the enrollment request must be sent.
-    pub(crate) fn wants_call(&self, shared: &Shared) -> bool {
+    pub(crate) fn needs_call(&self, shared: &Shared) -> bool {
         self.is_requesting(shared) && self.image.is_some()
     }
 

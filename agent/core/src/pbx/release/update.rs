@@ -279,7 +279,7 @@ impl Updater {
             // Require a recent response from the portal, or the trial could not succeed.
             UpdateStep::Keep if !shared.has_recent_response() => return None,
             // A newer instruction may be about to replace this update.
-            UpdateStep::Keep if self.wants_manifest().is_some() => return None,
+            UpdateStep::Keep if self.needed_manifest().is_some() => return None,
             UpdateStep::Keep => Task::KeepProgram,
             UpdateStep::Arm => Task::ArmRollback {
                 version: update.program.version.clone(),

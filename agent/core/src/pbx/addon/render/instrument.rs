@@ -6,7 +6,7 @@ use minijinja::machinery::ast::{self, CallArg, Expr, Spanned, Stmt, UnaryOpKind}
 pub(super) const CHECK: &str = "<check>";
 
 /// A node with the position of `original`.
-fn like<T>(original: &Spanned<T>, node: T) -> Spanned<T> {
+fn at_span<T>(original: &Spanned<T>, node: T) -> Spanned<T> {
     Spanned::new(node, original.span())
 }
 
@@ -18,13 +18,13 @@ pub(super) fn statement<'a>(original: &Stmt<'a>) -> Stmt<'a> {
     match original {
         Stmt::Template(node) => {
             let children = statements(&node.children);
-            Stmt::Template(like(node, ast::Template { children }))
+            Stmt::Template(at_span(node, ast::Template { children }))
         }
         Stmt::EmitExpr(node) => {
             let expr = checked(&node.expr);
-            Stmt::EmitExpr(like(node, ast::EmitExpr { expr }))
+            Stmt::EmitExpr(at_span(node, ast::EmitExpr { expr }))
         }
-        Stmt::EmitRaw(node) => Stmt::EmitRaw(like(node, ast::EmitRaw { raw: node.raw })),
+        Stmt::EmitRaw(node) => Stmt::EmitRaw(at_span(node, ast::EmitRaw { raw: node.raw })),
         Stmt::ForLoop(node) => {
             let copy = ast::ForLoop {
                 target: target(&node.target),
@@ -34,7 +34,7 @@ pub(super) fn statement<'a>(original: &Stmt<'a>) -> Stmt<'a> {
                 body: statements(&node.body),
                 else_body: statements(&node.else_body),
             };
-            Stmt::ForLoop(like(node, copy))
+            Stmt::ForLoop(at_span(node, copy))
         }
         Stmt::IfCond(node) => {
             let copy = ast::IfCond {
@@ -42,7 +42,7 @@ pub(super) fn statement<'a>(original: &Stmt<'a>) -> Stmt<'a> {
                 true_body: statements(&node.true_body),
                 false_body: statements(&node.false_body),
             };
-            Stmt::IfCond(like(node, copy))
+            Stmt::IfCond(at_span(node, copy))
         }
         Stmt::WithBlock(node) => {
             let assignments = node.assignments.iter();
@@ -52,14 +52,14 @@ pub(super) fn statement<'a>(original: &Stmt<'a>) -> Stmt<'a> {
                     .collect(),
                 body: statements(&node.body),
             };
-            Stmt::WithBlock(like(node, copy))
+            Stmt::WithBlock(at_span(node, copy))
         }
         Stmt::Set(node) => {
             let copy = ast::Set {
                 target: target(&node.target),
                 expr: checked(&node.expr),
             };
-            Stmt::Set(like(node, copy))
+            Stmt::Set(at_span(node, copy))
         }
         Stmt::SetBlock(node) => {
             let copy = ast::SetBlock {
@@ -67,14 +67,14 @@ pub(super) fn statement<'a>(original: &Stmt<'a>) -> Stmt<'a> {
                 filter: node.filter.as_ref().map(checked),
                 body: statements(&node.body),
             };
-            Stmt::SetBlock(like(node, copy))
+            Stmt::SetBlock(at_span(node, copy))
         }
         Stmt::AutoEscape(node) => {
             let copy = ast::AutoEscape {
                 enabled: checked(&node.enabled),
                 body: statements(&node.body),
             };
-            Stmt::AutoEscape(like(node, copy))
+            Stmt::AutoEscape(at_span(node, copy))
         }
         Stmt::FilterBlock(node) => {
             let copy = ast::FilterBlock {
@@ -82,7 +82,7 @@ pub(super) fn statement<'a>(original: &Stmt<'a>) -> Stmt<'a> {
                 filter_span: node.filter_span,
                 body: statements(&node.body),
             };
-            Stmt::FilterBlock(like(node, copy))
+            Stmt::FilterBlock(at_span(node, copy))
         }
         Stmt::Macro(node) => Stmt::Macro(declaration(node)),
         Stmt::CallBlock(node) => {
@@ -91,9 +91,9 @@ pub(super) fn statement<'a>(original: &Stmt<'a>) -> Stmt<'a> {
                 call_expr_span: node.call_expr_span,
                 macro_decl: declaration(&node.macro_decl),
             };
-            Stmt::CallBlock(like(node, copy))
+            Stmt::CallBlock(at_span(node, copy))
         }
-        Stmt::Do(node) => Stmt::Do(like(
+        Stmt::Do(node) => Stmt::Do(at_span(
             node,
             ast::Do {
                 call: call(&node.call),
@@ -109,20 +109,20 @@ fn declaration<'a>(node: &Spanned<ast::Macro<'a>>) -> Spanned<ast::Macro<'a>> {
         defaults: all_checked(&node.defaults),
         body: statements(&node.body),
     };
-    like(node, copy)
+    at_span(node, copy)
 }
 
 /// The left side of an assignment, which has no value.
 fn target<'a>(original: &Expr<'a>) -> Expr<'a> {
     let targets = |items: &[Expr<'a>]| items.iter().map(target).collect();
     match original {
-        Expr::List(node) => Expr::List(like(
+        Expr::List(node) => Expr::List(at_span(
             node,
             ast::List {
                 items: targets(&node.items),
             },
         )),
-        Expr::Tuple(node) => Expr::Tuple(like(
+        Expr::Tuple(node) => Expr::Tuple(at_span(
             node,
             ast::Tuple {
                 items: targets(&node.items),
@@ -153,8 +153,8 @@ fn all_checked<'a>(items: &[Expr<'a>]) -> Vec<Expr<'a>> {
 /// Checks only the operands. That is enough where the value is neither stored, printed nor compared.
 fn unchecked<'a>(original: &Expr<'a>) -> Expr<'a> {
     match original {
-        Expr::Var(node) => Expr::Var(like(node, ast::Var { id: node.id })),
-        Expr::Const(node) => Expr::Const(like(
+        Expr::Var(node) => Expr::Var(at_span(node, ast::Var { id: node.id })),
+        Expr::Const(node) => Expr::Const(at_span(
             node,
             ast::Const {
                 value: node.value.clone(),
@@ -167,7 +167,7 @@ fn unchecked<'a>(original: &Expr<'a>) -> Expr<'a> {
                 stop: node.stop.as_ref().map(checked),
                 step: node.step.as_ref().map(checked),
             };
-            Expr::Slice(like(node, copy))
+            Expr::Slice(at_span(node, copy))
         }
         Expr::UnaryOp(node) => {
             let is_negation = matches!(node.op, UnaryOpKind::Neg);
@@ -176,7 +176,7 @@ fn unchecked<'a>(original: &Expr<'a>) -> Expr<'a> {
             } else {
                 UnaryOpKind::Not
             };
-            Expr::UnaryOp(like(
+            Expr::UnaryOp(at_span(
                 node,
                 ast::UnaryOp {
                     op,
@@ -190,7 +190,7 @@ fn unchecked<'a>(original: &Expr<'a>) -> Expr<'a> {
                 left: checked(&node.left),
                 right: checked(&node.right),
             };
-            Expr::BinOp(like(node, copy))
+            Expr::BinOp(at_span(node, copy))
         }
         Expr::Compare(node) => {
             let operand = |next: &ast::CompareOp<'a>| ast::CompareOp {
@@ -201,7 +201,7 @@ fn unchecked<'a>(original: &Expr<'a>) -> Expr<'a> {
                 expr: checked(&node.expr),
                 ops: node.ops.iter().map(operand).collect(),
             };
-            Expr::Compare(like(node, copy))
+            Expr::Compare(at_span(node, copy))
         }
         Expr::IfExpr(node) => {
             let copy = ast::IfExpr {
@@ -209,7 +209,7 @@ fn unchecked<'a>(original: &Expr<'a>) -> Expr<'a> {
                 true_expr: unchecked(&node.true_expr),
                 false_expr: node.false_expr.as_ref().map(unchecked),
             };
-            Expr::IfExpr(like(node, copy))
+            Expr::IfExpr(at_span(node, copy))
         }
         Expr::Filter(node) => {
             let copy = ast::Filter {
@@ -217,7 +217,7 @@ fn unchecked<'a>(original: &Expr<'a>) -> Expr<'a> {
                 expr: node.expr.as_ref().map(checked),
                 args: arguments(&node.args),
             };
-            Expr::Filter(like(node, copy))
+            Expr::Filter(at_span(node, copy))
         }
         Expr::Test(node) => {
             let copy = ast::Test {
@@ -225,30 +225,30 @@ fn unchecked<'a>(original: &Expr<'a>) -> Expr<'a> {
                 expr: checked(&node.expr),
                 args: arguments(&node.args),
             };
-            Expr::Test(like(node, copy))
+            Expr::Test(at_span(node, copy))
         }
         Expr::GetAttr(node) => {
             let copy = ast::GetAttr {
                 expr: unchecked(&node.expr),
                 name: node.name,
             };
-            Expr::GetAttr(like(node, copy))
+            Expr::GetAttr(at_span(node, copy))
         }
         Expr::GetItem(node) => {
             let copy = ast::GetItem {
                 expr: unchecked(&node.expr),
                 subscript_expr: checked(&node.subscript_expr),
             };
-            Expr::GetItem(like(node, copy))
+            Expr::GetItem(at_span(node, copy))
         }
         Expr::Call(node) => Expr::Call(call(node)),
-        Expr::List(node) => Expr::List(like(
+        Expr::List(node) => Expr::List(at_span(
             node,
             ast::List {
                 items: all_checked(&node.items),
             },
         )),
-        Expr::Tuple(node) => Expr::Tuple(like(
+        Expr::Tuple(node) => Expr::Tuple(at_span(
             node,
             ast::Tuple {
                 items: all_checked(&node.items),
@@ -259,7 +259,7 @@ fn unchecked<'a>(original: &Expr<'a>) -> Expr<'a> {
                 keys: all_checked(&node.keys),
                 values: all_checked(&node.values),
             };
-            Expr::Map(like(node, copy))
+            Expr::Map(at_span(node, copy))
         }
     }
 }
@@ -269,7 +269,7 @@ fn call<'a>(node: &Spanned<ast::Call<'a>>) -> Spanned<ast::Call<'a>> {
         expr: unchecked(&node.expr),
         args: arguments(&node.args),
     };
-    like(node, copy)
+    at_span(node, copy)
 }
 
 fn arguments<'a>(originals: &[CallArg<'a>]) -> Vec<CallArg<'a>> {

@@ -88,7 +88,7 @@ fn snapshot_name(release: &ReleaseVersion) -> Option<SnapshotName> {
 }
 
 /// The release whose manifest the running operation still needs.
-pub(in crate::pbx) fn wants_manifest(running: &RunningOperation) -> Option<ReleaseVersion> {
+pub(in crate::pbx) fn needed_manifest(running: &RunningOperation) -> Option<ReleaseVersion> {
     match (&running.data, Params::of(&running.offer)) {
         (StepData::ClusterUpgrade(upgrade), Ok(Params::ClusterUpgrade(params)))
             if upgrade.image.is_none() =>

@@ -113,7 +113,7 @@ impl Updater {
     }
 
     /// The release whose manifest must be requested.
-    pub(in crate::pbx) fn wants_manifest(&self) -> Option<&ReleaseVersion> {
+    pub(in crate::pbx) fn needed_manifest(&self) -> Option<&ReleaseVersion> {
         let demand = self.demand.as_deref()?;
         matches!(demand.state, DemandState::NeedsManifest).then_some(&demand.release)
     }
@@ -125,7 +125,7 @@ impl Updater {
         release: &ReleaseVersion,
         signed: &Arc<SignedManifest>,
     ) {
-        if self.wants_manifest() != Some(release) {
+        if self.needed_manifest() != Some(release) {
             return;
         }
         match verified_binary(shared, release, signed) {
@@ -150,7 +150,7 @@ impl Updater {
         release: &ReleaseVersion,
         code: Option<String>,
     ) {
-        if self.wants_manifest() != Some(release) {
+        if self.needed_manifest() != Some(release) {
             return;
         }
         self.demand = None;
