@@ -40,13 +40,6 @@ use crate::expect::expectation::Expectation;
 use crate::expect::missing_data::EarlyEnd;
 use crate::scenario::validated::Scenario;
 
-/// A reason for `NO_DATA` that quotes a step or an expectation, and so may not fit into the last line.
-pub(crate) struct Reason {
-    pub(crate) whole: String,
-    /// The same cause and remedy, without the quotation.
-    pub(crate) short: String,
-}
-
 impl Scenario {
     /// Evaluates a run of this scenario, writes each expectation's evaluation and the verdict into
     /// `result`, and returns the verdict. Any earlier evaluation is replaced.

@@ -3,10 +3,12 @@
 //! - `entry`: a step, with its condition and its action.
 //! - `inject` and `scope`: the checks on a step's fault rule and on its `population`.
 //! - `schedule`: the time of each step.
+//! - `history`: the steps that took place, as events in an agent's history.
 //!
 //! The run performs the steps. This directory may use the others that define a scenario, but neither `evaluation` nor `search`.
 
 pub(crate) mod entry;
+mod history;
 pub(crate) mod inject;
 pub(crate) mod schedule;
 pub(crate) mod scope;

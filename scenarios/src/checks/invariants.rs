@@ -18,8 +18,8 @@ use crate::expect::expectation::{Expectation, Expected};
 use crate::fault::catalog::Fault;
 use crate::format::form::leaf::Count;
 use crate::format::form::{FromToml, Node, Reader};
-use crate::internal::shipped;
 use crate::scenario::validated::{Overrides, Scenario};
+use crate::shipped::current as shipped;
 use crate::timeline::entry::Action;
 
 type Number = Count<1, { Invariant::ALL.len() as i64 }>;

@@ -10,7 +10,6 @@ use record::timeline::Unavailable;
 
 use crate::checks::invariants::PortalKind;
 use crate::coverage::skip::selection::Skips;
-use crate::evaluation::Reason;
 use crate::expect::expectation::{Expectation, Expected};
 use crate::expect::{Headcount, Limit};
 use crate::fault::catalog::Fault;
@@ -19,6 +18,13 @@ use crate::timeline::entry::{Action, ReleaseSpec};
 
 /// The mean time between the syncs or check-ins of an agent, at tempo 1.
 pub(crate) const INTERVAL_SECONDS: f64 = 30.0;
+
+/// A reason for `NO_DATA` that quotes a step or an expectation, and so may not fit into the last line.
+pub(crate) struct Reason {
+    pub(crate) whole: String,
+    /// The same cause and remedy, without the quotation.
+    pub(crate) short: String,
+}
 
 /// Each reason, with its remedy.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -7,22 +7,16 @@ use protocol::problem::ProblemCode;
 use record::agents::AgentName;
 use record::evaluation::{ViolationDetails, grouped};
 use record::fleet::PopulationMetrics;
-use record::history::{
-    AgentHistory, HISTORIES_MAX, HistoryEvent, HistoryEventKind, visit_rankings,
-};
+use record::history::{AgentHistory, HISTORIES_MAX, visit_rankings};
 use record::internal::StalledOperations;
 use record::result::Protocol;
 use record::timeline::Capability;
 use record::worst::WorstAgents;
-use record::{Evaluation, Fleet, Micros, Outcome, RunResult, Verdict};
+use record::{Evaluation, Fleet, Outcome, RunResult, Verdict};
 
 use crate::expect::expectation::Expected;
-use crate::fault::rule::FaultRule;
 use crate::scenario::validated::Scenario;
 use crate::timeline::entry::Action;
-
-/// The maximum number of timeline entries in one history.
-const STEPS_MAX: usize = 24;
 
 impl Scenario {
     /// Completes the failed `evaluations`, and removes all other histories from `result`. A shard keeps them for the merge.
@@ -214,95 +208,10 @@ impl Scenario {
         let clauses: Vec<String> = cause.into_iter().chain(running).collect();
         (!clauses.is_empty()).then(|| clauses.join("; "))
     }
-
-    /// Adds the timeline steps and the ends of faults to a history, without the faults that select other nodes.
-    pub(crate) fn with_steps(&self, history: AgentHistory, result: &RunResult) -> AgentHistory {
-        let end = result.run.window.until;
-        // Rules refer to the scenario's names, and an external target's tokens give agents other ones.
-        let applies =
-            |rule: &FaultRule| result.run.portal.is_some() || self.may_select(rule, &history.agent);
-        let mut steps = Vec::new();
-        let mut faults = BTreeSet::new();
-        for injection in self.portal.profile.initial_rules(self.portal.chance) {
-            steps.push((Micros::ZERO, injection.rule.text()));
-            faults.insert(injection.rule.name);
-        }
-        for (entry, step) in self.timeline.iter().zip(&result.timeline) {
-            let Some(outcome) = step.outcome_at(end) else {
-                continue;
-            };
-            match &entry.action {
-                Action::Clear(_) => continue,
-                Action::Inject(injection) if !applies(&injection.rule) => continue,
-                Action::Inject(injection) => {
-                    faults.insert(injection.rule.name.clone());
-                }
-                _ => {}
-            }
-            steps.push((outcome.at, step.what.clone()));
-        }
-        let ended = self
-            .fault_periods(result)
-            .into_iter()
-            .filter(|it| it.window.until < end && faults.contains(&it.name));
-        steps.splice(
-            ..0,
-            ended.map(|it| (it.window.until, format!("fault `{}` ends", it.name))),
-        );
-        steps.sort_by_key(|(at, _)| *at);
-        let (mut events, omitted) = bounded(steps);
-        events.extend(history.events);
-        AgentHistory::new(history.agent, events, history.omitted + omitted)
-    }
-
-    /// Whether the rule's names and labels include the agent. Its `share` and `probability` may still spare it.
-    pub(crate) fn may_select(&self, rule: &FaultRule, agent: &AgentName) -> bool {
-        let prefix = agent.node.rsplit_once('-').map(|(prefix, _)| prefix);
-        let population = self
-            .populations
-            .iter()
-            .find(|it| Some(it.name.as_str()) == prefix);
-        let when = rule.when_by_names();
-        when.node
-            .as_ref()
-            .is_none_or(|names| names.matches(&agent.node))
-            && when
-                .cluster
-                .as_ref()
-                .is_none_or(|names| names.matches(&agent.cluster))
-            && when
-                .label
-                .as_ref()
-                .zip(population)
-                .is_none_or(|(labels, it)| it.has_labels(labels))
-    }
 }
 
 /// Agents that illustrate a failure of the whole fleet: those that are not enrolled, then those with the longest gap between syncs.
 fn examples(fleet: &Fleet) -> Vec<AgentName> {
     let enrolled = fleet.not_enrolled.complement().map(|it| it.names());
     [fleet.not_enrolled.names(), enrolled.unwrap_or_default()].concat()
-}
-
-/// Turns steps into at most [`STEPS_MAX`] events, by collapsing equal ones and then dropping the middle. Also returns the number of
-/// dropped steps.
-fn bounded(steps: Vec<(Micros, String)>) -> (Vec<HistoryEvent>, u64) {
-    let collapses = steps.len() > STEPS_MAX;
-    let mut events = Vec::<HistoryEvent>::new();
-    let mut positions = BTreeMap::new();
-    for (at, text) in steps {
-        let position = *positions.entry(text.clone()).or_insert(events.len());
-        match events.get_mut(position).filter(|_| collapses) {
-            Some(event) => (event.until, event.count) = (at, event.count + 1),
-            None => events.push(HistoryEvent::new(at, HistoryEventKind::Timeline, text)),
-        }
-    }
-    let omitted = match events.len() {
-        ..=STEPS_MAX => 0,
-        length => events
-            .drain(STEPS_MAX / 2..length - STEPS_MAX / 2)
-            .map(|event| event.count)
-            .sum(),
-    };
-    (events, omitted)
 }

@@ -9,8 +9,8 @@ use record::internal::{
 use record::responses::Violation;
 use record::{Evaluation, Label as _, Outcome, RunResult, Verdict, invariant, summary};
 
+use super::describe_violations;
 use crate::checks::response_checks::ResponseCheck;
-use crate::evaluation::describe_violations;
 use crate::expect::expectation::{Expectation, Expected};
 
 /// Collects the outcomes of a run's checks.

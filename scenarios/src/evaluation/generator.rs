@@ -12,8 +12,8 @@ use record::latencies::LatencyKind;
 use record::micros::{Micros, Window};
 use record::result::{InvariantReport, RunResult};
 
+use super::overload::SHORTAGES;
 use crate::checks::invariants::InvariantId;
-use crate::evaluation::overload::SHORTAGES;
 use crate::scenario::validated::Scenario;
 
 impl Scenario {

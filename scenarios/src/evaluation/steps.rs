@@ -8,7 +8,7 @@ use record::micros::{Micros, Window};
 use record::result::RunResult;
 use record::timeline::StepStatus;
 
-use super::Reason;
+use crate::coverage::obstacles::Reason;
 use crate::coverage::unused_settings::describe_empty_step;
 use crate::fault::Audit;
 use crate::fault::rule::FaultRule;

@@ -1,14 +1,40 @@
-//! Finds the names in a fault rule that match no node or cluster of the scenario.
+//! Compares the names in a fault rule with the scenario's nodes and clusters.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use record::agents::AgentName;
 use record::result::Protocol;
 
 use super::NamePatterns;
 use super::pattern::Pattern;
 use super::rule::FaultRule;
 use crate::format::validation::sanitize;
+use crate::scenario::validated::Scenario;
 use crate::setup::population::Population;
+
+impl Scenario {
+    /// Whether the rule's names and labels include the agent. Its `share` and `probability` may still spare it.
+    pub(crate) fn may_select(&self, rule: &FaultRule, agent: &AgentName) -> bool {
+        let prefix = agent.node.rsplit_once('-').map(|(prefix, _)| prefix);
+        let population = self
+            .populations
+            .iter()
+            .find(|it| Some(it.name.as_str()) == prefix);
+        let when = rule.when_by_names();
+        when.node
+            .as_ref()
+            .is_none_or(|names| names.matches(&agent.node))
+            && when
+                .cluster
+                .as_ref()
+                .is_none_or(|names| names.matches(&agent.cluster))
+            && when
+                .label
+                .as_ref()
+                .zip(population)
+                .is_none_or(|(labels, it)| it.has_labels(labels))
+    }
+}
 
 /// The node and cluster names of a fleet that enrolls at the embedded portal.
 pub(super) struct FleetNames {

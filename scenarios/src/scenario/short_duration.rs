@@ -15,7 +15,7 @@ use crate::expect::expectation::Expected;
 use crate::fault::RuleDuration;
 use crate::format::form::leaf::{duration_text, read_duration};
 use crate::format::validation::{SourceLocation, ValidationError, ValidationErrors};
-use crate::internal::shipped;
+use crate::shipped::current as shipped;
 use crate::timeline::entry::Action;
 
 /// The shortest shipped scenario.

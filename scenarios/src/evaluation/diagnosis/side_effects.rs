@@ -8,8 +8,7 @@ use record::internal::Cause;
 use record::micros::Window;
 use record::{Micros, Outcome, RunResult};
 
-use crate::fault::catalog::Fault;
-use crate::fault::kind::Bit;
+use crate::fault::catalog::{Bit, Fault};
 use crate::fault::lifetime::lifetimes;
 use crate::scenario::validated::Scenario;
 use crate::setup::node::Spread;
