@@ -1,7 +1,8 @@
 //! Fault rules, in the format that scenario files, the control API and the command line share.
 //!
 //! - `catalog`: the kinds of fault.
-//! - `properties`: where each kind is injected, and what it affects.
+//! - `properties`: the one description of each kind: where it is injected, and what it affects.
+//! - `effects` and `masking`: the failures that follow from that description, and which faults hide each other.
 //! - `rule`: a rule, which selects the affected agents and the frequency.
 //! - `pattern` and `validation`: the name patterns of a rule, and the checks on its settings.
 //! - `active`: the active rules, and the decision whether one triggers.
@@ -20,12 +21,13 @@ mod describe;
 pub(crate) mod drops;
 pub(crate) mod effects;
 pub(crate) mod lifetime;
+mod masking;
 mod names;
 mod overlap;
 mod pattern;
 pub(crate) mod periods;
 pub mod profile;
-mod properties;
+pub(crate) mod properties;
 pub(crate) mod rule;
 mod validation;
 

@@ -15,7 +15,7 @@ use toml::de::DeValue;
 
 use crate::coverage::skip::selection::{Skip, Skips};
 use crate::expect::expectation::{Expectation, Expected};
-use crate::fault::catalog::Fault;
+use crate::fault::effects::Symptom;
 use crate::format::form::leaf::Count;
 use crate::format::form::{FromToml, Node, Reader};
 use crate::scenario::validated::{Overrides, Scenario};
@@ -149,9 +149,9 @@ impl Scenario {
             }
             (Precondition::Rejections, _) => steps.any(|action| match action {
                 Action::Revoke { .. } => true,
-                Action::Inject(injection) => match &injection.rule.fault {
-                    Fault::Revoke => true,
-                    Fault::Problem(problem) => problem.code.status() == 401,
+                Action::Inject(injection) => match injection.rule.fault.properties().symptom {
+                    Symptom::Revoked => true,
+                    Symptom::Problem(code) => code.status() == 401,
                     _ => false,
                 },
                 _ => false,

@@ -4,7 +4,6 @@ use record::micros::Window;
 use record::series::Gauge;
 use record::{Micros, RunResult};
 
-use crate::fault::catalog::Fault;
 use crate::scenario::validated::Scenario;
 use crate::timeline::entry::{Action, TimelineEntry};
 
@@ -16,9 +15,7 @@ impl Scenario {
                 return None;
             };
             let rule = &injection.rule;
-            let (Fault::Clock(clock) | Fault::NodeClock(clock)) = rule.fault else {
-                return None;
-            };
+            let clock = rule.fault.clock()?;
             // With a count, the jump comes at a request of each agent.
             if clock.offset_ms == 0
                 || (entry.at + rule.when.after).is_zero()

@@ -13,6 +13,7 @@ use crate::coverage::skip::selection::Skips;
 use crate::expect::expectation::{Expectation, Expected};
 use crate::expect::{Headcount, Limit};
 use crate::fault::catalog::Fault;
+use crate::fault::properties::ResponseChange;
 use crate::scenario::validated::Scenario;
 use crate::timeline::entry::{Action, ReleaseSpec};
 
@@ -268,11 +269,10 @@ impl Scenario {
 
     /// Whether a fault can make the portal offer an operation that no step queues.
     pub(crate) fn may_cause_operation(&self, counts_rotations: bool) -> bool {
-        self.has_fault(|fault| match fault {
-            Fault::Operation(_) => true,
+        self.has_fault(|fault| {
             // The portal rotates keys that appear to be old.
-            Fault::Clock(_) | Fault::NodeClock(_) => counts_rotations,
-            _ => false,
+            let may_rotate = counts_rotations && fault.clock().is_some();
+            may_rotate || fault.response_change() == ResponseChange::Operation
         })
     }
 

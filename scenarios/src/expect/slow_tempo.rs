@@ -19,8 +19,7 @@ use super::expectation::{Expectation, Expected};
 use super::measure::{completed, successes};
 use super::{Evidence, Limit, PeakLimit};
 use crate::fault::RuleDuration;
-use crate::fault::catalog::Fault;
-use crate::fault::effects::Silence;
+use crate::fault::effects::Symptom;
 use crate::fault::rule::FaultRule;
 use crate::scenario::validated::Scenario;
 use crate::setup::share::Share;
@@ -76,17 +75,17 @@ impl FaultRule {
         self.times.is_some()
             || self.when.to.is_some()
             || self.when.agent_version.is_some()
-            || matches!(self.fault, Fault::Clock(_) | Fault::NodeClock(_))
+            || self.fault.clock().is_some()
     }
 
     /// Whether it fails every sync or check-in of the agents that it selects.
     fn blocks_syncs(&self) -> bool {
-        let fails_requests = self.fault.silence() == Some(Silence::Drops)
-            || matches!(
-                self.fault,
-                Fault::Pause | Fault::Problem(_) | Fault::Page(_) | Fault::Redirect(_)
-            );
-        fails_requests
+        let is_blocking = match self.fault.properties().symptom {
+            Symptom::Withheld => true,
+            Symptom::Revoked => false,
+            _ => self.fault.fails_requests(),
+        };
+        is_blocking
             && self.when.probability.is_none_or(|it| it == Share::ALL)
             && self.when.every.is_none_or(|it| it == 1)
             && PERIODIC.into_iter().any(|it| self.affects(Some(it)))

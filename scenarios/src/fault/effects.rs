@@ -93,60 +93,109 @@ pub(crate) enum Silence {
     Delays,
 }
 
+/// The effect of a fault as an agent experiences it.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(crate) enum Symptom {
+    /// No request fails or waits.
+    None,
+    /// The node is down for a while. No request fails or waits.
+    NodeDown,
+    /// The agent cannot connect.
+    Unreachable,
+    FailedHandshake,
+    /// The connection ends before the response does, usually with this outcome.
+    Disconnected(Outcome),
+    /// The response stops, and the connection stays open.
+    Stalled,
+    /// The response's bytes are damaged.
+    Corrupted,
+    /// The response comes when the rule ends.
+    Withheld,
+    /// The response comes in small pieces.
+    Trickled,
+    Delayed(Cost),
+    /// An injected protocol error.
+    Problem(ProblemCode),
+    /// An HTML page with this status.
+    Page(u64),
+    Redirected,
+    /// The response arrives intact, and the agent may reject its content.
+    InvalidResponse,
+    /// The portal correctly rejects the agent from now on.
+    Revoked,
+    /// The portal may correctly reject the time of a request.
+    ClockSkew,
+}
+
 impl Fault {
     pub(crate) fn silence(&self) -> Option<Silence> {
-        match self {
-            Self::Refuse
-            | Self::Partition
-            | Self::Framing(_)
-            | Self::FlipBit(_)
-            | Self::Reset(_)
-            | Self::Close(_)
-            | Self::Tls(_)
-            | Self::Hang(_) => Some(Silence::Drops),
-            Self::Pause | Self::Slow(_) | Self::Delay(_) => Some(Silence::Delays),
-            Self::Problem(_)
-            | Self::Page(_)
-            | Self::Redirect(_)
-            | Self::ContentType(_)
-            | Self::Json(_)
-            | Self::Document(_)
-            | Self::Operation(_)
-            | Self::Manifest(_)
-            | Self::Snapshot(_)
-            | Self::Revoke
-            | Self::Clock(_)
-            | Self::NodeClock(_)
-            | Self::Http(_)
-            | Self::DateOffsetMs(_)
-            | Self::ApiDown
-            | Self::Unhealthy
-            | Self::Task(_)
-            | Self::Crash(_)
-            | Self::Fetch(_)
-            | Self::Disk(_)
-            | Self::BootDelay(_)
-            | Self::K3s(_) => None,
+        match self.properties().symptom {
+            Symptom::Unreachable
+            | Symptom::FailedHandshake
+            | Symptom::Disconnected(_)
+            | Symptom::Stalled
+            | Symptom::Corrupted => Some(Silence::Drops),
+            Symptom::Withheld | Symptom::Trickled | Symptom::Delayed(_) => Some(Silence::Delays),
+            Symptom::None
+            | Symptom::NodeDown
+            | Symptom::Problem(_)
+            | Symptom::Page(_)
+            | Symptom::Redirected
+            | Symptom::InvalidResponse
+            | Symptom::Revoked
+            | Symptom::ClockSkew => None,
+        }
+    }
+
+    /// Whether the outcome of a request shows that this fault affected it.
+    pub(crate) fn fails_requests(&self) -> bool {
+        match self.properties().symptom {
+            Symptom::Unreachable
+            | Symptom::FailedHandshake
+            | Symptom::Disconnected(_)
+            | Symptom::Stalled
+            | Symptom::Corrupted
+            | Symptom::Problem(_)
+            | Symptom::Page(_)
+            | Symptom::Redirected
+            | Symptom::Revoked => true,
+            Symptom::None
+            | Symptom::NodeDown
+            | Symptom::Withheld
+            | Symptom::Trickled
+            | Symptom::Delayed(_)
+            | Symptom::InvalidResponse
+            | Symptom::ClockSkew => false,
+        }
+    }
+
+    /// The outcome at the agent, if the fault destroys a response on its way there.
+    pub fn loss(&self) -> Option<Outcome> {
+        match self.properties().symptom {
+            Symptom::Disconnected(outcome) => Some(outcome),
+            Symptom::Stalled => Some(Outcome::TimedOutAnswer),
+            Symptom::Corrupted => Some(Outcome::BrokenAnswer),
+            _ => None,
         }
     }
 
     pub(crate) fn effects(&self) -> Effects {
         use Outcome::{BrokenAnswer, Status3xx, StatusOther, TimedOutAnswer, TimedOutConnect};
-        match self {
-            Self::Refuse | Self::Partition => Effects::breaking_connections(&TIMEOUTS),
-            Self::Framing(_) | Self::FlipBit(_) => Effects::breaking_open_connections(&[
+        match self.properties().symptom {
+            Symptom::Unreachable => Effects::breaking_connections(&TIMEOUTS),
+            Symptom::Corrupted => Effects::breaking_open_connections(&[
                 TimedOutAnswer,
                 TimedOutConnect,
                 BrokenAnswer,
                 Status3xx,
                 StatusOther,
             ]),
-            Self::Reset(_) | Self::Close(_) | Self::Tls(_) => {
+            Symptom::Disconnected(_) | Symptom::FailedHandshake => {
                 Effects::breaking_open_connections(&[BrokenAnswer])
             }
-            Self::Pause => Effects::delaying(TIMEOUT),
+            Symptom::Withheld => Effects::delaying(TIMEOUT),
             // The end of the rule closes the connection.
-            Self::Hang(_) | Self::Slow(_) => Effects {
+            Symptom::Stalled | Symptom::Trickled => Effects {
                 delay: TIMEOUT,
                 ..Effects::failing(&[
                     TimedOutAnswer,
@@ -155,46 +204,29 @@ impl Fault {
                     Outcome::StaleConnection,
                 ])
             },
-            Self::Delay(Cost::Fixed(longest) | Cost::Uniform { to: longest, .. }) => {
-                Effects::delaying(*longest)
+            Symptom::Delayed(Cost::Fixed(longest) | Cost::Uniform { to: longest, .. }) => {
+                Effects::delaying(longest)
             }
-            Self::Delay(Cost::Normal(times) | Cost::LogNormal(times)) => {
+            Symptom::Delayed(Cost::Normal(times) | Cost::LogNormal(times)) => {
                 Effects::delaying(times.p99)
             }
-            Self::Problem(problem) => Effects::responding(
-                problem.code.status(),
-                &[
-                    Outcome::Problem(problem.code),
-                    Outcome::of_status(problem.code.status()),
-                ],
+            Symptom::Problem(code) => Effects::responding(
+                code.status(),
+                &[Outcome::Problem(code), Outcome::of_status(code.status())],
             ),
-            Self::Page(200 | 304) => Effects::failing(&[BrokenAnswer, Status3xx]),
-            Self::Page(status) => {
-                let status = *status as u16;
+            Symptom::Page(200 | 304) => Effects::failing(&[BrokenAnswer, Status3xx]),
+            Symptom::Page(status) => {
+                let status = status as u16;
                 Effects::responding(status, &[Outcome::of_check_in_status(status)])
             }
-            Self::Redirect(_) => Effects::failing(&[Status3xx]),
-            Self::ContentType(_)
-            | Self::Json(_)
-            | Self::Document(_)
-            | Self::Operation(_)
-            | Self::Manifest(_)
-            | Self::Snapshot(_) => Effects::failing(&[BrokenAnswer]),
-            Self::Revoke => Effects::rejecting_for_good(&[ProblemCode::Revoked]),
-            Self::Clock(_) | Self::NodeClock(_) => Effects {
+            Symptom::Redirected => Effects::failing(&[Status3xx]),
+            Symptom::InvalidResponse => Effects::failing(&[BrokenAnswer]),
+            Symptom::Revoked => Effects::rejecting_for_good(&[ProblemCode::Revoked]),
+            Symptom::ClockSkew => Effects {
                 is_indirect: true,
                 ..Effects::failing(&[Outcome::Problem(ProblemCode::ClockSkew)])
             },
-            Self::Http(_)
-            | Self::DateOffsetMs(_)
-            | Self::ApiDown
-            | Self::Unhealthy
-            | Self::Task(_)
-            | Self::Crash(_)
-            | Self::Fetch(_)
-            | Self::Disk(_)
-            | Self::BootDelay(_)
-            | Self::K3s(_) => Effects::default(),
+            Symptom::None | Symptom::NodeDown => Effects::default(),
         }
     }
 }

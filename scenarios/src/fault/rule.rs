@@ -205,10 +205,10 @@ impl FaultRule {
 
     /// Whether the rule uses randomness.
     pub fn is_random(&self) -> bool {
-        let has_random_delay = matches!(
-            &self.fault,
-            Fault::Delay(cost) | Fault::BootDelay(cost) if !matches!(cost, Cost::Fixed(_))
-        );
+        let has_random_delay = self
+            .fault
+            .delay()
+            .is_some_and(|cost| !matches!(cost, Cost::Fixed(_)));
         self.when.probability.is_some()
             || has_random_delay
             || self.fault.with_random_position(0.0).is_some()

@@ -7,7 +7,7 @@ use protocol::problem::ProblemCode;
 use record::result::Protocol;
 
 use super::catalog::Fault;
-use super::properties::FaultSite;
+use super::properties::{Endpoints, FaultSite};
 use super::rule::{FaultRule, RuleDuration, UNTIL_CLEARED, When};
 use crate::format::form::leaf::duration_text;
 use crate::format::form::{Node, Reader};
@@ -33,6 +33,15 @@ enum Selector {
 
 /// Reports settings that do not apply to the rule's fault or would keep it from ever triggering.
 pub(super) fn check(rule: &FaultRule, node: &Node<'_>, reader: &mut Reader) -> Option<()> {
+    let earlier_errors = reader.errors.len();
+    check_selectors(rule, node, reader);
+    check_effect(rule, node, reader);
+    check_selection(rule, node, reader);
+    (reader.errors.len() == earlier_errors).then_some(())
+}
+
+/// Reports the keys of `when` that do not apply to the fault.
+fn check_selectors(rule: &FaultRule, node: &Node<'_>, reader: &mut Reader) {
     let When {
         endpoint,
         step,
@@ -64,8 +73,8 @@ pub(super) fn check(rule: &FaultRule, node: &Node<'_>, reader: &mut Reader) -> O
         ("every", Selector::Sequence, every.is_some()),
         ("probability", Selector::Probability, probability.is_some()),
     ];
+
     let name = rule.fault.name();
-    let mut is_valid = true;
     for (key, selector, _) in keys.into_iter().filter(|(_, _, is_set)| *is_set) {
         if let Some(reason) = rule.fault.unsupported_reason(selector) {
             let message = format!("`when.{key}` does not apply to `{name}`: {reason}");
@@ -74,31 +83,34 @@ pub(super) fn check(rule: &FaultRule, node: &Node<'_>, reader: &mut Reader) -> O
                 Suggestion::Write(format!("{reset} to cut only some requests"))
             });
             reader.report(node, message, suggestion);
-            is_valid = false;
         }
     }
+}
+
+/// Reports parameters, shares and limits that would have no effect, or leave the rule without one.
+fn check_effect(rule: &FaultRule, node: &Node<'_>, reader: &mut Reader) {
+    let name = rule.fault.name();
+    let when = &rule.when;
     if let Some(reason) = rule.fault.no_effect_reason() {
         reader.report(node, format!("`{name}`: {reason}"), None);
-        is_valid = false;
     }
-    for (key, share) in [("share", share), ("probability", probability)] {
+    for (key, share) in [("share", when.share), ("probability", when.probability)] {
         if share.is_some_and(|share| share.get() == 0.0) {
             let message = format!("`when.{key}` is 0: it would never trigger");
             reader.report(node, message, None);
-            is_valid = false;
         }
     }
+
     if rule.times.is_some() && rule.fault.site().is_continuous() {
         let message =
             format!("`times` does not apply to `{name}`, which is continuous; use `lasts`");
         reader.report(node, message, None);
-        is_valid = false;
     }
     if rule.times.is_some() && rule.fault == Fault::Refuse {
         let message = "`times` does not apply to `refuse`; use `lasts`";
         reader.report(node, message, None);
-        is_valid = false;
     }
+
     if let RuleDuration::For(lasts) = rule.lasts
         && rule.when.after >= lasts
     {
@@ -109,44 +121,48 @@ pub(super) fn check(rule: &FaultRule, node: &Node<'_>, reader: &mut Reader) -> O
         );
         let fix = format!("a longer `lasts`, or `lasts = \"{UNTIL_CLEARED}\"`");
         reader.report(node, message, Some(Suggestion::Write(fix)));
-        is_valid = false;
     }
-    if let Some(endpoint) = endpoint
-        && !rule.fault.applies_to(Some(*endpoint))
+}
+
+/// Reports keys of `when` that contradict each other, or the requests that the fault can affect.
+fn check_selection(rule: &FaultRule, node: &Node<'_>, reader: &mut Reader) {
+    let name = rule.fault.name();
+    let when = &rule.when;
+    if let Some(endpoint) = when.endpoint
+        && !rule.fault.applies_to(Some(endpoint))
     {
         let message = format!("`{name}` does nothing to requests to {}", endpoint.label());
         reader.report(node, message, None);
-        is_valid = false;
     }
-    let has_no_id = matches!(endpoint, Some(Endpoint::Enroll | Endpoint::CheckIn))
-        || matches!(rule.fault, Fault::Snapshot(_));
-    if agent.is_some() && has_no_id {
+
+    let has_no_id = matches!(when.endpoint, Some(Endpoint::Enroll | Endpoint::CheckIn))
+        || matches!(
+            rule.fault.properties().endpoints,
+            Endpoints::Only(Endpoint::Enroll | Endpoint::CheckIn)
+        );
+    if when.agent.is_some() && has_no_id {
         let message = "`when.agent` cannot match enrollments or check-ins, which carry no agent ID; \
                        use `when.node`";
         reader.report(node, message, None);
-        is_valid = false;
     }
-    if agent_version.is_some() && rule.protocol() == Some(Protocol::CheckIn) {
+    if when.agent_version.is_some() && rule.protocol() == Some(Protocol::CheckIn) {
         reader.report(
             node,
             "`when.agent_version` cannot match check-ins, which carry no version",
             None,
         );
-        is_valid = false;
     }
-    if label.is_some() && node_patterns.is_some() {
+
+    if when.label.is_some() && when.node.is_some() {
         let message = "`when` names nodes twice, by `node` and by `label`";
         reader.report(node, message, None);
-        is_valid = false;
     }
-    if let (Some(from), Some(to)) = (from, to)
+    if let (Some(from), Some(to)) = (when.from, when.to)
         && from > to
     {
         let message = format!("`when` selects requests {from} to {to}, an empty range");
         reader.report(node, message, None);
-        is_valid = false;
     }
-    is_valid.then_some(())
 }
 
 impl Fault {

@@ -13,7 +13,8 @@ use super::validated::Scenario;
 use crate::expect::expectation::Expected;
 use crate::expect::{PeakLimit, TimeRange};
 use crate::fault::RuleDuration;
-use crate::fault::catalog::{Fault, RetryAfter};
+use crate::fault::catalog::RetryAfter;
+use crate::fault::properties::TimeParameter;
 use crate::fault::rule::Injection;
 use crate::format::form::leaf::{DURATION_MAX, duration_text, read_duration};
 use crate::format::validation::ValidationErrors;
@@ -363,13 +364,13 @@ impl Stretch {
         else {
             return Ok(());
         };
-        match &rule.fault {
-            Fault::Problem(problem) => {
+        match rule.fault.properties().time {
+            TimeParameter::RetryAfter(retry_after) => {
                 let seconds = |line: &String| match line.parse::<u32>() {
                     Ok(seconds) => (f64::from(seconds) / self.tempo).round().to_string(),
                     Err(_) => line.clone(),
                 };
-                fields["retry_after"] = match &problem.retry_after {
+                fields["retry_after"] = match retry_after {
                     Some(RetryAfter::Lines(lines)) => lines.iter().map(seconds).collect(),
                     Some(RetryAfter::Date(form, period)) => {
                         json!({form.word(): self.text(*period)})
@@ -377,42 +378,14 @@ impl Stretch {
                     None => return Ok(()),
                 };
             }
-            Fault::Clock(clock) | Fault::NodeClock(clock) => {
+            TimeParameter::Clock(clock) => {
                 fields["drift_ppm"] = json!((clock.drift_ppm as f64 * self.tempo).round() as i64);
                 if let Some(period) = clock.drifts_for {
                     fields["drifts_for"] = self.text(period);
                 }
             }
-            Fault::BootDelay(_) => self.texts(fields),
-            // These are latencies, which do not depend on the agents' pace.
-            Fault::Delay(_) | Fault::Slow(_) => return Ok(()),
-            Fault::Refuse
-            | Fault::Revoke
-            | Fault::Pause
-            | Fault::Partition
-            | Fault::ApiDown
-            | Fault::Unhealthy
-            | Fault::Reset(_)
-            | Fault::Close(_)
-            | Fault::Hang(_)
-            | Fault::FlipBit(_)
-            | Fault::Framing(_)
-            | Fault::Http(_)
-            | Fault::Tls(_)
-            | Fault::Page(_)
-            | Fault::Redirect(_)
-            | Fault::ContentType(_)
-            | Fault::Json(_)
-            | Fault::DateOffsetMs(_)
-            | Fault::Document(_)
-            | Fault::Operation(_)
-            | Fault::Manifest(_)
-            | Fault::Snapshot(_)
-            | Fault::Task(_)
-            | Fault::Crash(_)
-            | Fault::Fetch(_)
-            | Fault::Disk(_)
-            | Fault::K3s(_) => return Ok(()),
+            TimeParameter::NodeDelay(_) => self.texts(fields),
+            TimeParameter::None | TimeParameter::Latency(_) => return Ok(()),
         }
         let stretched =
             Injection::from_json(&json!({"name": rule.name, "fault": written["fault"]}));

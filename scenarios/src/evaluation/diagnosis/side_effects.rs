@@ -8,8 +8,9 @@ use record::internal::Cause;
 use record::micros::Window;
 use record::{Micros, Outcome, RunResult};
 
-use crate::fault::catalog::{Bit, Fault};
+use crate::fault::catalog::Fault;
 use crate::fault::lifetime::lifetimes;
+use crate::fault::properties::ResponseChange;
 use crate::scenario::validated::Scenario;
 use crate::setup::node::Spread;
 use crate::setup::population::Population;
@@ -76,8 +77,8 @@ impl Scenario {
                     ..fault
                 });
             } else if matches!(
-                rule.fault,
-                Fault::Document(_) | Fault::FlipBit(Bit::OfByte(_))
+                rule.fault.response_change(),
+                ResponseChange::Document | ResponseChange::AnyValue
             ) {
                 // In front of an external target, a response that a fault has changed is not checked.
                 causes.push(Cause {

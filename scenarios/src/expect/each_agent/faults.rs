@@ -7,20 +7,7 @@ use protocol::id::AgentVersion;
 
 use super::EndedRequest;
 use crate::fault::FaultSite;
-use crate::fault::catalog::Fault;
-use crate::fault::effects::Silence;
 use crate::fault::rule::FaultRule;
-
-impl Fault {
-    /// Whether the outcome of a request shows that this fault affected it.
-    fn fails_requests(&self) -> bool {
-        self.silence() == Some(Silence::Drops)
-            || matches!(
-                self,
-                Self::Problem(_) | Self::Page(_) | Self::Redirect(_) | Self::Revoke
-            )
-    }
-}
 
 impl FaultRule {
     /// Whether [`Self::has_affected`] can tell which requests it affects.

@@ -8,7 +8,7 @@ use record::Outcome;
 
 use super::{EachAgent, RequestPattern, Subject, Trigger};
 use crate::expect::expectation::{Expectation, Expected};
-use crate::fault::catalog::Fault;
+use crate::fault::effects::Symptom;
 use crate::scenario::validated::Scenario;
 use crate::setup::population::Population;
 use crate::setup::version::VersionRange;
@@ -113,7 +113,7 @@ impl Scenario {
         self.trigger_actions(rule).any(|action| match action {
             Action::Crash { .. } => true,
             Action::Inject(injection) => {
-                matches!(injection.rule.fault, Fault::Crash(_) | Fault::BootDelay(_))
+                injection.rule.fault.properties().symptom == Symptom::NodeDown
             }
             _ => false,
         })
