@@ -4,7 +4,7 @@
 //! - `each_agent`: the expectation about each agent's reaction to a trigger.
 //! - `outcomes`: the `outcome` key, with its classes and statuses.
 //! - `limit` and `time_range`: the limit of an expectation, and its optional `from` and `to`.
-//! - `written`, `parse` and `parse_limit`: reading and validating an expectation in a scenario file.
+//! - `written`, `shared_keys`, `parse` and `parse_limit`: reading and validating an expectation in a scenario file.
 //! - `describe`: its description in reports.
 //! - `evidence`: the metrics on which it is evaluated.
 //! - `evaluate`: the verdict on one expectation, during and after a run.
@@ -45,6 +45,7 @@ pub(crate) mod outcomes;
 mod parse;
 mod parse_limit;
 mod repeated;
+pub(crate) mod shared_keys;
 mod significance;
 mod slow_agents;
 mod slow_tempo;
@@ -57,6 +58,7 @@ pub(crate) use self::budget::RATE_MARGIN;
 pub use self::evidence::Evidence;
 pub use self::expectation::Time;
 pub use self::limit::{Headcount, Limit, PeakLimit};
+pub(crate) use self::omission::Omission;
 pub use self::time_range::TimeRange;
 #[expect(clippy::disallowed_types, reason = "released path")]
 pub use crate::deprecated::expect::{Expectation, Expected};

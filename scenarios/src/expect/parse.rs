@@ -7,6 +7,7 @@ use record::series::FULL_RESOLUTION_MAX;
 
 use super::expectation::{Expectation, Expected, Outcomes};
 use super::parse_limit::{Bounded, check_can_fail, check_nonzero_share, exactly_one, parse_limit};
+use super::shared_keys::SharedKeys;
 use super::time_range::report_after_end;
 use super::written::WrittenExpectation;
 use super::{PeakLimit, Time, TimeRange};
@@ -32,25 +33,10 @@ impl Expectation {
         reader: &mut Reader,
     ) -> Option<Self> {
         use raw::Expect as Raw;
-        let (allow_empty, population) = match &raw {
-            Raw::Latency(spec) => (&spec.allow_empty, &spec.population),
-            Raw::Count(spec) => (&spec.allow_empty, &spec.population),
-            Raw::Share(spec) => (&spec.allow_empty, &spec.population),
-            Raw::Throughput(spec) => (&spec.allow_empty, &spec.population),
-            Raw::Enrolled(spec) => (&spec.allow_empty, &spec.population),
-            Raw::Convergence(spec) => (&spec.allow_empty, &spec.population),
-            Raw::Staleness(spec) => (&spec.allow_empty, &spec.population),
-            Raw::SyncDeficit(spec) => (&spec.allow_empty, &spec.population),
-            Raw::Operations(spec) => (&spec.allow_empty, &spec.population),
-            Raw::Updated(spec) => (&spec.allow_empty, &spec.population),
-            Raw::Results(spec) => (&spec.allow_empty, &spec.population),
-            Raw::Recovery(spec) => (&spec.allow_empty, &spec.population),
-            Raw::Agents(spec) => (&spec.allow_empty, &spec.population),
-            Raw::Retries(spec) => (&spec.allow_empty, &spec.population),
-            Raw::Peak(spec) => (&spec.allow_empty, &spec.population),
-            Raw::EachAgent(spec) => (&spec.allow_empty, &spec.population),
-            Raw::DuplicateIdentities(spec) => (&spec.allow_empty, &spec.population),
-        };
+        let SharedKeys {
+            allow_empty,
+            population,
+        } = raw.shared_keys();
         let allow_empty = allow_empty.clone().or(false);
         if let Some(name) = population.valid()
             && !counts.by_population.contains_key(&name.value.0)
@@ -63,6 +49,7 @@ impl Expectation {
             .as_ref()
             .and_then(|name| counts.by_population.get(name));
         let agents = named.copied().unwrap_or(counts.total);
+
         let each = match &raw {
             Raw::Recovery(spec) if spec.each.clone().or(false)? => {
                 let after = spec.after.valid()?;
@@ -76,6 +63,7 @@ impl Expectation {
             }
             _ => Vec::new(),
         };
+
         let agent_version = match &raw {
             Raw::Latency(spec) => spec.agent_version.clone(),
             Raw::Count(spec) => spec.agent_version.clone(),
@@ -95,6 +83,7 @@ impl Expectation {
                 None,
             );
         }
+
         Some(Expectation {
             each,
             expected,

@@ -15,6 +15,7 @@ use record::timeline::Capability;
 
 use crate::expect::each_agent::parse::EachAgentForm;
 use crate::expect::outcomes::{Outcomes, OutcomesOrAll};
+use crate::expect::shared_keys::{expectation_choice, expectation_form};
 use crate::expect::written::WrittenExpectation;
 use crate::expect::{Headcount, Time};
 use crate::fault::Profile;
@@ -422,50 +423,47 @@ form! {
     }
 }
 
-choice! {
+expectation_choice! {
     /// An expectation.
     pub(crate) enum Expect {
-        words {}
-        tables {
-            /// What each agent does, or does not do, after a trigger such as a 426.
-            EachAgent(Box<EachAgentForm>) = "each_agent";
-            /// How long requests take, at a percentile.
-            Latency(Box<Latency>) = "latency";
-            /// The number of requests with an outcome.
-            Count(CountOf) = "count";
-            /// The share of an endpoint's requests with an outcome.
-            Share(ShareOf) = "share";
-            /// Requests per second.
-            Throughput(Throughput) = "throughput";
-            /// The number of enrolled agents at the end. A revoked agent counts until it learns of the revocation.
-            Enrolled(Enrolled) = "enrolled";
-            /// How fast the agents apply a new document.
-            Convergence(Convergence) = "convergence";
-            /// How long agents are without a successful sync.
-            Staleness(Staleness) = "staleness";
-            /// The share of the expected syncs that did not succeed.
-            SyncDeficit(SyncDeficit) = "sync_deficit";
-            /// The final states of operations of one kind.
-            Operations(Box<Operations>) = "operations";
-            /// The number of agents that updated to a version and stayed on it.
-            Updated(Updated) = "updated";
-            /// How many operations have their result stored in the portal exactly once.
-            Results(Results) = "results";
-            /// How fast agents sync again after a point in time, such as the end of an outage.
-            Recovery(Recovery) = "recovery";
-            /// The share of the agents that are in a state, throughout the evaluated window.
-            Agents(Agents) = "agents";
-            /// The number of requests that the agents send for each successful request.
-            Retries(Retries) = "retries";
-            /// The peak request rate, relative to the mean rate or the fleet size.
-            Peak(Box<Peak>) = "peak";
-            /// How often one agent has several agent IDs, or several agents share one agent ID.
-            DuplicateIdentities(DuplicateIdentities) = "duplicate_identities";
-        }
+        /// What each agent does, or does not do, after a trigger such as a 426.
+        EachAgent(Box<EachAgentForm>) = "each_agent";
+        /// How long requests take, at a percentile.
+        Latency(Box<Latency>) = "latency";
+        /// The number of requests with an outcome.
+        Count(CountOf) = "count";
+        /// The share of an endpoint's requests with an outcome.
+        Share(ShareOf) = "share";
+        /// Requests per second.
+        Throughput(Throughput) = "throughput";
+        /// The number of enrolled agents at the end. A revoked agent counts until it learns of the revocation.
+        Enrolled(Enrolled) = "enrolled";
+        /// How fast the agents apply a new document.
+        Convergence(Convergence) = "convergence";
+        /// How long agents are without a successful sync.
+        Staleness(Staleness) = "staleness";
+        /// The share of the expected syncs that did not succeed.
+        SyncDeficit(SyncDeficit) = "sync_deficit";
+        /// The final states of operations of one kind.
+        Operations(Box<Operations>) = "operations";
+        /// The number of agents that updated to a version and stayed on it.
+        Updated(Updated) = "updated";
+        /// How many operations have their result stored in the portal exactly once.
+        Results(Results) = "results";
+        /// How fast agents sync again after a point in time, such as the end of an outage.
+        Recovery(Recovery) = "recovery";
+        /// The share of the agents that are in a state, throughout the evaluated window.
+        Agents(Agents) = "agents";
+        /// The number of requests that the agents send for each successful request.
+        Retries(Retries) = "retries";
+        /// The peak request rate, relative to the mean rate or the fleet size.
+        Peak(Box<Peak>) = "peak";
+        /// How often one agent has several agent IDs, or several agents share one agent ID.
+        DuplicateIdentities(DuplicateIdentities) = "duplicate_identities";
     }
 }
 
-form! {
+expectation_form! {
     /// How long requests take, at a percentile.
     pub(crate) struct Latency {
         /// The time to measure. `lateness` runs from a request's scheduled start to its actual start. `connect` covers DNS, TCP and TLS.
@@ -485,16 +483,14 @@ form! {
         from: StartTime, optional;
         /// The end of the evaluated window. Default: the end of the run.
         to: EndTime, optional;
-        /// Whether the expectation passes if there is nothing to measure. Default false: the verdict is then NO_DATA.
-        allow_empty: bool, optional;
-        /// Evaluates only the agents of this population. Default: the whole fleet.
-        population: Name, optional;
+    }
+    followed by {
         /// Evaluates only the requests of agents that report this version. It may also be a range, such as { below = "1.5.0" }.
         agent_version: VersionRange, optional;
     }
 }
 
-form! {
+expectation_form! {
     /// The number of requests with an outcome.
     pub(crate) struct CountOf {
         /// Counts only the requests to this endpoint. Default: all endpoints.
@@ -513,16 +509,14 @@ form! {
         from: StartTime, optional;
         /// The end of the evaluated window. Default: the end of the run.
         to: EndTime, optional;
-        /// Whether the expectation passes if there is nothing to measure. Default false: the verdict is then NO_DATA.
-        allow_empty: bool, optional;
-        /// Evaluates only the agents of this population. Default: the whole fleet.
-        population: Name, optional;
+    }
+    followed by {
         /// Evaluates only the requests of agents that report this version. It may also be a range, such as { below = "1.5.0" }.
         agent_version: VersionRange, optional;
     }
 }
 
-form! {
+expectation_form! {
     /// The share of an endpoint's requests with an outcome.
     pub(crate) struct ShareOf {
         /// Counts only the requests to this endpoint.
@@ -537,16 +531,14 @@ form! {
         from: StartTime, optional;
         /// The end of the evaluated window. Default: the end of the run.
         to: EndTime, optional;
-        /// Whether the expectation passes if there is nothing to measure. Default false: the verdict is then NO_DATA.
-        allow_empty: bool, optional;
-        /// Evaluates only the agents of this population. Default: the whole fleet.
-        population: Name, optional;
+    }
+    followed by {
         /// Evaluates only the requests of agents that report this version. It may also be a range, such as { below = "1.5.0" }.
         agent_version: VersionRange, optional;
     }
 }
 
-form! {
+expectation_form! {
     /// Requests per second.
     pub(crate) struct Throughput {
         /// Counts only the requests to this endpoint.
@@ -562,30 +554,24 @@ form! {
         from: StartTime, optional;
         /// The end of the evaluated window. Default: the end of the run.
         to: EndTime, optional;
-        /// Whether the expectation passes if there is nothing to measure. Default false: the verdict is then NO_DATA.
-        allow_empty: bool, optional;
-        /// Evaluates only the agents of this population. Default: the whole fleet.
-        population: Name, optional;
+    }
+    followed by {
         /// Evaluates only the requests of agents that report this version. It may also be a range, such as { below = "1.5.0" }.
         agent_version: VersionRange, optional;
     }
 }
 
-form! {
+expectation_form! {
     /// How many agents are enrolled at the end.
     pub(crate) struct Enrolled {
         /// The minimum number of agents, or "all".
         at_least: Headcount, optional;
         /// The exact number of agents, or "all".
         exactly: Headcount, optional;
-        /// Whether the expectation passes if there is nothing to measure. Default false: the verdict is then NO_DATA.
-        allow_empty: bool, optional;
-        /// Evaluates only the agents of this population. Default: the whole fleet.
-        population: Name, optional;
     }
 }
 
-form! {
+expectation_form! {
     /// How fast the agents apply a new document.
     pub(crate) struct Convergence {
         /// The share of agents that must apply each document. If an agent rejected a document, applying a later document does not make up
@@ -593,14 +579,10 @@ form! {
         share: Share, required;
         /// The time limit from setting the document until an agent reports it as applied.
         within: Positive, required;
-        /// Whether the expectation passes if there is nothing to measure. Default false: the verdict is then NO_DATA.
-        allow_empty: bool, optional;
-        /// Evaluates only the agents of this population. Default: the whole fleet.
-        population: Name, optional;
     }
 }
 
-form! {
+expectation_form! {
     /// How long agents are without a successful sync.
     pub(crate) struct Staleness {
         /// The percentile of the gaps that must be within `at_most`. Default 100: every gap.
@@ -613,14 +595,10 @@ form! {
         from: StartTime, optional;
         /// The end of the evaluated window. Default: the end of the run.
         to: EndTime, optional;
-        /// Whether the expectation passes if there is nothing to measure. Default false: the verdict is then NO_DATA.
-        allow_empty: bool, optional;
-        /// Evaluates only the agents of this population. Default: the whole fleet.
-        population: Name, optional;
     }
 }
 
-form! {
+expectation_form! {
     /// The share of the expected syncs that did not succeed.
     pub(crate) struct SyncDeficit {
         /// The maximum share of the expected syncs that may be missing, fleet-wide. Syncs are expected from each agent's enrollment on,
@@ -631,14 +609,10 @@ form! {
         from: StartTime, optional;
         /// The end of the evaluated window. Default: the end of the run.
         to: EndTime, optional;
-        /// Whether the expectation passes if there is nothing to measure. Default false: the verdict is then NO_DATA.
-        allow_empty: bool, optional;
-        /// Evaluates only the agents of this population. Default: the whole fleet.
-        population: Name, optional;
     }
 }
 
-form! {
+expectation_form! {
     /// The final states of operations of one kind.
     pub(crate) struct Operations {
         /// The operation kind.
@@ -651,14 +625,10 @@ form! {
         at_most: Headcount, optional;
         /// The exact number of operations, fleet-wide, or "all" of that kind.
         exactly: Headcount, optional;
-        /// Whether the expectation passes if there is nothing to measure. Default false: the verdict is then NO_DATA.
-        allow_empty: bool, optional;
-        /// Evaluates only the agents of this population. Default: the whole fleet.
-        population: Name, optional;
     }
 }
 
-form! {
+expectation_form! {
     /// The number of agents that updated to a version and did not roll back.
     pub(crate) struct Updated {
         /// The version to which the agents must update.
@@ -669,27 +639,19 @@ form! {
         at_most: Headcount, optional;
         /// The exact number of agents, or "all".
         exactly: Headcount, optional;
-        /// Whether the expectation passes if there is nothing to measure. Default false: the verdict is then NO_DATA.
-        allow_empty: bool, optional;
-        /// Evaluates only the agents of this population. Default: the whole fleet.
-        population: Name, optional;
     }
 }
 
-form! {
+expectation_form! {
     /// The number of operation results that reach the portal exactly once.
     pub(crate) struct Results {
         /// The number of operations whose result the portal must have exactly once. "all" means every queued operation, even an operation
         /// that never ran.
         once: Headcount, required;
-        /// Whether the expectation passes if there is nothing to measure. Default false: the verdict is then NO_DATA.
-        allow_empty: bool, optional;
-        /// Evaluates only the agents of this population. Default: the whole fleet.
-        population: Name, optional;
     }
 }
 
-form! {
+expectation_form! {
     /// How fast agents sync again after a point in time, such as the end of an outage.
     pub(crate) struct Recovery {
         /// The time from which recovery is measured, such as "90s" or "outage.end". Agents that start later are left out, and so are
@@ -701,14 +663,10 @@ form! {
         share: Share, optional;
         /// The time after `after` in which an agent must have a successful sync.
         within: Positive, required;
-        /// Whether the expectation passes if there is nothing to measure. Default false: the verdict is then NO_DATA.
-        allow_empty: bool, optional;
-        /// Evaluates only the agents of this population. Default: the whole fleet.
-        population: Name, optional;
     }
 }
 
-form! {
+expectation_form! {
     /// How many agents are in a state, in each second of a run of up to two hours.
     pub(crate) struct Agents {
         /// The agents' state. `timeline.once.agents` explains the states.
@@ -721,17 +679,15 @@ form! {
         from: StartTime, optional;
         /// The end of the evaluated window. Default: the end of the run.
         to: EndTime, optional;
-        /// Whether the expectation passes if there is nothing to measure. Default false: the verdict is then NO_DATA.
-        allow_empty: bool, optional;
-        /// Evaluates only the agents of this population. Default: the whole fleet.
-        population: Name, optional;
+    }
+    followed by {
         /// Counts an agent only while it reports this version, or a version in a range such as { below = "1.5.0" }. `at_least` and
         /// `at_most` are still shares of all agents, whatever their version.
         agent_version: VersionRange, optional;
     }
 }
 
-form! {
+expectation_form! {
     /// The number of requests that the agents send for each successful request.
     pub(crate) struct Retries {
         /// Counts only the requests to this endpoint. Default: all endpoints.
@@ -742,16 +698,14 @@ form! {
         from: StartTime, optional;
         /// The end of the evaluated window. Default: the end of the run.
         to: EndTime, optional;
-        /// Whether the expectation passes if there is nothing to measure. Default false: the verdict is then NO_DATA.
-        allow_empty: bool, optional;
-        /// Evaluates only the agents of this population. Default: the whole fleet.
-        population: Name, optional;
+    }
+    followed by {
         /// Evaluates only the requests of agents that report this version. It may also be a range, such as { below = "1.5.0" }.
         agent_version: VersionRange, optional;
     }
 }
 
-form! {
+expectation_form! {
     /// The peak request rate, relative to the mean rate or the fleet size.
     pub(crate) struct Peak {
         /// The maximum ratio of the peak request rate to the mean rate. The limit is raised for small fleets, whose rate varies more by
@@ -766,10 +720,6 @@ form! {
         from: StartTime, optional;
         /// The end of the evaluated window. Default: the end of the run.
         to: EndTime, optional;
-        /// Whether the expectation passes if there is nothing to measure. Default false: the verdict is then NO_DATA.
-        allow_empty: bool, optional;
-        /// Evaluates only the agents of this population. Default: the whole fleet.
-        population: Name, optional;
     }
 }
 
@@ -783,15 +733,11 @@ form! {
     }
 }
 
-form! {
+expectation_form! {
     /// How often one agent has several agent IDs, or several agents share one agent ID.
     pub(crate) struct DuplicateIdentities {
         /// The maximum number of duplicate identities, fleet-wide.
         at_most: Number, required;
-        /// Whether the expectation passes if there is nothing to measure. Default false: the verdict is then NO_DATA.
-        allow_empty: bool, optional;
-        /// Evaluates only the agents of this population. Default: the whole fleet.
-        population: Name, optional;
     }
 }
 
