@@ -1,6 +1,7 @@
 //! Evaluates a whole run. This module collects the findings, and `record` derives the verdict from
 //! them.
 //!
+//! - `expectations`: the evaluations of all expectations, and their part in the findings.
 //! - `steps` and `generator`: whether the timeline took effect, and whether the generator kept up.
 //! - `overload`: whether a run in progress can only end as OVERLOADED.
 //! - `failed_checks`: the failed checks, and those that are declared as expected.
@@ -11,6 +12,7 @@
 //! The verdict on a single expectation belongs in `expect`. This directory may use all others except `search`, and only `search` uses it.
 
 mod diagnosis;
+mod expectations;
 mod explanation;
 pub(crate) mod failed_checks;
 mod failures;
@@ -30,14 +32,12 @@ use record::result::{InvariantReport, RunResult};
 use record::timeline::{StepStatus, Unavailable};
 use record::verdict::{Decision, Exit, Findings, Verdict, decide};
 
+use self::expectations::EvaluatedExpectations;
 use self::failed_checks::Outcomes;
-use self::no_enrollment::Rejection;
 use crate::checks::invariants::PortalKind;
 use crate::checks::response_checks::ResponseCheck;
+use crate::coverage::obstacles::Reason;
 use crate::expect::Evidence;
-use crate::expect::each_agent::Stage;
-use crate::expect::expectation::Expectation;
-use crate::expect::missing_data::EarlyEnd;
 use crate::scenario::validated::Scenario;
 
 impl Scenario {
@@ -71,103 +71,19 @@ impl Scenario {
         self.count_injections(result, &audit);
         let unavailable = self.unavailable_in(result);
         let skips = self.skips(&unavailable);
-        let mut coarse_peaks = Vec::new();
-        let mut omissions = Vec::new();
-        let mut short_of_time = Vec::new();
-        let mut evaluations: Vec<_> = {
-            let evidence = Evidence::from(&*result);
-            let is_cut_short =
-                evidence.window.until < self.window().until || result.stopped.is_some();
-            let early_end = if result.stopped.is_some() {
-                Some(EarlyEnd::Stopped)
-            } else {
-                is_cut_short.then_some(EarlyEnd::Interrupted)
-            };
-            let evaluate = if is_cut_short {
-                Expectation::evaluate_cut_short
-            } else {
-                Expectation::evaluate
-            };
-            let has_rejected_key = Rejection::of(result).is_some_and(Rejection::has_stopped_run);
-            let stage = if is_cut_short {
-                Stage::CutShort
-            } else {
-                Stage::Finished
-            };
-            let evaluate = |(index, expectation): (usize, &Expectation)| {
-                if let Some(mut evaluation) = self.evaluate_each_agent(index, details, stage) {
-                    if stage == Stage::Finished && result.run.portal.is_none() {
-                        self.require_reaction_version(expectation, &mut evaluation);
-                    }
-                    if self.excuse_slow_tempo(expectation, &evidence, &mut evaluation) {
-                        short_of_time.push(index);
-                    }
-                    return evaluation;
-                }
-                let evidence = self.evidence_for(index, &evidence, &details.cohorts);
-                let mut evaluation = has_rejected_key
-                    .then(|| self.failure_without_hosts(expectation, &evidence))
-                    .flatten()
-                    .unwrap_or_else(|| evaluate(expectation, &evidence));
-                if !is_cut_short {
-                    coarse_peaks.extend(expectation.decide_sparse_peak(&evidence, &mut evaluation));
-                }
-                if evaluation.verdict != Verdict::Fail
-                    && expectation.selected_nobody(&evidence)
-                    && let Some(reason) = self.unmatched_selector(expectation)
-                {
-                    evaluation.verdict = Verdict::NoData;
-                    evaluation.figure = None;
-                    evaluation.place = reason;
-                } else {
-                    self.explain_missing_data(expectation, &evidence, early_end, &mut evaluation);
-                }
-                if self.excuse_slow_tempo(expectation, &evidence, &mut evaluation) {
-                    short_of_time.push(index);
-                }
-                omissions.extend(
-                    expectation
-                        .omission(&evidence, &evaluation)
-                        .map(|it| (index, it)),
-                );
-                evaluation
-            };
-            self.expect.iter().enumerate().map(evaluate).collect()
-        };
-        self.explain_reactions(result, details, &mut evaluations);
-        self.explain_failures(result, &mut details.cohorts, &mut evaluations);
-        self.copy_shared_cohorts(&mut details.cohorts);
-        if result.shard.is_none() {
-            details.composition.retain_varying();
-        }
-        self.explain_stalled_operations(&details.stalled_operations, &mut evaluations);
-        result
-            .notes
-            .extend(details.stalled_operations.iter().map(ToString::to_string));
-        let required_steps = self
-            .skips(&result.unavailable)
-            .steps()
-            .filter(|(_, skip)| !skip.is_optional);
-        let mut step_problems: Vec<String> = required_steps.map(|(text, _)| text).collect();
-        step_problems.extend(self.untested_clock_changes());
-        step_problems.extend(self.premature_jumps(result));
+
+        let mut evaluated = self.evaluate_expectations(result, details);
+        self.explain_evaluations(result, details, &mut evaluated.evaluations);
+
         let ineffective_steps = self.ineffective_steps(result, details, &audit);
-        step_problems.extend(ineffective_steps.iter().map(|it| it.whole.clone()));
-        step_problems.extend(self.unused_settings(
-            portal_kind_of(result),
-            result,
-            &details.node_effects,
-        ));
+        let step_problems = self.step_problems(result, details, &ineffective_steps);
         audit
             .warnings
             .extend(self.split_repetitions(result, &details.counts_at_repeats));
-        let stopped = result
-            .stopped
-            .as_ref()
-            .map(|reason| format!("stopped early: {reason}"));
-        step_problems.splice(..0, stopped);
         let unchecked =
             self.require_invariants(result, portal_kind_of(result), skips, &expected_to_fail);
+        let too_few_agents = self.too_few_agents();
+
         let mut findings = Findings {
             interrupted: interrupted(result),
             preflight: never_responded(&result.account.total()),
@@ -176,51 +92,34 @@ impl Scenario {
             no_data: step_problems.clone(),
             ..Findings::default()
         };
-        let too_few_agents = self.too_few_agents();
         findings
             .no_data
             .extend(too_few_agents.iter().map(|it| it.whole.clone()));
         findings.no_data.extend(unchecked.problems);
-        let has_documents = result.fleet.responses.agents_with_document > 0;
-        let mut skipped = 0;
-        for (index, (expectation, evaluation)) in
-            self.expect.iter().zip(&mut evaluations).enumerate()
-        {
-            if let Some(skip) = skips.expectation(expectation, has_documents) {
-                skips.mark_skipped(expectation, evaluation);
-                skipped += 1;
-                if !skip.is_optional || skipped == self.expect.len() {
-                    findings.no_data.push(evaluation.to_string());
-                }
-                continue;
-            }
-            // One reason below covers all of these.
-            if short_of_time.contains(&index) {
-                continue;
-            }
-            if !outcomes.record_expectation(expectation, evaluation, index) {
-                // Only an external target can supply a version that the scenario lacks.
-                let can_match = result.run.portal.is_some()
-                    || (self.unmatched_selector(expectation).is_none()
-                        && self.missing_reaction_version(expectation).is_none());
-                let is_undecided = details
-                    .reactions_of(index)
-                    .is_some_and(|it| it.triggered() > 0);
-                count(
-                    evaluation,
-                    expectation.allow_empty && can_match && !is_undecided,
-                    &mut findings,
-                );
-            }
-        }
+        let skipped = self.count_expectations(
+            &mut evaluated,
+            skips,
+            &mut outcomes,
+            result,
+            details,
+            &mut findings,
+        );
+        let EvaluatedExpectations {
+            mut evaluations,
+            coarse_peaks,
+            mut omissions,
+            mut short_of_time,
+        } = evaluated;
         evaluations.extend(self.evaluate_checks(&mut outcomes, details, &mut findings));
         findings.no_data.extend(outcomes.untested_fleet(result));
         short_of_time.retain(|index| evaluations[*index].verdict != Verdict::Skipped);
         let too_short = self.describe_excused(short_of_time.len());
         findings.no_data.splice(..0, too_short.clone());
-        omissions.retain(|(index, _)| evaluations[*index].verdict == Verdict::Pass);
+
         let mut decision = decide(&findings);
         let explanations = self.add_findings(result, &evaluations, details, is_live);
+
+        omissions.retain(|index, _| evaluations[*index].verdict == Verdict::Pass);
         let mut clauses = Vec::new();
         if decision.exit == Exit::Held {
             clauses.extend(
@@ -244,34 +143,24 @@ impl Scenario {
             result.notes.extend(self.late_warm_up(result));
         }
         result.notes.extend(audit.warnings);
-        // Without this note, a reader would assume that the whole timeline took effect.
-        if let (Exit::NotHeld, Some(first)) = (decision.exit, step_problems.first()) {
-            let more = match step_problems.len() - 1 {
-                0 => String::new(),
-                more => format!(" (and {more} more)"),
-            };
-            clauses.push(format!("also, {first}{more}"));
-        }
-        if decision.exit == Exit::NotHeld {
-            clauses.extend(too_short.map(|it| format!("also, {it}")));
-            clauses.extend(self.outgrown_limit(&evaluations));
-        }
-        if decision.exit == Exit::NothingToJudge {
-            clauses.extend(self.remedy_for_incomplete_run(result).map(str::to_owned));
-        }
-        // A panic may have caused a violation.
-        if decision.exit == Exit::Broken {
-            clauses.extend(details.panics.first().map(|panic| format!("also, {panic}")));
-        }
+        clauses.extend(self.failure_clauses(
+            decision.exit,
+            &step_problems,
+            too_short,
+            &evaluations,
+            result,
+            details,
+        ));
         clauses.extend(outcomes.finish(result, details));
         if decision.exit == Exit::Held {
             clauses.extend(diagnosis::slowdown(details));
         }
+
         let qualifications = self.qualifications(&clauses, &evaluations, result, details);
         details.conclusion = Some(match decision.exit {
             Exit::Held => {
                 let mut conclusion = Conclusion::of_pass(&decision.reason, &qualifications);
-                if let Some((_, omission)) = omissions.first() {
+                if let Some(omission) = omissions.values().next() {
                     conclusion.add_note(Exit::Held, &omission.brief());
                 }
                 conclusion
@@ -293,6 +182,7 @@ impl Scenario {
                 conclusion
             }
         });
+
         decision
             .reason
             .extend(clauses.iter().flat_map(|it| ["; ", it]));
@@ -305,6 +195,89 @@ impl Scenario {
         result.expectations = evaluations;
         result.set_decision(&decision);
         (decision, qualifications)
+    }
+
+    /// Adds the agents' histories and the known causes to the evaluations, and drops the details that the result does not need.
+    fn explain_evaluations(
+        &self,
+        result: &mut RunResult,
+        details: &mut Details,
+        evaluations: &mut [Evaluation],
+    ) {
+        self.explain_reactions(result, details, evaluations);
+        self.explain_failures(result, &mut details.cohorts, evaluations);
+        self.copy_shared_cohorts(&mut details.cohorts);
+        if result.shard.is_none() {
+            details.composition.retain_varying();
+        }
+        self.explain_stalled_operations(&details.stalled_operations, evaluations);
+        result
+            .notes
+            .extend(details.stalled_operations.iter().map(ToString::to_string));
+    }
+
+    /// The reasons why steps or settings did not take effect. Each of them prevents a PASS.
+    fn step_problems(
+        &self,
+        result: &RunResult,
+        details: &Details,
+        ineffective_steps: &[Reason],
+    ) -> Vec<String> {
+        let stopped = result.stopped.iter();
+        let mut problems: Vec<String> = stopped
+            .map(|reason| format!("stopped early: {reason}"))
+            .collect();
+        let required_steps = self
+            .skips(&result.unavailable)
+            .steps()
+            .filter(|(_, skip)| !skip.is_optional);
+        problems.extend(required_steps.map(|(text, _)| text));
+        problems.extend(self.untested_clock_changes());
+        problems.extend(self.premature_jumps(result));
+        problems.extend(ineffective_steps.iter().map(|it| it.whole.clone()));
+        problems.extend(self.unused_settings(
+            portal_kind_of(result),
+            result,
+            &details.node_effects,
+        ));
+        problems
+    }
+
+    /// The clauses that follow the main reason of a run that did not pass. `too_short` is about the expectations that `--tempo` left
+    /// too little time.
+    fn failure_clauses(
+        &self,
+        exit: Exit,
+        step_problems: &[String],
+        too_short: Option<String>,
+        evaluations: &[Evaluation],
+        result: &RunResult,
+        details: &Details,
+    ) -> Vec<String> {
+        let mut clauses = Vec::new();
+        match exit {
+            Exit::NotHeld => {
+                // Without this note, a reader would assume that the whole timeline took effect.
+                if let Some(first) = step_problems.first() {
+                    let more = match step_problems.len() - 1 {
+                        0 => String::new(),
+                        more => format!(" (and {more} more)"),
+                    };
+                    clauses.push(format!("also, {first}{more}"));
+                }
+                clauses.extend(too_short.map(|it| format!("also, {it}")));
+                clauses.extend(self.outgrown_limit(evaluations));
+            }
+            Exit::NothingToJudge => {
+                clauses.extend(self.remedy_for_incomplete_run(result).map(str::to_owned));
+            }
+            // A panic may have caused a violation.
+            Exit::Broken => {
+                clauses.extend(details.panics.first().map(|panic| format!("also, {panic}")));
+            }
+            _ => {}
+        }
+        clauses
     }
 
     /// The message of a violated invariant without the invariant's description, or that of an overload without its remedy.

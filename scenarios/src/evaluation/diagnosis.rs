@@ -29,6 +29,7 @@ impl Scenario {
         if result.capacity.is_some() {
             return BTreeMap::new();
         }
+
         let changes = self
             .performed_steps(result)
             .into_iter()
@@ -61,6 +62,7 @@ impl Scenario {
                 && details.panics.is_empty()
                 && self.overloaded(result, details).is_empty(),
         });
+
         details.findings = diagnosis.findings;
         details.incidents = diagnosis.incidents;
         details.omitted_incidents = diagnosis.omitted_incidents;
@@ -104,6 +106,7 @@ impl Scenario {
                 populations: when.iter().filter_map(|it| it.population.clone()).collect(),
             });
         };
+
         let profile = self.portal.profile.initial_rules(self.portal.chance);
         for lifetime in lifetimes(&profile, &self.performed_steps(result), end) {
             let rule = lifetime.rule();
@@ -115,6 +118,7 @@ impl Scenario {
                 rule.fault.effects(),
             );
         }
+
         for (entry, step) in self.timeline.iter().zip(&result.timeline) {
             let Some(done) = step
                 .outcome_at(end)
@@ -131,50 +135,61 @@ impl Scenario {
                 from,
                 until: done.at,
             };
-            let mut add = |name: &str, effects| add(name.to_owned(), None, window, effects);
-            let (name, loses_data) = match entry.action {
-                Action::ResetPortal => ("portal reset", true),
-                Action::RestartPortal { with_data } => ("portal restart", !with_data),
-                Action::Revoke { .. } => {
-                    add(
-                        "revocation",
-                        Effects::rejecting_for_good(&[ProblemCode::Revoked]),
-                    );
-                    continue;
+            if let Some(disruption) = Disruption::of(&entry.action, window, result) {
+                for effects in disruption.effects {
+                    add(disruption.name.to_owned(), None, window, effects);
                 }
-                // In front of an external target, the node marks each request that it holds back.
-                Action::Release(ref release)
-                    if release.defect == Some(Defect::NeverSyncs)
-                        && result.run.portal.is_none() =>
-                {
-                    add(
-                        "release that never syncs",
-                        Effects {
-                            is_permanent: true,
-                            ..Effects::failing(&TIMEOUTS)
-                        },
-                    );
-                    continue;
-                }
-                _ => continue,
-            };
-            let delay = Duration::from(window.length() + Micros(1));
-            add(
-                name,
-                Effects {
-                    delay,
-                    ..Effects::breaking_connections(&[])
-                },
-            );
-            if loses_data {
-                add(
-                    name,
-                    Effects::rejecting_for_good(&[ProblemCode::UnknownAgent]),
-                );
             }
         }
+
         causes.sort_by_key(|it| it.window.from);
         causes
+    }
+}
+
+/// The effects on requests of a step that injects no fault rule.
+struct Disruption {
+    name: &'static str,
+    effects: Vec<Effects>,
+}
+
+impl Disruption {
+    /// `window` is the time that the step took. `None` if the step disrupts no request.
+    fn of(action: &Action, window: Window, result: &RunResult) -> Option<Self> {
+        match action {
+            Action::ResetPortal => Some(Self::outage("portal reset", window, true)),
+            Action::RestartPortal { with_data } => {
+                Some(Self::outage("portal restart", window, !with_data))
+            }
+            Action::Revoke { .. } => Some(Self {
+                name: "revocation",
+                effects: vec![Effects::rejecting_for_good(&[ProblemCode::Revoked])],
+            }),
+            // In front of an external target, the node marks each request that it holds back.
+            Action::Release(release)
+                if release.defect == Some(Defect::NeverSyncs) && result.run.portal.is_none() =>
+            {
+                Some(Self {
+                    name: "release that never syncs",
+                    effects: vec![Effects {
+                        is_permanent: true,
+                        ..Effects::failing(&TIMEOUTS)
+                    }],
+                })
+            }
+            _ => None,
+        }
+    }
+
+    fn outage(name: &'static str, window: Window, loses_data: bool) -> Self {
+        let mut effects = vec![Effects {
+            delay: Duration::from(window.length() + Micros(1)),
+            ..Effects::breaking_connections(&[])
+        }];
+        if loses_data {
+            effects.push(Effects::rejecting_for_good(&[ProblemCode::UnknownAgent]));
+        }
+        Self { name, effects }
     }
 }
 

@@ -191,88 +191,97 @@ impl Expected {
         bound: &Bound,
         evidence: &Evidence<'_>,
     ) -> Option<ViolationDetails> {
-        let series = evidence.series;
         let fleet = evidence.fleet;
+        match self {
+            Expected::Enrolled { .. } => match bound.limit() {
+                Quantity::Count(required) if fleet.enrolled < required => {
+                    ViolationDetails::from_agents(&fleet.not_enrolled)
+                }
+                _ => ViolationDetails::from_agents(fleet.not_enrolled.complement()?),
+            },
+            Expected::Staleness { .. } | Expected::Convergence { .. } => {
+                ViolationDetails::from_agents(self.offenders(evidence)?)
+            }
+            // The measured value is that of the first agent.
+            Expected::CountPerAgent { .. } => {
+                let offenders = self.offenders(evidence)?;
+                ViolationDetails::new(offenders.since(), (offenders.names(), offenders.agents()))
+            }
+            Expected::Recovery { after, within, .. } => {
+                let late = evidence.recovery(*after)?.slower_than((*within).into());
+                ViolationDetails::new(Some((*after + *within).into()), late)
+            }
+            Expected::DuplicateIdentities { .. } => ViolationDetails::new(
+                first_violation(&fleet.doubled, bound, 0),
+                names_and_count(&fleet.doubled),
+            ),
+            // The deficit is a sum over the window, so the violation has no single time.
+            Expected::SyncDeficit { .. } => {
+                ViolationDetails::from_agents(&self.syncs(evidence)?.missing)
+            }
+            Expected::Results { .. } => ViolationDetails::from_agents(&fleet.not_once),
+            Expected::Operations { kind, state, .. } => {
+                self.locate_in_operations(Kind::from(kind), *state, bound, evidence)
+            }
+            Expected::Updated { to, .. } => {
+                let others = fleet.not_updated.get(to.as_str())?;
+                match shortfall_of(bound, self.measure(evidence)?) {
+                    Some(shortfall) => {
+                        ViolationDetails::new(others.since(), (others.names_to_show(), shortfall))
+                    }
+                    None => ViolationDetails::from_agents(others.complement()?),
+                }
+            }
+            Expected::Count { .. }
+            | Expected::Latency { .. }
+            | Expected::Peak { .. }
+            | Expected::Share { .. }
+            | Expected::Throughput { .. }
+            | Expected::Agents { .. }
+            | Expected::Retries { .. }
+            | Expected::EachAgent(_) => self.locate_in_series(bound, evidence),
+        }
+    }
+
+    /// Locates the violation of a limit on the operations of `kind` that end in `state`.
+    fn locate_in_operations(
+        &self,
+        kind: Kind,
+        state: OperationEnd,
+        bound: &Bound,
+        evidence: &Evidence<'_>,
+    ) -> Option<ViolationDetails> {
+        let end_states = &evidence.fleet.unsuccessful[kind];
+        match (state, shortfall_of(bound, self.measure(evidence)?)) {
+            (OperationEnd::Succeeded, Some(shortfall)) => {
+                let mut all = WorstAgents::default();
+                end_states.iter().for_each(|(_, agents)| all.add(agents));
+                let required = self.total(evidence)?;
+                ViolationDetails::new(
+                    first_violation(&all, bound, required),
+                    (all.names_to_show(), shortfall),
+                )
+            }
+            // Too many operations succeeded, or too few failed.
+            (OperationEnd::Succeeded, None) | (_, Some(_)) => {
+                ViolationDetails::from_agents(end_states[OperationEnd::Succeeded].complement()?)
+            }
+            (_, None) => ViolationDetails::new(
+                first_violation(&end_states[state], bound, 0),
+                names_and_count(&end_states[state]),
+            ),
+        }
+    }
+
+    /// Locates a violation in the time series, and adds the agents responsible.
+    fn locate_in_series(&self, bound: &Bound, evidence: &Evidence<'_>) -> Option<ViolationDetails> {
+        let series = evidence.series;
         let window = self.window(evidence.window);
         let violates = |step: &Window| {
             let value = self.measure_in_series(*step, evidence);
             value.is_some_and(|value| !bound.holds(value))
         };
-        // If the limit tolerates some offenders, the first one does not mark the time of the
-        // violation.
-        let first_violation = |agents: &WorstAgents, allowed: u64| {
-            agents
-                .since()
-                .filter(|_| bound.limit() == Quantity::Count(allowed))
-        };
         let step = match self {
-            Expected::Enrolled { .. } => {
-                return match bound.limit() {
-                    Quantity::Count(required) if fleet.enrolled < required => {
-                        ViolationDetails::from_agents(&fleet.not_enrolled)
-                    }
-                    _ => ViolationDetails::from_agents(fleet.not_enrolled.complement()?),
-                };
-            }
-            Expected::Staleness { .. } | Expected::Convergence { .. } => {
-                return ViolationDetails::from_agents(self.offenders(evidence)?);
-            }
-            // The measured value is that of the first agent.
-            Expected::CountPerAgent { .. } => {
-                let offenders = self.offenders(evidence)?;
-                return ViolationDetails::new(
-                    offenders.since(),
-                    (offenders.names(), offenders.agents()),
-                );
-            }
-            Expected::Recovery { after, within, .. } => {
-                let late = evidence.recovery(*after)?.slower_than((*within).into());
-                return ViolationDetails::new(Some((*after + *within).into()), late);
-            }
-            Expected::DuplicateIdentities { .. } => {
-                return ViolationDetails::new(
-                    first_violation(&fleet.doubled, 0),
-                    names_and_count(&fleet.doubled),
-                );
-            }
-            // The deficit is a sum over the window, so the violation has no single time.
-            Expected::SyncDeficit { .. } => {
-                return ViolationDetails::from_agents(&self.syncs(evidence)?.missing);
-            }
-            Expected::Results { .. } => return ViolationDetails::from_agents(&fleet.not_once),
-            Expected::Operations { kind, state, .. } => {
-                let end_states = &fleet.unsuccessful[Kind::from(kind)];
-                return match (state, shortfall_of(bound, self.measure(evidence)?)) {
-                    (OperationEnd::Succeeded, Some(shortfall)) => {
-                        let mut all = WorstAgents::default();
-                        end_states.iter().for_each(|(_, agents)| all.add(agents));
-                        let required = self.total(evidence)?;
-                        ViolationDetails::new(
-                            first_violation(&all, required),
-                            (all.names_to_show(), shortfall),
-                        )
-                    }
-                    // Too many operations succeeded, or too few failed.
-                    (OperationEnd::Succeeded, None) | (_, Some(_)) => {
-                        ViolationDetails::from_agents(
-                            end_states[OperationEnd::Succeeded].complement()?,
-                        )
-                    }
-                    (_, None) => ViolationDetails::new(
-                        first_violation(&end_states[*state], 0),
-                        names_and_count(&end_states[*state]),
-                    ),
-                };
-            }
-            Expected::Updated { to, .. } => {
-                let others = fleet.not_updated.get(to.as_str())?;
-                return match shortfall_of(bound, self.measure(evidence)?) {
-                    Some(shortfall) => {
-                        ViolationDetails::new(others.since(), (others.names_to_show(), shortfall))
-                    }
-                    None => ViolationDetails::from_agents(others.complement()?),
-                };
-            }
             // Find the bucket in which the count exceeded the limit.
             Expected::Count {
                 endpoint,
@@ -304,14 +313,16 @@ impl Expected {
             | Expected::Throughput { .. }
             | Expected::Agents { .. }
             | Expected::Retries { .. } => series.steps(window).find(violates),
-            Expected::Count { .. } | Expected::EachAgent(_) => None,
+            _ => None,
         };
+
         // If the count is too low, the agents that contributed to it are not offenders.
         let too_few = shortfall_of(bound, self.measure(evidence)?);
         let offenders = self.offenders(evidence).filter(|_| too_few.is_none());
         let at = step.map(|step| step.from);
         // If the time series cannot locate the violation, use the offenders' timestamp.
         let at = at.or(offenders.and_then(WorstAgents::since));
+
         if let Some(slow) = offenders.and_then(|it| self.slow_requests(it, evidence))
             && slow.slow_agents > 0
             && !slow.are_concentrated()
@@ -397,6 +408,7 @@ impl Expected {
             Expected::Convergence { within, .. } => ViolationKind::WithoutDocument(within.into()),
             _ => return None,
         };
+
         let during = match self {
             _ if !self.during().is_unbounded() => Period::Part(self.window(window)),
             Expected::Count { .. }
@@ -418,6 +430,7 @@ impl Expected {
         if window.from >= window.until {
             return None;
         }
+
         match self {
             Expected::Latency {
                 of,
@@ -697,6 +710,14 @@ pub(super) fn completed(outcomes: &ByLabel<Outcome, u64>) -> u64 {
 pub(super) fn successes(outcomes: &ByLabel<Outcome, u64>) -> u64 {
     let succeeded = outcomes.iter().filter(|(outcome, _)| outcome.is_success());
     succeeded.map(|(_, count)| count).sum()
+}
+
+/// The time of the first offender, if the limit is `allowed`. If the limit tolerates some offenders, the first one does not mark the
+/// time of the violation.
+fn first_violation(agents: &WorstAgents, bound: &Bound, allowed: u64) -> Option<Micros> {
+    agents
+        .since()
+        .filter(|_| bound.limit() == Quantity::Count(allowed))
 }
 
 /// The amount by which a count is below its limit, if it is.
