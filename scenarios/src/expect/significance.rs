@@ -120,8 +120,8 @@ impl Expected {
     /// The number of agents that a peak needs, if with `agents` of them it can neither fail nor be expected to pass. Together they
     /// send `rate` requests per second, and `window` is the measurement window.
     pub(crate) fn agents_needed(&self, agents: u64, rate: f64, window: Window) -> Option<u64> {
-        /// Below this chance of a pass, a run is not worth starting.
-        const CHANCE_MIN: f64 = 0.05;
+        /// Below this probability of a pass, a run is not worth starting.
+        const PASS_PROBABILITY_MIN: f64 = 0.05;
         let Expected::Peak { at_most, .. } = self else {
             return None;
         };
@@ -140,7 +140,7 @@ impl Expected {
         }
         let allowed = busiest.limit * busiest.baseline;
         let quiet_second = binomial_cdf(allowed as u64, agents, rate / agents as f64);
-        let chance = quiet_second.powf(self.window(window).length().as_seconds());
+        let pass_probability = quiet_second.powf(self.window(window).length().as_seconds());
         let share = allowed / agents as f64;
         let for_allowance = BusiestSecond::DEVIATIONS.powi(2) / share;
         let for_herd = if share < 1.0 {
@@ -149,7 +149,8 @@ impl Expected {
             f64::INFINITY
         };
         // The measured rate of a small fleet can exceed the planned one by a tenth.
-        (chance < CHANCE_MIN).then(|| (1.1 * for_allowance.min(for_herd)).ceil() as u64)
+        (pass_probability < PASS_PROBABILITY_MIN)
+            .then(|| (1.1 * for_allowance.min(for_herd)).ceil() as u64)
     }
 
     /// Whether random variation in so few agents or requests can explain `measured`, assuming that

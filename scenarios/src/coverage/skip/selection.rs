@@ -99,7 +99,7 @@ impl<'a> Skips<'_, 'a> {
                 is_optional,
             }];
         }
-        let mut needs = Vec::from_iter(action.capability());
+        let mut needs: Vec<_> = action.capability().into_iter().collect();
         if let Some(needed) = action.needed_release() {
             let mut steps = self.scenario.timeline.iter();
             let is_new = steps.any(|step| publishes(&step.action, needed));
@@ -112,7 +112,7 @@ impl<'a> Skips<'_, 'a> {
     /// Why an expectation is skipped, if it is. `has_documents` is false if no agent received a document.
     pub fn expectation(self, expectation: &Expectation, has_documents: bool) -> Option<Skip<'a>> {
         let needs = self.expectation_needs(expectation, has_documents, |action| {
-            Vec::from_iter(self.step(action))
+            self.step(action).into_iter().collect()
         });
         let skip = needs.into_iter().min_by_key(|skip| skip.is_optional)?;
         Some(Skip {

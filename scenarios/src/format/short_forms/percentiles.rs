@@ -49,7 +49,7 @@ impl<'a> ShortLimit<'a> {
     }
 
     /// Why it cannot be expanded, and what to write. `key` is the written key.
-    fn mistake(&self, key: &str) -> Option<(&'static str, String)> {
+    fn error(&self, key: &str) -> Option<(&'static str, String)> {
         let is_percentile = DeValue::parse(&self.percentile).is_ok_and(|number| {
             let node = Node {
                 value: number.get_ref(),
@@ -100,16 +100,16 @@ impl Walk<'_> {
         let Some(first) = limits.first() else {
             return;
         };
-        let mistake = if limits.len() > 1 {
+        let error = if limits.len() > 1 {
             let remedy = "an [[expect]] for each percentile".to_owned();
             Some(("one expectation limits one percentile", remedy))
         } else if LONG_KEYS.into_iter().any(has) {
             let remedy = "either this key or those two".to_owned();
             Some(("stands for `percentile` and `at_most`", remedy))
         } else {
-            first.mistake(self.written(&first.key_span))
+            first.error(self.written(&first.key_span))
         };
-        if let Some((message, remedy)) = mistake {
+        if let Some((message, remedy)) = error {
             let short_keys = fields
                 .iter()
                 .filter(|it| !ShortLimit::all_in(it).is_empty());

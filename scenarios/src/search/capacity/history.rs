@@ -309,7 +309,7 @@ impl<'a> History<'a> {
     }
 
     /// Whether the failures of sizes below the enrolled fleet may be due to the larger sizes before them.
-    pub(super) fn is_spoilt(&self) -> bool {
+    pub(super) fn may_have_aftereffects(&self) -> bool {
         !matches!(self.condition(), Condition::Unknown | Condition::Unchanged)
             || self.contradiction().is_some()
     }

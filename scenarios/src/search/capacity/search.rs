@@ -72,7 +72,7 @@ impl Search {
         let agents = lower.filter(|_| is_finished && !history.has_collapsed());
         // Only the largest size has not been preceded by a larger one.
         let upper_bound = upper.map(|upper| {
-            if history.is_spoilt() {
+            if history.may_have_aftereffects() {
                 history.enrolled
             } else {
                 upper
