@@ -259,6 +259,7 @@ impl Scenario {
         };
         unchecked.caveats.extend(self.untested_on_node());
         required.retain(|it| !expected_to_fail.contains(&it.get()));
+
         // This parses the shipped scenarios, and most runs skip nothing.
         let is_own = LazyCell::new(|| self.has_own_invariants());
         let mut waived = Vec::new();
@@ -266,6 +267,7 @@ impl Scenario {
         for report in reports.iter_mut() {
             report.owed = false;
         }
+
         for id @ InvariantId(invariant) in required {
             let index = reports.iter().position(|it| it.number == id.get());
             let index = index.unwrap_or_else(|| {
@@ -280,6 +282,7 @@ impl Scenario {
             {
                 report.judged = 0;
             }
+
             let skip = skips.invariant(id);
             report.owed = skip.is_none_or(|it| !it.is_optional && *is_own);
             if report.judged == 0 && report.owed {
@@ -295,6 +298,7 @@ impl Scenario {
                 waived.push(invariant.name());
             }
         }
+
         if !waived.is_empty() {
             unchecked
                 .caveats

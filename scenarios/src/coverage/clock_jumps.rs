@@ -23,6 +23,7 @@ impl Scenario {
             {
                 return None;
             }
+
             let at = step.outcome_at(result.run.window.until)?.at + rule.when.after.into();
             let population = rule
                 .when
@@ -45,6 +46,7 @@ impl Scenario {
                 )
             })
         };
+
         self.timeline
             .iter()
             .zip(&result.timeline)

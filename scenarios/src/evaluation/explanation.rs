@@ -40,6 +40,7 @@ impl Scenario {
         for cohort in cohorts.values_mut() {
             visit_rankings(&mut cohort.fleet, &mut [], &mut collect);
         }
+
         // After an earlier evaluation, only its expectations have histories.
         let mut complete: BTreeMap<AgentName, AgentHistory> = result
             .expectations
@@ -53,6 +54,7 @@ impl Scenario {
             }
             complete.get(agent).cloned()
         };
+
         for (expectation, evaluation) in self.expect.iter().zip(&mut *evaluations) {
             let fleet = match &expectation.population {
                 None => Some(&result.fleet),
@@ -63,6 +65,7 @@ impl Scenario {
             else {
                 continue;
             };
+
             let mut histories_of = |agents: &[AgentName]| -> Vec<AgentHistory> {
                 let mut seen = BTreeSet::new();
                 let distinct = agents.iter().filter(|agent| seen.insert(*agent));
@@ -77,6 +80,7 @@ impl Scenario {
                 None | Some([]) => histories_of(&examples(fleet)),
                 Some(named) => histories_of(named),
             };
+
             let details = ViolationDetails::with_histories(evaluation.broke.take(), histories);
             evaluation.broke = match &expectation.expected {
                 Expected::Updated { to, .. } => {
@@ -93,6 +97,7 @@ impl Scenario {
                 _ => details,
             };
         }
+
         for (expectation, evaluation) in self.expect.iter().zip(evaluations) {
             if let (Some(duty), Verdict::Fail) = (&expectation.on_failure, evaluation.verdict) {
                 evaluation.name_duty(duty.clone());

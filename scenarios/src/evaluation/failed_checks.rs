@@ -56,6 +56,7 @@ impl<'a> Outcomes<'a> {
                     .collect(),
             });
         }
+
         let messages = summary::violations(result);
         let violated: Vec<_> = result.fleet.responses.violations.keys().copied().collect();
         for (violation, message) in violated.into_iter().zip(messages) {
@@ -68,6 +69,7 @@ impl<'a> Outcomes<'a> {
                 self.expected.record(violation.label(), Verdict::Pass);
             }
         }
+
         self.by_kind.put_worst_first(&mut result.referees);
         let mut removed = Vec::new();
         for report in &result.referees {

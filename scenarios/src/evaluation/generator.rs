@@ -52,6 +52,7 @@ impl Scenario {
                  {advice}"
             ));
         }
+
         let total = result.account.total();
         let allowed = self.generator.dropped_share_at_most;
         if total.dropped as f64 > allowed.get() * total.planned as f64 {
@@ -61,6 +62,7 @@ impl Scenario {
                 grouped(total.planned)
             ));
         }
+
         for report in result.referees.iter().filter(|it| it.breaches > 0) {
             if let Some(max_lateness) = self.explaining_lateness(report, result) {
                 messages.push(format!(
@@ -69,6 +71,7 @@ impl Scenario {
                 ));
             }
         }
+
         for (outcome, resource) in SHORTAGES {
             let count = total.ended[outcome];
             if count > 0 {
@@ -78,6 +81,7 @@ impl Scenario {
                 ));
             }
         }
+
         for population in result
             .populations
             .iter()

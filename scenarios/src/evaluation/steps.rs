@@ -125,6 +125,7 @@ impl Scenario {
             let had_no_effect = step.became.had_no_effect() && !self.is_cut_off(&entry.action);
             (had_no_effect || is_partial || *is_cancelled) && !ended_early
         });
+
         let reasons = ineffective.map(|(entry, step, is_cancelled)| {
             let due = format!("the step at {}", step.due.format_elapsed());
             let describe = |step_text: &str| match &step.became {
@@ -140,6 +141,7 @@ impl Scenario {
                     "a timeline step was never reached: {step_text}; relax its `once`, or run longer"
                 ),
             };
+
             let whole = describe(&step.what);
             match (&entry.action, &step.became) {
                 (Action::Inject(injection), StepStatus::Done(execution))

@@ -15,6 +15,7 @@ impl Expectation {
         if self.each_agent().is_some_and(|it| it.is_triggered_by(step)) {
             return true;
         }
+
         let until = match expected {
             // A reaction may come after the time range.
             Expected::EachAgent(_) => None,
@@ -39,6 +40,7 @@ impl Expectation {
         if until.is_some_and(|until| until <= step.at) {
             return false;
         }
+
         match &step.action {
             Action::Operation(operation) => {
                 let populations = self.population.as_ref().zip(operation.population.as_ref());

@@ -61,6 +61,7 @@ impl Expected {
                 grouped(count)
             ));
         }
+
         let latencies = self.latencies(evidence)?;
         let counts = [
             (

@@ -96,6 +96,7 @@ impl Expectation {
             measured = None;
             reason.clone_into(&mut period);
         }
+
         let may_be_random = |it| self.expected.may_be_random(it, evidence, self.agents);
         let verdict = match bound.verdict(measured) {
             Verdict::Fail if measured.is_some_and(may_be_random) => Verdict::NoData,
@@ -108,6 +109,7 @@ impl Expectation {
             period.extend(self.expected.explain_value(evidence));
             period.extend(self.explain_selection(evidence));
         }
+
         Evaluation {
             text: self.text(),
             verdict,

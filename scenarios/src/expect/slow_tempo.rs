@@ -246,6 +246,7 @@ impl<'a> Outlook<'a> {
             |activities: &[Activity]| self.is_busy(activities, window.from, window.until);
         let ends_during = |activities: &[Activity]| self.is_busy(activities, end, end);
         let has_faults = self.is_busy(&[Activity::Fault], Micros::ZERO, end);
+
         let is_at_risk = match expected {
             Expected::Latency { .. } | Expected::DuplicateIdentities { .. } => false,
             Expected::Enrolled { .. } => ends_during(&[Activity::Start, Activity::Fault]),

@@ -46,6 +46,7 @@ impl TimeRange {
         let from = schedule.start_time(from, reader);
         let to = schedule.end_time(to, reader);
         let duration = schedule.duration;
+
         if let (Some(from), Some(duration)) = (from.valid(), duration)
             && from.value.0 >= duration.value
         {
@@ -61,6 +62,7 @@ impl TimeRange {
             );
             reader.report_at(&to.location_with(duration), message, None);
         }
+
         let bounds = [
             from.valid().map(|at| (at.location(), at.value.0)),
             to.valid().map(|at| (at.location(), at.value.0)),
@@ -70,6 +72,7 @@ impl TimeRange {
                 reader.report_at(&location, "is not a whole second", None);
             }
         }
+
         if let (Some(from), Some(to)) = (from.valid(), to.valid())
             && from.value.0 >= to.value.0
         {
@@ -81,6 +84,7 @@ impl TimeRange {
                 format!("leaves nothing to evaluate: it begins at {first} and ends at {last}");
             reader.report_at(to, message, swapped);
         }
+
         Some(TimeRange {
             from: from.optional()?.map(|from| from.0),
             to: to.optional()?.map(|to| to.0),

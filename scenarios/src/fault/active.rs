@@ -430,6 +430,7 @@ impl ActiveRule {
         if is_outside_share {
             return None;
         }
+
         counters.requests += 1;
         // A continuous fault must give the same result on every check.
         let number = if fault.site().is_continuous() {
@@ -449,6 +450,7 @@ impl ActiveRule {
         if !is_selected || !is_applicable(fault) {
             return None;
         }
+
         let parameter = draw(DrawPurpose::Parameter, number);
         let triggered = TriggeredFault {
             rule: match fault.with_random_position(parameter) {

@@ -40,6 +40,7 @@ impl FaultRule {
         if let Some(step) = &when.step {
             text += &format!(" in step `{step}`");
         }
+
         let labels = when
             .label
             .iter()
@@ -62,6 +63,7 @@ impl FaultRule {
         if !targets.is_empty() {
             text += &format!(" for {}", targets.join(" among "));
         }
+
         let event = match self.fault.site() {
             _ if matches!(self.fault, Fault::K3s(it) if it.precedes_operation()) => "operation",
             _ if matches!(self.fault, Fault::K3s(_)) => "new datastore",

@@ -46,6 +46,7 @@ impl Drops {
             .initial_rules(scenario.portal.chance);
         let timed = scenario.timeline.iter().filter(|step| step.once.is_none());
         let timed: Vec<_> = timed.map(|step| (step.at.into(), &step.action)).collect();
+
         let mut rules = Vec::new();
         let mut add = |window: Window, rule: &FaultRule| {
             if let Some(silence) = rule.fault.silence() {
@@ -59,6 +60,7 @@ impl Drops {
         for lifetime in lifetimes(&profile, &timed, end) {
             add(lifetime.window, lifetime.rule());
         }
+
         let mut silent_release = None;
         for step in &scenario.timeline {
             match &step.action {
@@ -77,6 +79,7 @@ impl Drops {
                 _ => {}
             }
         }
+
         let has_drops =
             silent_release.is_some() || rules.iter().any(|rule| rule.silence == Silence::Drops);
         has_drops.then(|| Self {

@@ -251,6 +251,7 @@ impl<'a> Table<'a> {
             reader.report_type_error(node, &format!("a table with {}", join_alternatives(keys)));
             return None;
         };
+
         let fields = table_fields(table);
         for (key, (span, value)) in &fields {
             if keys.contains(key) {
@@ -284,6 +285,7 @@ impl<'a> Table<'a> {
                 reader.report(&field, "unknown key", suggestion);
             }
         }
+
         Some(Table {
             node: node.clone(),
             fields,

@@ -109,6 +109,7 @@ fn describe_nested(page: &mut String, shared: &mut SharedSections, path: &str, s
         page.push_str("\nThe value is a fault rule. [The fault reference](faults.md) lists its keys and all faults.\n");
         return;
     }
+
     if schema["properties"].is_object() {
         if let Some((first, _)) = shared
             .tables
@@ -122,6 +123,7 @@ fn describe_nested(page: &mut String, shared: &mut SharedSections, path: &str, s
         shared.tables.push((path.to_owned(), fields));
         return describe(page, shared, path, schema);
     }
+
     let is_table = |form: &&Value| form["properties"].is_object();
     let forms: Vec<&Value> = schema["oneOf"].as_array().into_iter().flatten().collect();
     if !forms.iter().any(&is_table) {
@@ -138,6 +140,7 @@ fn describe_nested(page: &mut String, shared: &mut SharedSections, path: &str, s
     shared
         .tables
         .push((path.to_owned(), schema["oneOf"].clone()));
+
     let rows = forms.iter().flat_map(|form| match form["const"].as_str() {
         Some(keyword) => vec![(format!("`\"{keyword}\"`"), help(form))],
         None => form["properties"]
@@ -155,6 +158,7 @@ fn describe_nested(page: &mut String, shared: &mut SharedSections, path: &str, s
         if is_choice { "One of" } else { "Key" },
         rows.collect(),
     );
+
     for form in forms.into_iter().filter(is_table) {
         for (key, value) in form["properties"].as_object().into_iter().flatten() {
             describe_nested(page, shared, &format!("{path}.{key}"), value);

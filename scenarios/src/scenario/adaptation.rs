@@ -172,12 +172,14 @@ impl Scenario {
         if self.duration.as_secs_f64() / tempo > DURATION_MAX.as_secs_f64() {
             return Err(StretchError::TooLong);
         }
+
         let stretch = Stretch { tempo };
         stretch.time(&mut self.duration);
         stretch.time(&mut self.warm_up);
         self.resolved_times
             .values_mut()
             .for_each(|it| stretch.time(it));
+
         for population in &mut self.populations {
             population.tempo /= tempo;
             match &mut population.arrival {
@@ -188,6 +190,7 @@ impl Scenario {
                 }
             }
         }
+
         let mut previous = Duration::ZERO;
         for step in &mut self.timeline {
             stretch.time(&mut step.at);
@@ -207,6 +210,7 @@ impl Scenario {
                 | Action::Clear(_) => {}
             }
         }
+
         for expectation in &mut self.expect {
             expectation.each.iter_mut().for_each(|it| stretch.time(it));
             stretch.expected(&mut expectation.expected);

@@ -147,6 +147,7 @@ impl Scenario {
             .into_iter()
             .chain(recovery)
             .map(Expectation::plain);
+
         let mut evaluations = Vec::new();
         let mut problems = Vec::new();
         for expectation in self.expect.iter().cloned().chain(built_in) {
@@ -172,6 +173,7 @@ impl Scenario {
             }
             evaluations.push(evaluation);
         }
+
         let mut successes = Histogram::new();
         let mut completed = 0;
         for (_, outcome, cell) in evidence.samples.cells() {
@@ -193,6 +195,7 @@ impl Scenario {
                 broke: None,
             });
         }
+
         let worst = problems
             .into_iter()
             .min_by_key(|(verdict, _)| *verdict != Verdict::Fail);
@@ -261,6 +264,7 @@ impl Scenario {
         let declarations = details.declarations.clone();
         let mut outcomes = Outcomes::new(&declarations, details);
         outcomes.record_invariants(result);
+
         let mut findings = Findings {
             interrupted: interrupted(result),
             preflight: never_responded(&result.account.total()),
@@ -270,6 +274,7 @@ impl Scenario {
         };
         evaluations.extend(self.evaluate_checks(&mut outcomes, details, &mut findings));
         let has_failed_check = !findings.not_held.is_empty();
+
         let history = History::new(&capacity.steps);
         let mut summary = explanation::summary(&capacity, &history);
         let allowed = Micros::from(self.generator.lateness_p99_at_most);
@@ -291,6 +296,7 @@ impl Scenario {
         if let Some(reason) = &result.stopped {
             summary.push_str(&format!("; stopped early: {reason}"));
         }
+
         // Their invariants are unchecked.
         let missing: u64 = result
             .populations
@@ -313,6 +319,7 @@ impl Scenario {
             (.., Some(Verdict::Fail)) => findings.not_held.push(summary.clone()),
             _ => findings.no_data.push(summary.clone()),
         }
+
         let mut decision = decide(&findings);
         match decision.exit {
             Exit::Held | Exit::Interrupted => decision.reason = summary,
@@ -328,6 +335,7 @@ impl Scenario {
         for clause in clauses {
             decision.reason.push_str(&format!("; {clause}"));
         }
+
         let real_pace = capacity.agents.and_then(|it| self.real_pace_clause(it));
         if let Some(mut clause) = real_pace.filter(|_| decision.exit == Exit::Held) {
             if history.condition() == Condition::FleetGrowth {
@@ -336,6 +344,7 @@ impl Scenario {
             decision.reason.push_str(&format!("; {clause}"));
             conclusion.add_note(decision.exit, &clause);
         }
+
         details.conclusion = Some(conclusion);
         result.capacity = Some(capacity);
         result.expectations = evaluations;

@@ -117,6 +117,7 @@ impl Population {
                 count.and_then(|count| parse_stages(stages, count, location, reader))
             }
         };
+
         let protocol = raw.protocol.or(Protocol::Pbx)?;
         let inapplicable_key = match protocol {
             Protocol::Pbx => raw.wrong_keys.valid().map(Located::location),
@@ -130,6 +131,7 @@ impl Population {
             let message = format!("does not apply to `{protocol}` agents");
             reader.report_at(&at, message, None);
         }
+
         let node = match raw.node.optional()? {
             None => Some(NodeModel::default()),
             Some(node) => NodeModel::from_raw(node, reader),
@@ -228,6 +230,7 @@ fn parse_stages(
     if !is_valid {
         return None;
     }
+
     let arrival = Located {
         path: format!("{}.arrival.stages", location.path),
         ..location.clone()
@@ -267,6 +270,7 @@ fn parse_stages(
             apportion(&shares, count)
         }
     };
+
     let stages = counts.into_iter().zip(lengths);
     Some(Arrival::Stages(
         stages.map(|(count, over)| Stage { count, over }).collect(),

@@ -245,6 +245,7 @@ impl DocumentSpec {
                 ingress_mode: host.ingress_mode.value()?,
             },
         };
+
         let maintenance_window = match raw.maintenance_window.optional()? {
             None => default_window(),
             Some(window) => MaintenanceWindow {
@@ -254,6 +255,7 @@ impl DocumentSpec {
                 time_zone: window.time_zone.value()?,
             },
         };
+
         let secrets = match raw.secrets.optional()? {
             None => SecretsSpec::placeholders(),
             Some(secrets) => {
@@ -271,6 +273,7 @@ impl DocumentSpec {
                 }
             }
         };
+
         let addons = raw.addons.optional()?.unwrap_or_default();
         Some(DocumentSpec {
             release: raw.release.value()?,

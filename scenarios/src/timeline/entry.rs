@@ -166,6 +166,7 @@ impl TimelineEntry {
         };
         let once = raw.once.optional()?;
         let name = raw.name.value().map(String::from);
+
         let action = match raw.action.value()? {
             raw::Action::ResetPortal => Some(Action::ResetPortal),
             raw::Action::SetDocument(scoped) => Some(Action::SetDocument {
@@ -197,6 +198,7 @@ impl TimelineEntry {
             }
         };
         let action = action.filter(|_| !times.is_empty())?;
+
         let is_split = raw
             .repeat
             .value()
@@ -240,6 +242,7 @@ impl TimelineEntry {
         let Some(action) = raw.action.valid() else {
             return;
         };
+
         let (protocol, name) = match &action.value {
             raw::Action::Operation(operation) => {
                 (Some(Protocol::Pbx), operation.population.valid())
@@ -268,6 +271,7 @@ impl TimelineEntry {
             (Some(protocol), _) => populations.check_protocol_used(protocol, action, reader),
             (None, _) => {}
         }
+
         match &action.value {
             raw::Action::Revoke(raw::Revoke { share, .. })
             | raw::Action::Crash(raw::Crash { share, .. }) => {

@@ -385,6 +385,7 @@ impl<'a> Schedule<'a> {
                 );
                 return reader.report_at(&self.entries[0], message, None);
             }
+
             // The step that clears an open-ended fault may still be waiting for another fault's end.
             let urgency = |index: &usize| {
                 let may_be_extended =
@@ -405,6 +406,7 @@ impl<'a> Schedule<'a> {
             fixed.push(index);
             self.wake(index, Edge::End);
         }
+
         for index in fixed {
             let end = self.steps[index].end.filter(|end| *end != Duration::MAX);
             if end.is_some() && self.end_of(index).and_then(Result::ok) != end {
@@ -418,6 +420,7 @@ impl<'a> Schedule<'a> {
                 );
             }
         }
+
         self.report_cycles(reader);
     }
 
@@ -443,11 +446,13 @@ impl<'a> Schedule<'a> {
         };
         self.steps[index].start = Some(start);
         self.wake(index, Edge::Start);
+
         let times = match &entry.repeat {
             Slot::Invalid => return None,
             Slot::Absent => vec![start],
             Slot::Valid(repeat) => self.repetitions(index, start, repeat, reader)?,
         };
+
         let removal = match action_of(entry) {
             Some(raw::Action::Clear(name)) => Some(Removal::Named(&name.0)),
             Some(raw::Action::ClearFaults) => Some(Removal::All),
@@ -465,6 +470,7 @@ impl<'a> Schedule<'a> {
             }
             None => {}
         }
+
         self.steps[index].times = times;
         if injection_of(entry).is_none() {
             self.steps[index].end = self.end_of(index).and_then(Result::ok);
@@ -549,6 +555,7 @@ impl<'a> Schedule<'a> {
             reader.report_at(repeat, reason, None);
             return None;
         }
+
         let count_before = |end: Duration| {
             let count = end
                 .saturating_sub(start)
@@ -579,6 +586,7 @@ impl<'a> Schedule<'a> {
                 repeat.location_with(self.duration?),
             ),
         };
+
         let bytes = entry.action_bytes;
         let steps = self.repeated_steps.saturating_add(count);
         let bytes = self
@@ -595,6 +603,7 @@ impl<'a> Schedule<'a> {
         }
         self.repeated_steps = steps;
         self.repeated_bytes = bytes;
+
         let count = u32::try_from(count).ok()?;
         let times: Vec<Duration> = (0..count).map(|number| start + every * number).collect();
         self.check_in_run(

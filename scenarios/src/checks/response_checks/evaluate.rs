@@ -288,6 +288,7 @@ impl Evaluator<'_> {
                 .try_iter()
                 .map_err(|_| inapplicable(name, &operands[..1]))
         };
+
         match name {
             "default" | "d" => {}
             _ if subject.is_undefined() => return Err(EvaluationError::Missing { path: None }),
@@ -336,6 +337,7 @@ impl Evaluator<'_> {
             _ if is_list(subject) => self.require_items(name, items()?, operands)?,
             _ => {}
         }
+
         self.call(name, operands, |state| state.apply_filter(name, operands))
     }
 

@@ -80,6 +80,7 @@ pub(super) fn call(
     let receiver = &operands[0];
     let arguments = &operands[1..];
     let invalid = || Error::from(ErrorKind::InvalidOperation);
+
     if receiver.kind() == ValueKind::Map {
         return match (name, arguments) {
             ("get", [key, default]) => {
@@ -94,6 +95,7 @@ pub(super) fn call(
             _ => Err(invalid()),
         };
     }
+
     let text = receiver.as_str().ok_or_else(invalid)?;
     let part = || arguments[0].as_str().ok_or_else(invalid);
     let all = |test: fn(char) -> bool| Value::from(!text.is_empty() && text.chars().all(test));

@@ -65,6 +65,7 @@ fn check_endpoints(
     for name in &names {
         known("endpoint", name, &labels)?;
     }
+
     if !names.is_empty() || !depends_only_on_endpoint(node) {
         return Ok(());
     }

@@ -396,6 +396,7 @@ impl Node {
         let argument = |at: usize| operands.get(at).and_then(Self::text);
         let is_condition = |it: &Self| it.sample().is_some_and(|it| it.kind() == ValueKind::Bool);
         let is_literal = |it: &Self| matches!(it, Self::Constant(_)) && !is_condition(it);
+
         match (operation, &operands[..]) {
             (Operation::Test(name), _) => exists("test", Some(name), is_test),
             (Operation::Filter(name), _) => match name.as_str() {

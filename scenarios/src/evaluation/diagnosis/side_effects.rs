@@ -45,6 +45,7 @@ impl Scenario {
         let end = result.run.window.until;
         let profile = self.portal.profile.initial_rules(self.portal.chance);
         let steps = self.performed_steps(result);
+
         let mut causes = Vec::new();
         for lifetime in lifetimes(&profile, &steps, end) {
             let rule = lifetime.rule();
@@ -58,6 +59,7 @@ impl Scenario {
                 is_active_at_end: lifetime.window.until >= end,
                 ..cause(format!("`{}`", rule.name), window)
             };
+
             if let Fault::Problem(problem) = &rule.fault
                 && let Some(release) = &problem.release
             {
@@ -87,6 +89,7 @@ impl Scenario {
                 });
             }
         }
+
         causes.retain(|it| it.window.from < it.window.until);
         causes
     }
@@ -120,6 +123,7 @@ impl Scenario {
                 ..cause(name.to_owned(), whole_run)
             }
         };
+
         let settings = [
             setting(
                 "wrong node clocks",

@@ -31,6 +31,7 @@ impl Scenario {
         let reactions = details.reactions_of(index).unwrap_or(&none);
         let triggered = reactions.triggered();
         let failed = reactions.failed.agents();
+
         // More agents may still meet the trigger, which would allow more failures.
         let most_agents = match stage {
             Stage::Running | Stage::CutShort => self.agents_in_scope(expectation),
@@ -46,6 +47,7 @@ impl Scenario {
         } else {
             Verdict::NoData
         };
+
         let has_value = triggered > 0 && verdict != Verdict::NoData;
         let place = match (verdict, stage) {
             (Verdict::NoData, Stage::CutShort) => "the run ended early".to_owned(),
@@ -215,6 +217,7 @@ fn sentence(
     if triggered == 0 || evaluation.verdict == Verdict::Skipped {
         return None;
     }
+
     let heading = evaluation
         .violated_duty()
         .or(expectation.shown_title())
@@ -236,6 +239,7 @@ fn sentence(
     if evaluation.verdict == Verdict::NoData {
         return Some(format!("{text}, but {}", evaluation.place));
     }
+
     let remark = join(evaluation.cause().map(str::to_owned), remark(reactions));
     let named = evaluation.broke.as_ref().map_or(&[][..], |it| it.agents());
     if !named.is_empty() {

@@ -132,6 +132,7 @@ impl Walk<'_> {
             }
             return;
         }
+
         match node.value {
             DeValue::String(text) => {
                 let name = text.to_ascii_lowercase();

@@ -148,6 +148,7 @@ impl Scenario {
             real_pace,
             client,
         } = adjustments.into();
+
         let long = LongForm::of_scenario(text, bytes_max);
         let scenario = syntax::with_tree(long.text(), bytes_max, &mut reader, |node, reader| {
             let mut raw = raw::Scenario::read(node, reader)?;
@@ -157,6 +158,7 @@ impl Scenario {
             reader.ramp_change =
                 ramp.map(|ramp| RampChange::apply(as_written(ramp.length()), &mut raw));
             apply_overrides(&mut raw, &overrides, as_written, reader);
+
             let expectations = raw.expect.valid().into_iter().flat_map(|list| &list.value);
             let locations: Vec<_> = expectations.map(Located::location).collect();
             let earlier_errors = reader.errors.len();
@@ -170,6 +172,7 @@ impl Scenario {
                 pace,
                 ramp: reader.ramp_change,
             };
+
             for (expectation, location) in scenario.expect.iter().zip(&locations) {
                 if let Some(error) = scenario.reaction_error(expectation) {
                     reader.report_at(location, error, None);
@@ -181,6 +184,7 @@ impl Scenario {
             }
             Some(scenario)
         });
+
         match scenario {
             Some(mut scenario) if reader.errors.is_empty() => {
                 scenario.text = redact_secrets(long.text(), reader.secrets);
@@ -351,6 +355,7 @@ fn parse_populations(
         reader.report_at(&raw.location(), "is empty: a scenario needs agents", None);
         return None;
     }
+
     let mut names = BTreeSet::new();
     let mut total = 0;
     let mut populations = Some(Vec::new());
@@ -367,6 +372,7 @@ fn parse_populations(
             let message = format!("there are two populations `{}`", name.value.0);
             reader.report_at(name, message, None);
         }
+
         match (
             Population::from_raw(at.value, &location, reader),
             &mut populations,

@@ -20,6 +20,7 @@ pub(super) fn summary(capacity: &Capacity, history: &History<'_>) -> String {
         None => "capacity".to_owned(),
         Some(outage) => format!("capacity after an outage of {outage}"),
     };
+
     let Some(limit) = capacity.limited_by else {
         return match history.bracket().lower {
             Some(agents) => format!(
@@ -29,6 +30,7 @@ pub(super) fn summary(capacity: &Capacity, history: &History<'_>) -> String {
             None => "the search did not finish; no fleet size has passed".to_owned(),
         };
     };
+
     // Without a baseline, nothing shows whether the paused agents caused this failure.
     let doubt = bound
         .filter(|it| history.baseline().is_none() && it.agents < it.enrolled)
@@ -49,6 +51,7 @@ pub(super) fn summary(capacity: &Capacity, history: &History<'_>) -> String {
             (Some(best), ..) => unstable(history, best),
         };
     };
+
     let agents = pluralize(count, "agent");
     let is_confirmed = history
         .trial(count)

@@ -105,6 +105,7 @@ pub(super) fn fewer_settings(draft: &Draft, has_deadline: bool) -> Vec<Edit> {
         let all = entries.flat_map(|it| keys.iter().map(move |key| format!("/{list}/{it}/{key}")));
         all.collect()
     };
+
     let mut keys = [
         "/optional",
         "/generator",
@@ -118,6 +119,7 @@ pub(super) fn fewer_settings(draft: &Draft, has_deadline: bool) -> Vec<Edit> {
         "timeline",
         &["do/release/defect", "do/set_document/addons"],
     ));
+
     let mut shares = Vec::new();
     if !has_deadline {
         keys.extend(pointers("population", &["arrival", "node"]));
@@ -136,6 +138,7 @@ pub(super) fn fewer_settings(draft: &Draft, has_deadline: bool) -> Vec<Edit> {
         ));
         shares = pointers("timeline", &["do/crash/share", "do/revoke/share"]);
     }
+
     let exists = |pointer: &String| draft.get(pointer).is_some();
     let removals = keys.into_iter().filter(exists).map(Edit::RemoveKey);
     removals
@@ -201,6 +204,7 @@ pub(super) fn keeps_goal_reachable(before: &Draft, after: &Draft) -> bool {
     let has_426 =
         |draft| values(draft, "/do/inject/fault/problem/code").contains(&json!("protocol_too_old"));
     let reaction = |key: &str| after.get(&format!("/expect/0/each_agent/then/{key}"));
+
     // An expected update needs its release as it is, and a step that leads to it.
     let loses_update = values(before, "/do/release").iter().any(|release| {
         let leads_to_it =
@@ -212,6 +216,7 @@ pub(super) fn keeps_goal_reachable(before: &Draft, after: &Draft) -> bool {
     let loses_operation = after.get("/expect/0/operations/kind").is_some_and(|kind| {
         is_lost("/do/operation/kind", kind) && !values(after, "/do/operation/kind").contains(kind)
     });
+
     // Agents cannot report an operation or a document that they never get.
     let loses_steps = |pointer: &str| values(after, pointer).len() < values(before, pointer).len();
     let loses_reaction = reaction("operation").is_some() && loses_steps("/do/operation")
@@ -222,6 +227,7 @@ pub(super) fn keeps_goal_reachable(before: &Draft, after: &Draft) -> bool {
         || reaction("document").is_some()
             && before.get("/portal/document").is_some()
             && after.get("/portal/document").is_none();
+
     let faults = values(after, "/do/inject/name");
     let has_faults = !faults.is_empty() || after.get("/portal/profile").is_some();
     let is_blocked = loses_update

@@ -32,6 +32,7 @@ pub(super) fn check_params(
             *value = placeholder_box();
         }
     }
+
     // Each parse reports only one error. Substitute a valid value and parse again to find the next.
     let examples = example_params(kind);
     let mut reported = BTreeSet::new();
@@ -57,6 +58,7 @@ pub(super) fn check_params(
             }
         }
     };
+
     let unknown = params.value.keys().filter(|name| !reported.contains(*name));
     for name in unknown.filter(|name| !known.contains_key(*name)) {
         let message = format!("is not a parameter of `{kind}`, or has no effect with the others");
