@@ -5,7 +5,7 @@ use std::fs;
 use record::internal::{Invariant, Scope};
 
 const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/rules.md");
-const MARKER: &str = "<!-- The rest is generated from record/src/invariant/table.rs. -->\n";
+const MARKER: &str = "<!-- The rest is generated from record/src/judging/invariant/table.rs. -->\n";
 
 fn tables() -> String {
     let mut text = String::new();

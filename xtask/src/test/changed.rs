@@ -119,15 +119,15 @@ mod tests {
         let minutes = |files: &[&str]| schedule::minutes(selected(files));
         assert_eq!(minutes(&["dashboards/report/src/report.js"]), 14);
         let expectation = [
-            "scenarios/src/capacity.rs",
+            "scenarios/src/search/capacity.rs",
             "scenarios/src/expect/expectation.rs",
-            "scenarios/src/skip/processes.rs",
+            "scenarios/src/coverage/skip/processes.rs",
             "docs/scenario.md",
         ];
         assert_eq!(minutes(&expectation), 33);
         let fault = [
             "scenarios/src/fault/catalog.rs",
-            "scenarios/src/periods.rs",
+            "scenarios/src/fault/periods.rs",
             "mock-portal/core/src/fault.rs",
             "loadgen/base/src/metrics/attribution.rs",
             "loadgen/conformance/src/agent/catalog.rs",
@@ -153,7 +153,7 @@ mod tests {
             ("findings", "record/src/diagnosis/drift.rs"),
             ("kubelet", "agent/node/src/host/cluster/helm_errors.rs"),
             ("own-agent", "loadgen/conformance/src/agent/runner.rs"),
-            ("own-portal", "scenarios/src/capacity.rs"),
+            ("own-portal", "scenarios/src/search/capacity.rs"),
             ("real-node", "agent/core/src/checkin/apply.rs"),
             ("real-node", "agent/packaging/opensource/deb/postinst"),
             ("shipped-scenarios", "loadgen/base/src/process/activity.rs"),
