@@ -171,7 +171,7 @@ fn snapshot(body: &[u8]) {
         mail: MailSettings::default(),
     };
     for service in MANAGED {
-        if let Ok(desired) = (service.wants)(&snapshot, &facts, &HostState::default()) {
+        if let Ok(desired) = (service.render)(&snapshot, &facts, &HostState::default()) {
             for file in desired
                 .files
                 .iter()

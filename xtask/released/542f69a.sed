@@ -1,3 +1,6 @@
 # The hidden reports take the complete result.
 s/\bevaluation_lines_with(\(&\?result\), &result\.details)/check_lines(\1)/
 s/\bevaluation_lines_with\b/check_lines/
+# The hidden description of a managed service.
+s/(managed\.wants)/(managed.render)/
+s/\(ManagedService::of(.*)\)\.looks;/\1.inputs;/

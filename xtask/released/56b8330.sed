@@ -19,3 +19,6 @@ s/\(parse_redacted("s", &scenario\.text,\) Default::default())/\1 scenario.adjus
 s/console::reports::html_with_details(&result, &result\.details)/console::reports::Format::Html.render(\&result)/
 s/\bmarkdown_with_details(&result, &result\.details)/markdown_report(\&result)/
 s/\bof_run_with_details(&result, &result\.details)/run_suite(\&result)/
+# The hidden description of a managed service.
+s/(managed\.wants)/(managed.render)/
+s/\(ManagedService::of(.*)\)\.looks;/\1.inputs;/

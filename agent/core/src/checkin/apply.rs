@@ -527,7 +527,7 @@ impl Apply {
         self.missing_workers = host_state.nginx_missing_workers;
 
         let desired =
-            match snapshot.map(|snapshot| (self.managed.wants)(snapshot, facts, host_state)) {
+            match snapshot.map(|snapshot| (self.managed.render)(snapshot, facts, host_state)) {
                 Some(Ok(desired)) => desired,
                 Some(Err(error)) => {
                     let error = error.to_string();

@@ -17,11 +17,11 @@ pub struct ManagedService {
     /// The binaries that the service requires, by the names used in reports.
     pub programs: &'static [&'static str],
     /// Returns the inputs that the files depend on, or `None` if the service has nothing to do.
-    pub looks: fn(&RawSnapshot, &BootFacts) -> Result<Option<InspectRequest>, RenderError>,
+    pub inputs: fn(&RawSnapshot, &BootFacts) -> Result<Option<InspectRequest>, RenderError>,
     /// Explains which site settings are missing, if that is why the service has nothing to do.
     idle_reason: fn(&RawSnapshot) -> Option<String>,
     /// Renders the service's files.
-    pub wants: fn(&RawSnapshot, &BootFacts, &HostState) -> Result<DesiredFiles, RenderError>,
+    pub render: fn(&RawSnapshot, &BootFacts, &HostState) -> Result<DesiredFiles, RenderError>,
     test: Option<FileTest>,
     /// Commands that must succeed once the files are at their final paths. They also run after a
     /// rollback.
@@ -49,9 +49,9 @@ pub const MANAGED: &[ManagedService] = &[
         service: Service::Nginx,
         unit: "nginx.service",
         programs: &["nginx"],
-        looks: nginx::inspect_request,
+        inputs: nginx::inspect_request,
         idle_reason: |_| None,
-        wants: nginx::desired_files,
+        render: nginx::desired_files,
         test: Some(FileTest {
             path: nginx::PATH,
             command: &["nginx", "-q", "-t", "-c"],
@@ -65,9 +65,9 @@ pub const MANAGED: &[ManagedService] = &[
         service: Service::Dnsmasq,
         unit: "dnsmasq.service",
         programs: &["dnsmasq"],
-        looks: dnsmasq::inspect_request,
+        inputs: dnsmasq::inspect_request,
         idle_reason: dnsmasq::idle_reason,
-        wants: dnsmasq::desired_files,
+        render: dnsmasq::desired_files,
         test: Some(FileTest {
             path: dnsmasq::PATH,
             command: &["dnsmasq", "--test", "-C"],
@@ -84,11 +84,11 @@ pub const MANAGED: &[ManagedService] = &[
         service: Service::Opendkim,
         unit: "opendkim.service",
         programs: &[],
-        looks: |snapshot, facts| {
+        inputs: |snapshot, facts| {
             mail::inspect_request(snapshot, facts, Service::Opendkim, mail::opendkim)
         },
         idle_reason: |_| None,
-        wants: |snapshot, facts, host_state| {
+        render: |snapshot, facts, host_state| {
             mail::desired_files(
                 snapshot,
                 facts,
@@ -112,11 +112,11 @@ pub const MANAGED: &[ManagedService] = &[
         service: Service::Dovecot,
         unit: "dovecot.service",
         programs: &[],
-        looks: |snapshot, facts| {
+        inputs: |snapshot, facts| {
             mail::inspect_request(snapshot, facts, Service::Dovecot, mail::dovecot)
         },
         idle_reason: |_| None,
-        wants: |snapshot, facts, host_state| {
+        render: |snapshot, facts, host_state| {
             mail::desired_files(snapshot, facts, host_state, Service::Dovecot, mail::dovecot)
         },
         test: Some(FileTest {
@@ -133,11 +133,11 @@ pub const MANAGED: &[ManagedService] = &[
         unit: "postfix.service",
         // Postfix passes mail to the other two.
         programs: &["postfix", "dovecot", "opendkim"],
-        looks: |snapshot, facts| {
+        inputs: |snapshot, facts| {
             mail::inspect_request(snapshot, facts, Service::Postfix, mail::postfix)
         },
         idle_reason: |_| None,
-        wants: |snapshot, facts, host_state| {
+        render: |snapshot, facts, host_state| {
             mail::desired_files(snapshot, facts, host_state, Service::Postfix, mail::postfix)
         },
         test: None,
@@ -154,11 +154,11 @@ pub const MANAGED: &[ManagedService] = &[
         unit: "opensource-mail-helper.service",
         // The helper is installed as a directory, not as a binary.
         programs: &[],
-        looks: |snapshot, facts| {
+        inputs: |snapshot, facts| {
             mail::inspect_request(snapshot, facts, Service::MailHelper, mail::helper)
         },
         idle_reason: |_| None,
-        wants: |snapshot, facts, host_state| {
+        render: |snapshot, facts, host_state| {
             mail::desired_files(
                 snapshot,
                 facts,
@@ -188,7 +188,7 @@ impl ManagedService {
         snapshot: &RawSnapshot,
         facts: &BootFacts,
     ) -> Result<Option<InspectRequest>, RenderError> {
-        let mut request = (self.looks)(snapshot, facts)?;
+        let mut request = (self.inputs)(snapshot, facts)?;
         if let Some(request) = &mut request {
             request.units.push(self.unit);
         }

@@ -51,10 +51,10 @@ const fn entry<const INDEX: usize>() -> ManagedService {
         unit: successor.unit,
         programs: successor.programs,
         looks: |snapshot, facts| {
-            Ok((internal::MANAGED[INDEX].looks)(snapshot, facts)?.map(Into::into))
+            Ok((internal::MANAGED[INDEX].inputs)(snapshot, facts)?.map(Into::into))
         },
         wants: |snapshot, facts, state| {
-            (internal::MANAGED[INDEX].wants)(snapshot, facts, &state.clone().into())
+            (internal::MANAGED[INDEX].render)(snapshot, facts, &state.clone().into())
         },
         settles: successor.post_replace,
         load: successor.load,

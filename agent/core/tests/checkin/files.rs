@@ -55,7 +55,7 @@ pub(crate) fn render(
     let raw = RawValue::from_string(site.to_owned()).unwrap();
     let managed = ManagedService::of(service);
     let snapshot = RawSnapshot::new(raw).unwrap();
-    (managed.wants)(&snapshot, &facts(&[]), state).map_err(|reason| reason.to_string())
+    (managed.render)(&snapshot, &facts(&[]), state).map_err(|reason| reason.to_string())
 }
 
 fn nginx(site: &str, state: &HostState) -> DesiredFiles {

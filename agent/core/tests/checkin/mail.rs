@@ -185,8 +185,8 @@ fn relays_share_the_tls_mode_of_the_first() {
 fn mail_7_database_outage_does_not_switch_forwarding() {
     let site = site(|_| {});
     let raw = serde_json::value::RawValue::from_string(site.clone()).unwrap();
-    let looks = ManagedService::of(Service::Postfix).looks;
-    let request = looks(&RawSnapshot::new(raw).unwrap(), &facts(&[]));
+    let inputs = ManagedService::of(Service::Postfix).inputs;
+    let request = inputs(&RawSnapshot::new(raw).unwrap(), &facts(&[]));
     let request = request.unwrap().unwrap();
     let lookup = request
         .probes

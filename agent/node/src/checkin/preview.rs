@@ -192,7 +192,7 @@ async fn preview_service(
         return Ok(preview);
     };
     let host_state = host.inspect_state(&query).await?;
-    let desired = (managed.wants)(snapshot, facts, &host_state)?;
+    let desired = (managed.render)(snapshot, facts, &host_state)?;
     let changes = desired
         .files
         .iter()
