@@ -41,8 +41,7 @@ use protocol::pbx::operation::OperationEvents;
 use protocol::pbx::release::Manifest;
 use record::Micros;
 use record::agents::AgentName;
-use scenario::fault::kind::Bit;
-use scenario::internal::{Action, Fault, Scenario};
+use scenario::internal::{Action, Fault, ResponseChange, Scenario};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -483,46 +482,23 @@ pub fn release_summary(manifest: &Manifest) -> Value {
 /// The invariants that the embedded portal violates on purpose in this scenario. Its responses do not show whether a fault
 /// changed them.
 pub fn violated_by_faults(scenario: &Scenario) -> Vec<Invariant> {
-    let affected = |fault: &Fault| match fault {
-        Fault::Document(_) => &[
+    let affected = |fault: &Fault| match fault.response_change() {
+        ResponseChange::Document => &[
             Invariant::DocumentContent,
             Invariant::GenerationOrder,
             Invariant::SecretOwners,
         ][..],
-        Fault::Operation(_) => &[Invariant::OperationContent, Invariant::AcknowledgedStored],
-        // Unlike a flipped high bit, a flipped low bit can leave valid JSON.
-        Fault::FlipBit(Bit::OfByte(_)) => &RESPONSE_INVARIANTS,
-        Fault::Refuse
-        | Fault::Revoke
-        | Fault::Pause
-        | Fault::Partition
-        | Fault::ApiDown
-        | Fault::Unhealthy
-        | Fault::Delay(_)
-        | Fault::Reset(_)
-        | Fault::Close(_)
-        | Fault::Hang(_)
-        | Fault::Slow(_)
-        | Fault::FlipBit(_)
-        | Fault::Framing(_)
-        | Fault::Http(_)
-        | Fault::Tls(_)
-        | Fault::Problem(_)
-        | Fault::Page(_)
-        | Fault::Redirect(_)
-        | Fault::ContentType(_)
-        | Fault::Json(_)
-        | Fault::Clock(_)
-        | Fault::DateOffsetMs(_)
-        | Fault::Manifest(_)
-        | Fault::Snapshot(_)
-        | Fault::Task(_)
-        | Fault::Crash(_)
-        | Fault::Fetch(_)
-        | Fault::Disk(_)
-        | Fault::BootDelay(_)
-        | Fault::NodeClock(_)
-        | Fault::K3s(_) => &[],
+        ResponseChange::Operation => &[Invariant::OperationContent, Invariant::AcknowledgedStored],
+        ResponseChange::AnyValue => &RESPONSE_INVARIANTS,
+        ResponseChange::None
+        | ResponseChange::Processing
+        | ResponseChange::ProtocolError
+        | ResponseChange::ProxyResponse
+        | ResponseChange::Manifest
+        | ResponseChange::Snapshot
+        | ResponseChange::Encoding
+        | ResponseChange::Delivery
+        | ResponseChange::Cut(_) => &[],
     };
     let rules = scenario.fault_rules();
     rules

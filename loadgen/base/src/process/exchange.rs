@@ -88,7 +88,7 @@ impl Exchange {
         else {
             return;
         };
-        if let Some(outcome) = self.messages.faults.iter().find_map(loss) {
+        if let Some(outcome) = self.messages.faults.iter().find_map(Fault::loss) {
             self.outcome = outcome;
             return;
         }
@@ -124,7 +124,8 @@ impl Exchange {
     /// Whether the response is missing, or a fault destroys it on its way.
     #[doc(hidden)]
     pub fn is_lost(&self) -> bool {
-        self.messages.response.is_none() || self.messages.faults.iter().any(|it| loss(it).is_some())
+        self.messages.response.is_none()
+            || self.messages.faults.iter().any(|it| it.loss().is_some())
     }
 
     #[doc(hidden)]
@@ -232,44 +233,6 @@ impl fmt::Display for Exchange {
             }
         }
         Ok(())
-    }
-}
-
-/// The outcome at the agent, if the fault destroys the response.
-fn loss(fault: &Fault) -> Option<Outcome> {
-    match fault {
-        Fault::Reset(_) => Some(Outcome::Reset),
-        Fault::Close(_) => Some(Outcome::ClosedEarly),
-        Fault::Hang(_) => Some(Outcome::TimedOutAnswer),
-        Fault::FlipBit(_) | Fault::Framing(_) => Some(Outcome::BrokenAnswer),
-        Fault::Refuse
-        | Fault::Revoke
-        | Fault::Pause
-        | Fault::Partition
-        | Fault::ApiDown
-        | Fault::Unhealthy
-        | Fault::Delay(_)
-        | Fault::Slow(_)
-        | Fault::Http(_)
-        | Fault::Tls(_)
-        | Fault::Problem(_)
-        | Fault::Page(_)
-        | Fault::Redirect(_)
-        | Fault::ContentType(_)
-        | Fault::Json(_)
-        | Fault::Clock(_)
-        | Fault::DateOffsetMs(_)
-        | Fault::Document(_)
-        | Fault::Operation(_)
-        | Fault::Manifest(_)
-        | Fault::Snapshot(_)
-        | Fault::Task(_)
-        | Fault::Crash(_)
-        | Fault::Fetch(_)
-        | Fault::Disk(_)
-        | Fault::BootDelay(_)
-        | Fault::NodeClock(_)
-        | Fault::K3s(_) => None,
     }
 }
 
