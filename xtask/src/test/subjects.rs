@@ -292,6 +292,7 @@ pub(super) const KUBELET_SMOKE: Subject = Paths(&[
 ]);
 pub(super) const K3S: Subject = Paths(&[
     "agent/core/src/pbx/host/k3s",
+    "agent/core/src/pbx/host/k3s_status",
     "agent/core/src/pbx/host/resolution",
     "agent/core/src/pbx/operations/steps/restore",
     "agent/core/src/pbx/operations/steps/servers",
