@@ -104,6 +104,7 @@ fn parse_table<'a>(table: &'a File, findings: &mut Findings) -> BTreeMap<&'a str
 fn ids(text: &str, families: &BTreeSet<&str>) -> Vec<String> {
     let mut matches = Vec::new();
     let is_word_char = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_');
+    let has_function = text.contains("fn ");
     for token in text.split(|c: char| !is_word_char(c)) {
         let mut parts = token.split('-');
         if let (Some(family), Some(number), None) = (parts.next(), parts.next(), parts.next())
@@ -114,7 +115,7 @@ fn ids(text: &str, families: &BTreeSet<&str>) -> Vec<String> {
             matches.push(token.to_owned());
         }
         // In a test's name: `fn sign_3_headers`, `fn rule_sign_3`.
-        let names: Vec<&str> = if text.contains("fn ") {
+        let names: Vec<&str> = if has_function {
             token.split('_').collect()
         } else {
             Vec::new()
