@@ -57,6 +57,14 @@ pub struct ByLabel<K, V> {
 }
 
 impl<K: Label, V> ByLabel<K, V> {
+    /// Computes the value of each label, in the order of the set.
+    pub(crate) fn from_fn(value: impl FnMut(K) -> V) -> Self {
+        ByLabel {
+            values: K::all().iter().copied().map(value).collect(),
+            labels: PhantomData,
+        }
+    }
+
     /// Each label with its value, in the order of the set.
     pub fn iter(&self) -> impl Iterator<Item = (K, &V)> {
         K::all().iter().copied().zip(self.values.iter())
@@ -70,6 +78,17 @@ impl<K: Label, V> ByLabel<K, V> {
     /// The values, in the order of the set.
     pub fn values(&self) -> impl Iterator<Item = &V> {
         self.values.iter()
+    }
+
+    pub(crate) fn values_mut(&mut self) -> impl Iterator<Item = &mut V> {
+        self.values.iter_mut()
+    }
+
+    /// Calls `add` with this table's and the other table's value for each label.
+    pub(crate) fn add_with(&mut self, other: &Self, add: impl Fn(&mut V, &V)) {
+        for (ours, theirs) in self.values.iter_mut().zip(&other.values) {
+            add(ours, theirs);
+        }
     }
 }
 
@@ -119,10 +138,7 @@ pub(crate) fn nonzero_entries<T: Copy + Default + PartialEq>(
 
 impl<K: Label, V: Default> Default for ByLabel<K, V> {
     fn default() -> Self {
-        ByLabel {
-            values: K::all().iter().map(|_| V::default()).collect(),
-            labels: PhantomData,
-        }
+        Self::from_fn(|_| V::default())
     }
 }
 

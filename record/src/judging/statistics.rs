@@ -121,15 +121,7 @@ impl Statistics {
     pub fn of(window: Window, series: &Series, samples: &Samples, fleet: &Fleet) -> Statistics {
         let (ended, failed_in_transport) = count_transport_failures(samples);
         Statistics {
-            endpoints: Endpoint::ALL
-                .iter()
-                .map(|endpoint| {
-                    (
-                        *endpoint,
-                        EndpointStatistics::of(*endpoint, window, samples),
-                    )
-                })
-                .collect(),
+            endpoints: ByLabel::from_fn(|it| EndpointStatistics::of(it, window, samples)),
             lateness: Distribution::of(&samples.lateness),
             staleness: Distribution::of_staleness(fleet),
             convergence: ConvergenceStatistics::of(fleet),

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use protocol::endpoint::Endpoint;
 
-use crate::base::label::{ByLabel, Label as _};
+use crate::base::label::ByLabel;
 use crate::base::micros::Micros;
 use crate::presenting::snapshot::{Arrivals, RunEnd, Snapshot};
 use crate::recording::run::timeline::Step;
@@ -107,11 +107,7 @@ fn readings(series: &Series, bucket: usize, agents: u64) -> Option<ByLabel<Gauge
         .sum();
     (total > 0.0).then(|| {
         let scale = agents as f64 / total;
-        let mean = |gauge: Gauge| (series.gauge_in(bucket, gauge) * scale).round() as u64;
-        Gauge::all()
-            .iter()
-            .map(|gauge| (*gauge, mean(*gauge)))
-            .collect()
+        ByLabel::from_fn(|gauge| (series.gauge_in(bucket, gauge) * scale).round() as u64)
     })
 }
 
@@ -121,7 +117,7 @@ fn rates(series: &Series, bucket: usize, start: Micros, end: Micros) -> ByLabel<
     let per_second = |count: u64| (count as f64 / seconds).round() as u64;
     let latencies = series.latencies();
     let counters = series.counters_in(bucket);
-    let rate = |endpoint: Endpoint| {
+    ByLabel::from_fn(|endpoint| {
         let endpoint_counters = counters.endpoint(endpoint);
         Rate {
             planned: per_second(endpoint_counters.planned),
@@ -132,11 +128,7 @@ fn rates(series: &Series, bucket: usize, start: Micros, end: Micros) -> ByLabel<
             response: latencies.response(endpoint, start),
             service: latencies.service(endpoint, start),
         }
-    };
-    Endpoint::ALL
-        .iter()
-        .map(|endpoint| (*endpoint, rate(*endpoint)))
-        .collect()
+    })
 }
 
 #[cfg(test)]

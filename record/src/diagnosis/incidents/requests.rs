@@ -47,10 +47,7 @@ impl<'a> Requests<'a> {
             observed,
             len,
             end: len.max(end as usize),
-            usual: Endpoint::ALL
-                .iter()
-                .map(|it| (*it, usual_time(observed, *it, len)))
-                .collect(),
+            usual: ByLabel::from_fn(|endpoint| usual_time(observed, endpoint, len)),
             interval: Micros((interval * 1e6) as u64),
         }
     }

@@ -363,13 +363,9 @@ impl Fleet {
         self.duplicate_identities += duplicate_identities;
         self.doubled.add(doubled);
 
-        for (kind, theirs) in operations.iter() {
-            self.operations[kind].add(theirs);
-        }
+        self.operations.add_with(operations, ByLabel::add);
         for (kind, states) in unsuccessful.iter() {
-            for (end, theirs) in states.iter() {
-                self.unsuccessful[kind][end].add(theirs);
-            }
+            self.unsuccessful[kind].add_with(states, WorstAgents::add);
         }
         Offenders::add_all(&mut self.unwanted, unwanted);
         self.results.add(results);

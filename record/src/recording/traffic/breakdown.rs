@@ -160,14 +160,12 @@ impl Breakdown {
                 self.fastest_mut(endpoint, responses).add_all(agents);
             }
         }
-        for (phase, theirs) in other.phases.iter() {
-            self.phases[phase].add(theirs);
-        }
+        self.phases.add_with(&other.phases, Row::add);
     }
 
     /// Renames the `Server-Timing` metrics, whose names are the portal's text.
     pub fn redact_names(&mut self, redact: impl Fn(&str) -> String) {
-        for (_, parts) in self.endpoints.iter_mut() {
+        for parts in self.endpoints.values_mut() {
             let rows = &mut parts.server_timing.0;
             for (name, row) in std::mem::take(rows) {
                 rows.entry(redact(&name)).or_default().add(&row);
@@ -219,8 +217,8 @@ impl Breakdown {
 
     fn widen(&mut self) {
         self.width_seconds.double();
-        self.phases.iter_mut().for_each(|(_, row)| row.halve());
-        for (_, parts) in self.endpoints.iter_mut() {
+        self.phases.values_mut().for_each(Row::halve);
+        for parts in self.endpoints.values_mut() {
             parts.timed.halve();
             let named = [
                 &mut parts.server_timing,

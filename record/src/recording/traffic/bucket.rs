@@ -96,11 +96,7 @@ impl Bucket {
 
     pub(crate) fn clear(&mut self) {
         self.lateness.clear();
-        for (_, metrics) in self
-            .endpoints
-            .iter_mut()
-            .filter(|(_, metrics)| metrics.is_used)
-        {
+        for metrics in self.endpoints.values_mut().filter(|it| it.is_used) {
             metrics.is_used = false;
             metrics.counters.clear();
             metrics.response.clear();

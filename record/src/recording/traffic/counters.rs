@@ -156,9 +156,7 @@ impl RequestCounters {
 
     /// Merges `other` into these counters.
     pub fn add(&mut self, other: &RequestCounters) {
-        for (endpoint, other_counters) in other.lines.iter() {
-            self.lines[endpoint].add(other_counters);
-        }
+        self.lines.add_with(&other.lines, EndpointCounters::add);
     }
 
     /// Adds the counts of a time bucket.
@@ -328,9 +326,7 @@ impl PortalCounters {
             *self.struck.entry(name.clone()).or_default() += count;
         }
         self.received.add(&other.received);
-        for (endpoint, other_counts) in other.answered.iter() {
-            self.answered[endpoint].add(other_counts);
-        }
+        self.answered.add_with(&other.answered, ByLabel::add);
     }
 }
 

@@ -96,10 +96,9 @@ impl Latencies {
         while other.width_seconds < self.width_seconds {
             other.widen();
         }
-        let theirs: Vec<&Row> = other.rows().collect();
-        for (ours, theirs) in self.rows_mut().zip(theirs) {
-            ours.add(theirs);
-        }
+        self.lateness.add(&other.lateness);
+        self.response.add_with(&other.response, Row::add);
+        self.service.add_with(&other.service, Row::add);
     }
 
     /// The width of a time bucket.
@@ -171,17 +170,9 @@ impl Latencies {
         self.rows_mut().for_each(Row::halve);
     }
 
-    fn rows(&self) -> impl Iterator<Item = &Row> {
-        let by_endpoint = self.response.values().chain(self.service.values());
-        std::iter::once(&self.lateness).chain(by_endpoint)
-    }
-
     fn rows_mut(&mut self) -> impl Iterator<Item = &mut Row> {
-        let response = self.response.iter_mut().map(|(_, row)| row);
-        let service = self.service.iter_mut().map(|(_, row)| row);
-        std::iter::once(&mut self.lateness)
-            .chain(response)
-            .chain(service)
+        let by_endpoint = self.response.values_mut().chain(self.service.values_mut());
+        std::iter::once(&mut self.lateness).chain(by_endpoint)
     }
 }
 
@@ -544,7 +535,7 @@ mod tests {
             latencies.record(&sync(Outcome::Ok, at, at + 1, at + 3 + second % 40));
         }
         assert_eq!(latencies.width_seconds(), 256);
-        assert!(latencies.rows().all(|row| row.0.len() <= BUCKETS_MAX));
+        assert!(latencies.rows_mut().all(|row| row.0.len() <= BUCKETS_MAX));
         let text = serde_json::to_string(&latencies).unwrap();
         assert!(text.len() < 100_000, "{} bytes", text.len());
     }

@@ -100,17 +100,16 @@ impl RecentMetrics {
 
     /// The counts and percentiles by endpoint.
     pub fn rates(&self) -> ByLabel<Endpoint, Rate> {
-        let rate = |(endpoint, requests): (Endpoint, &RecentRequests)| {
-            let rate = Rate {
+        ByLabel::from_fn(|endpoint| {
+            let requests = &self.calls[endpoint];
+            Rate {
                 planned: requests.planned,
                 started: requests.started,
                 successes: Some(requests.successes),
                 response: requests.response.percentiles(),
                 service: requests.service.percentiles(),
-            };
-            (endpoint, rate)
-        };
-        self.calls.iter().map(rate).collect()
+            }
+        })
     }
 
     /// The generator's lateness; `None` without requests.

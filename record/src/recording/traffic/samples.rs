@@ -173,9 +173,7 @@ impl Samples {
         self.lateness.add(&other.lateness);
         self.connections.add(&other.connections);
         self.unanswered.add(&other.unanswered);
-        for (endpoint, theirs) in other.warm_up.iter() {
-            self.warm_up[endpoint].add(theirs);
-        }
+        self.warm_up.add_with(&other.warm_up, Histogram::add);
     }
 
     /// The response times of an endpoint's successes, including those of the warm-up.
@@ -197,8 +195,8 @@ impl Samples {
     /// Empties the histograms of service times.
     #[doc(hidden)]
     pub fn discard_service_times(&mut self) {
-        let cells = self.cells.iter_mut().flat_map(|(_, row)| row.iter_mut());
-        for cell in cells.filter_map(|(_, cell)| cell.as_mut()) {
+        let cells = self.cells.values_mut().flat_map(ByLabel::values_mut);
+        for cell in cells.flatten() {
             cell.service = Histogram::new();
         }
     }

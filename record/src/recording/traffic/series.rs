@@ -65,7 +65,7 @@ string_enum! {
 }
 
 /// Per-second time series.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct Series {
     /// Seconds that one bucket spans: a power of two.
     width_seconds: Width,
@@ -92,21 +92,13 @@ struct Column(Vec<u64>);
 
 /// The width of a bucket in seconds, always a power of two.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(try_from = "u64", into = "u64")]
+#[serde(try_from = "u64")]
 pub(crate) struct Width(u64);
 
 impl Series {
     /// Creates an empty series with one-second buckets.
     pub fn new() -> Self {
-        Series {
-            width_seconds: Width::default(),
-            len: 0,
-            planned: ByLabel::default(),
-            started: ByLabel::default(),
-            ended: ByLabel::default(),
-            gauges: ByLabel::default(),
-            latencies: Latencies::default(),
-        }
+        Self::default()
     }
 
     /// Counts a request scheduled for `at`.
@@ -235,10 +227,7 @@ impl Series {
             planned: self.planned_in(bucket, endpoint),
             started: self.started_in(bucket, endpoint),
             dropped: 0,
-            ended: self.ended[endpoint]
-                .iter()
-                .map(|(outcome, column)| (outcome, column.get(bucket)))
-                .collect(),
+            ended: ByLabel::from_fn(|outcome| self.ended_in(bucket, endpoint, outcome)),
         };
         Endpoint::ALL
             .iter()
@@ -326,14 +315,12 @@ impl Series {
     }
 
     fn columns_mut(&mut self) -> impl Iterator<Item = &mut Column> {
-        let ended = self
-            .ended
-            .iter_mut()
-            .flat_map(|(_, outcomes)| outcomes.iter_mut().map(|(_, column)| column));
-        let planned = self.planned.iter_mut().map(|(_, column)| column);
-        let started = self.started.iter_mut().map(|(_, column)| column);
-        let gauges = self.gauges.iter_mut().map(|(_, column)| column);
-        planned.chain(started).chain(ended).chain(gauges)
+        let ended = self.ended.values_mut().flat_map(ByLabel::values_mut);
+        self.planned
+            .values_mut()
+            .chain(self.started.values_mut())
+            .chain(ended)
+            .chain(self.gauges.values_mut())
     }
 }
 
@@ -349,12 +336,6 @@ impl Gauge {
         Gauge::Idle,
         Gauge::Down,
     ];
-}
-
-impl Default for Series {
-    fn default() -> Self {
-        Series::new()
-    }
 }
 
 impl Column {
@@ -450,12 +431,6 @@ impl TryFrom<u64> for Width {
                 "a bucket of {seconds} s: its width is a power of two"
             ))
         }
-    }
-}
-
-impl From<Width> for u64 {
-    fn from(width: Width) -> u64 {
-        width.0
     }
 }
 

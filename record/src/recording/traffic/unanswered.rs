@@ -59,14 +59,8 @@ impl Unanswered {
 
     pub(crate) fn add(&mut self, other: &Self) {
         self.failed_later.add(&other.failed_later);
-        add_waits(&mut self.connect, &other.connect);
-        add_waits(&mut self.service, &other.service);
-        add_waits(&mut self.response, &other.response);
-    }
-}
-
-fn add_waits(ours: &mut ByLabel<Endpoint, Histogram>, theirs: &ByLabel<Endpoint, Histogram>) {
-    for (endpoint, waits) in theirs.iter() {
-        ours[endpoint].add(waits);
+        self.connect.add_with(&other.connect, Histogram::add);
+        self.service.add_with(&other.service, Histogram::add);
+        self.response.add_with(&other.response, Histogram::add);
     }
 }
