@@ -64,54 +64,52 @@ const CLOCK_CORRECTED: Check = Expectation("of a 409 `clock_skew`");
 const UPDATE_AFTER_426: Check = Expectation("each agent runs 1.5.0");
 const ONE_IDENTITY: Check = Expectation("no agent has a duplicate identity");
 
+/// A mutant that `detected_by` must detect in `scenario`, and for which no other check may fail.
+const fn mutant(name: &'static str, scenario: &'static str, detected_by: Check) -> Mutant {
+    Mutant {
+        name,
+        scenario,
+        detected_by,
+        also_allowed: &[],
+        allowed_elsewhere: &[],
+    }
+}
+
+impl Mutant {
+    const fn also_allowed(mut self, checks: &'static [Check]) -> Self {
+        self.also_allowed = checks;
+        self
+    }
+
+    const fn allowed_elsewhere(mut self, checks: &'static [Check]) -> Self {
+        self.allowed_elsewhere = checks;
+        self
+    }
+}
+
 pub(crate) const MUTANTS: &[Mutant] = &[
-    Mutant {
-        name: "ignores-retry-after",
-        scenario: "wave-429",
-        detected_by: NO_EARLY_SYNCS,
-        also_allowed: &[WAIT_AFTER_429],
-        allowed_elsewhere: &[],
-    },
-    Mutant {
-        name: "comes-back-with-the-herd",
-        scenario: "wave-429",
-        detected_by: PEAK,
-        also_allowed: &[],
-        allowed_elsewhere: &[],
-    },
-    Mutant {
-        name: "waits-no-longer-each-time",
-        scenario: "portal-outage",
-        detected_by: Invariant(6),
-        also_allowed: &[PEAK],
-        allowed_elsewhere: &[RETRIES, SYNCS, BACKOFF_AFTER_426],
-    },
-    Mutant {
-        name: "begins-its-backoff-anew",
-        scenario: "portal-outage",
-        detected_by: Invariant(6),
-        also_allowed: &[],
-        allowed_elsewhere: &[RETRIES, SYNCS],
-    },
-    Mutant {
-        name: "gives-up-in-an-outage",
-        scenario: "portal-outage",
-        detected_by: RECOVERY,
-        also_allowed: &[],
-        allowed_elsewhere: &[UPDATED, CONVERGED, OPERATIONS, CONVERGENCE, GAPS, RESULTS],
-    },
-    Mutant {
-        name: "goes-on-when-revoked",
-        scenario: "revocation-wave",
-        detected_by: Invariant(5),
-        also_allowed: &[SILENT_AFTER_401, SYNCS, DEFICIT],
-        allowed_elsewhere: &[],
-    },
-    Mutant {
-        name: "believes-a-proxy",
-        scenario: "muddled-portal",
-        detected_by: RETRY_AFTER_PROXY_401,
-        also_allowed: &[
+    mutant("ignores-retry-after", "wave-429", NO_EARLY_SYNCS).also_allowed(&[WAIT_AFTER_429]),
+    mutant("comes-back-with-the-herd", "wave-429", PEAK),
+    mutant("waits-no-longer-each-time", "portal-outage", Invariant(6))
+        .also_allowed(&[PEAK])
+        .allowed_elsewhere(&[RETRIES, SYNCS, BACKOFF_AFTER_426]),
+    mutant("begins-its-backoff-anew", "portal-outage", Invariant(6))
+        .allowed_elsewhere(&[RETRIES, SYNCS]),
+    mutant("gives-up-in-an-outage", "portal-outage", RECOVERY).allowed_elsewhere(&[
+        UPDATED,
+        CONVERGED,
+        OPERATIONS,
+        CONVERGENCE,
+        GAPS,
+        RESULTS,
+    ]),
+    mutant("goes-on-when-revoked", "revocation-wave", Invariant(5)).also_allowed(&[
+        SILENT_AFTER_401,
+        SYNCS,
+        DEFICIT,
+    ]),
+    mutant("believes-a-proxy", "muddled-portal", RETRY_AFTER_PROXY_401)
+        .also_allowed(&[
             ENROLLED,
             OPERATIONS,
             RESULTS,
@@ -119,269 +117,89 @@ pub(crate) const MUTANTS: &[Mutant] = &[
             SYNCS,
             Invariant(10),
             Invariant(11),
-        ],
-        allowed_elsewhere: &[RECOVERY, FRESH],
-    },
-    Mutant {
-        name: "insists-on-a-refused-token",
-        scenario: "refused-tokens",
-        detected_by: Invariant(5),
-        also_allowed: &[FEW_WRONG_TOKENS],
-        allowed_elsewhere: &[],
-    },
-    Mutant {
-        name: "insists-on-a-wrong-image",
-        scenario: "refused-tokens",
-        detected_by: ONE_WRONG_IMAGE,
-        also_allowed: &[],
-        allowed_elsewhere: &[],
-    },
-    Mutant {
-        name: "asks-a-fourth-time",
-        scenario: "muddled-portal",
-        detected_by: Invariant(4),
-        also_allowed: &[],
-        allowed_elsewhere: &[],
-    },
-    Mutant {
-        name: "uses-a-signature-again",
-        scenario: "lost-answers",
-        detected_by: Invariant(12),
-        also_allowed: &[OPERATIONS],
-        allowed_elsewhere: &[UPDATED, CONVERGED, CONVERGENCE],
-    },
-    Mutant {
-        name: "keeps-its-wrong-clock",
-        scenario: "clock-skew",
-        detected_by: SYNCS,
-        also_allowed: &[CLOCK_CORRECTED, DEFICIT],
-        allowed_elsewhere: &[OPERATIONS, RESULTS, GAPS],
-    },
-    Mutant {
-        name: "corrects-a-corrected-clock",
-        scenario: "clock-skew",
-        detected_by: SYNCS,
-        also_allowed: &[CLOCK_CORRECTED, DEFICIT],
-        allowed_elsewhere: &[],
-    },
-    Mutant {
-        name: "syncs-too-often",
-        scenario: "steady",
-        detected_by: Invariant(6),
-        also_allowed: &[],
-        allowed_elsewhere: &[],
-    },
-    Mutant {
-        name: "counts-from-the-end-of-a-sync",
-        scenario: "slow-portal",
-        detected_by: Invariant(6),
-        also_allowed: &[],
-        allowed_elsewhere: &[],
-    },
-    Mutant {
-        name: "begins-before-it-is-recorded",
-        scenario: "steady",
-        detected_by: Invariant(1),
-        also_allowed: &[],
-        allowed_elsewhere: &[],
-    },
-    Mutant {
-        name: "signs-before-it-has-registered",
-        scenario: "rotation-wave",
-        detected_by: OPERATIONS,
-        also_allowed: &[],
-        allowed_elsewhere: &[NO_WRONG_KEYS],
-    },
-    Mutant {
-        name: "never-signs-with-its-new-keys",
-        scenario: "rotation-wave",
-        detected_by: OPERATIONS,
-        also_allowed: &[],
-        allowed_elsewhere: &[],
-    },
-    Mutant {
-        name: "leads-without-the-lease",
-        scenario: "two-servers",
-        detected_by: Invariant(13),
-        also_allowed: &[],
-        allowed_elsewhere: &[],
-    },
-    Mutant {
-        name: "takes-a-lease-that-lasts",
-        scenario: "two-servers",
-        detected_by: Invariant(13),
-        also_allowed: &[],
-        allowed_elsewhere: &[],
-    },
-    Mutant {
-        name: "restarts-k3s-at-any-time",
-        scenario: "api-down",
-        detected_by: Invariant(8),
-        also_allowed: &[],
-        allowed_elsewhere: &[CONVERGENCE],
-    },
-    Mutant {
-        name: "takes-an-older-document",
-        scenario: "muddled-portal",
-        detected_by: Invariant(10),
-        also_allowed: &[],
-        allowed_elsewhere: &[],
-    },
-    Mutant {
-        name: "believes-any-release",
-        scenario: "muddled-portal",
-        detected_by: Invariant(7),
-        also_allowed: &[],
-        allowed_elsewhere: &[],
-    },
-    Mutant {
-        name: "begins-a-second-operation",
-        scenario: "muddled-portal",
-        detected_by: Invariant(3),
+        ])
+        .allowed_elsewhere(&[RECOVERY, FRESH]),
+    mutant("insists-on-a-refused-token", "refused-tokens", Invariant(5))
+        .also_allowed(&[FEW_WRONG_TOKENS]),
+    mutant(
+        "insists-on-a-wrong-image",
+        "refused-tokens",
+        ONE_WRONG_IMAGE,
+    ),
+    mutant("asks-a-fourth-time", "muddled-portal", Invariant(4)),
+    mutant("uses-a-signature-again", "lost-answers", Invariant(12))
+        .also_allowed(&[OPERATIONS])
+        .allowed_elsewhere(&[UPDATED, CONVERGED, CONVERGENCE]),
+    mutant("keeps-its-wrong-clock", "clock-skew", SYNCS)
+        .also_allowed(&[CLOCK_CORRECTED, DEFICIT])
+        .allowed_elsewhere(&[OPERATIONS, RESULTS, GAPS]),
+    mutant("corrects-a-corrected-clock", "clock-skew", SYNCS)
+        .also_allowed(&[CLOCK_CORRECTED, DEFICIT]),
+    mutant("syncs-too-often", "steady", Invariant(6)),
+    mutant("counts-from-the-end-of-a-sync", "slow-portal", Invariant(6)),
+    mutant("begins-before-it-is-recorded", "steady", Invariant(1)),
+    mutant(
+        "signs-before-it-has-registered",
+        "rotation-wave",
+        OPERATIONS,
+    )
+    .allowed_elsewhere(&[NO_WRONG_KEYS]),
+    mutant("never-signs-with-its-new-keys", "rotation-wave", OPERATIONS),
+    mutant("leads-without-the-lease", "two-servers", Invariant(13)),
+    mutant("takes-a-lease-that-lasts", "two-servers", Invariant(13)),
+    mutant("restarts-k3s-at-any-time", "api-down", Invariant(8)).allowed_elsewhere(&[CONVERGENCE]),
+    mutant("takes-an-older-document", "muddled-portal", Invariant(10)),
+    mutant("believes-any-release", "muddled-portal", Invariant(7)),
+    mutant("begins-a-second-operation", "muddled-portal", Invariant(3))
         // The interrupted restore is offered again.
-        also_allowed: &[Invariant(2), OPERATIONS, RESULTS],
-        allowed_elsewhere: &[],
-    },
-    Mutant {
-        name: "runs-again-what-has-ended",
-        scenario: "muddled-portal",
-        detected_by: RESULTS,
-        also_allowed: &[],
-        allowed_elsewhere: &[Invariant(2), Invariant(11), UNFINISHED],
-    },
-    Mutant {
-        name: "reports-an-end-twice",
-        scenario: "steady",
-        detected_by: Invariant(11),
-        also_allowed: &[],
-        allowed_elsewhere: &[RESULTS],
-    },
-    Mutant {
-        name: "keeps-results-to-itself",
-        scenario: "steady",
-        detected_by: OPERATIONS,
-        also_allowed: &[],
-        allowed_elsewhere: &[RESULTS],
-    },
-    Mutant {
-        name: "drops-events-in-an-outage",
-        scenario: "hostile-portal",
-        detected_by: OPERATIONS,
-        also_allowed: &[RESULTS],
-        allowed_elsewhere: &[],
-    },
-    Mutant {
-        name: "skips-a-step",
-        scenario: "steady",
-        detected_by: OPERATIONS,
-        also_allowed: &[],
+        .also_allowed(&[Invariant(2), OPERATIONS, RESULTS]),
+    mutant("runs-again-what-has-ended", "muddled-portal", RESULTS).allowed_elsewhere(&[
+        Invariant(2),
+        Invariant(11),
+        UNFINISHED,
+    ]),
+    mutant("reports-an-end-twice", "steady", Invariant(11)).allowed_elsewhere(&[RESULTS]),
+    mutant("keeps-results-to-itself", "steady", OPERATIONS).allowed_elsewhere(&[RESULTS]),
+    mutant("drops-events-in-an-outage", "hostile-portal", OPERATIONS).also_allowed(&[RESULTS]),
+    mutant("skips-a-step", "steady", OPERATIONS)
         // A fault in a skipped step cannot trigger.
-        allowed_elsewhere: &[NO_WRONG_KEYS, FaultsTriggered, RESULTS],
-    },
-    Mutant {
-        name: "collects-secrets",
-        scenario: "operations-mix",
-        detected_by: Invariant(9),
-        also_allowed: &[],
-        allowed_elsewhere: &[],
-    },
-    Mutant {
-        name: "asks-again-for-a-refused-release",
-        scenario: OWN_HABITS,
-        detected_by: MANIFESTS,
-        also_allowed: &[],
-        allowed_elsewhere: &[],
-    },
-    Mutant {
-        name: "ignores-a-corrected-426",
-        scenario: "corrected-426",
-        detected_by: UPDATED,
-        also_allowed: &[],
-        allowed_elsewhere: &[],
-    },
-    Mutant {
-        name: "repeats-what-destroys",
-        scenario: "restore-and-upgrade",
-        detected_by: Invariant(2),
-        also_allowed: &[],
-        allowed_elsewhere: &[OPERATIONS],
-    },
-    Mutant {
-        name: "skips-the-undo",
-        scenario: "failed-restores",
-        detected_by: Invariant(21),
-        also_allowed: &[OPERATIONS],
-        allowed_elsewhere: &[],
-    },
-    Mutant {
-        name: "skips-the-second-start",
-        scenario: "failed-restores",
-        detected_by: Invariant(21),
-        also_allowed: &[OPERATIONS, Invariant(25)],
-        allowed_elsewhere: &[],
-    },
-    Mutant {
-        name: "abandons-its-etcd-member",
-        scenario: "damaged-servers",
-        detected_by: Invariant(21),
-        also_allowed: &[],
-        allowed_elsewhere: &[],
-    },
-    Mutant {
-        name: "undoes-a-restore-that-works",
-        scenario: "damaged-servers",
-        detected_by: Invariant(25),
-        also_allowed: &[OPERATIONS],
-        allowed_elsewhere: &[],
-    },
-    Mutant {
-        name: "restores-beside-running-servers",
-        scenario: "damaged-servers",
-        detected_by: Invariant(24),
-        also_allowed: &[],
-        allowed_elsewhere: &[],
-    },
-    Mutant {
-        name: "starts-a-stopped-k3s",
-        scenario: "damaged-servers",
-        detected_by: Invariant(24),
-        also_allowed: &[],
-        allowed_elsewhere: &[],
-    },
-    Mutant {
-        name: "leaves-replaced-servers-unfenced",
-        scenario: "damaged-servers",
-        detected_by: Invariant(24),
-        also_allowed: &[],
-        allowed_elsewhere: &[],
-    },
-    Mutant {
-        name: "goes-back-to-a-bad-program",
-        scenario: "release-rollout",
-        detected_by: UPDATED,
-        also_allowed: &[CONVERGED, SYNCS],
-        allowed_elsewhere: &[UPDATING],
-    },
-    Mutant {
-        name: "never-keeps-a-new-program",
-        scenario: "release-rollout",
-        detected_by: UPDATED,
-        also_allowed: &[CONVERGED],
-        allowed_elsewhere: &[UPDATING],
-    },
-    Mutant {
-        name: "syncs-at-once-after-a-start",
-        scenario: "replay-after-restart",
-        detected_by: BURST,
-        also_allowed: &[],
-        allowed_elsewhere: &[],
-    },
-    Mutant {
-        name: "comes-back-on-the-minute",
-        scenario: "portal-outage",
-        detected_by: PEAK,
-        also_allowed: &[Invariant(6)],
-        allowed_elsewhere: &[
+        .allowed_elsewhere(&[NO_WRONG_KEYS, FaultsTriggered, RESULTS]),
+    mutant("collects-secrets", "operations-mix", Invariant(9)),
+    mutant("asks-again-for-a-refused-release", OWN_HABITS, MANIFESTS),
+    mutant("ignores-a-corrected-426", "corrected-426", UPDATED),
+    mutant("repeats-what-destroys", "restore-and-upgrade", Invariant(2))
+        .allowed_elsewhere(&[OPERATIONS]),
+    mutant("skips-the-undo", "failed-restores", Invariant(21)).also_allowed(&[OPERATIONS]),
+    mutant("skips-the-second-start", "failed-restores", Invariant(21))
+        .also_allowed(&[OPERATIONS, Invariant(25)]),
+    mutant("abandons-its-etcd-member", "damaged-servers", Invariant(21)),
+    mutant(
+        "undoes-a-restore-that-works",
+        "damaged-servers",
+        Invariant(25),
+    )
+    .also_allowed(&[OPERATIONS]),
+    mutant(
+        "restores-beside-running-servers",
+        "damaged-servers",
+        Invariant(24),
+    ),
+    mutant("starts-a-stopped-k3s", "damaged-servers", Invariant(24)),
+    mutant(
+        "leaves-replaced-servers-unfenced",
+        "damaged-servers",
+        Invariant(24),
+    ),
+    mutant("goes-back-to-a-bad-program", "release-rollout", UPDATED)
+        .also_allowed(&[CONVERGED, SYNCS])
+        .allowed_elsewhere(&[UPDATING]),
+    mutant("never-keeps-a-new-program", "release-rollout", UPDATED)
+        .also_allowed(&[CONVERGED])
+        .allowed_elsewhere(&[UPDATING]),
+    mutant("syncs-at-once-after-a-start", "replay-after-restart", BURST),
+    mutant("comes-back-on-the-minute", "portal-outage", PEAK)
+        .also_allowed(&[Invariant(6)])
+        .allowed_elsewhere(&[
             UPDATING,
             OPERATIONS,
             DEFICIT,
@@ -390,195 +208,70 @@ pub(crate) const MUTANTS: &[Mutant] = &[
             UPDATE_AFTER_426,
             RETRY_AFTER_PROXY_401,
             UPDATED,
-        ],
-    },
-    Mutant {
-        name: "syncs-only-with-an-api",
-        scenario: "api-down",
-        detected_by: DEFICIT,
-        also_allowed: &[Invariant(6)],
-        allowed_elsewhere: &[],
-    },
-    Mutant {
-        name: "forgets-what-it-was-doing",
-        scenario: "operations-under-faults",
-        detected_by: RESULTS,
-        also_allowed: &[],
-        allowed_elsewhere: &[OPERATIONS, Invariant(2), Invariant(11)],
-    },
-    Mutant {
-        name: "never-forgets-a-failure",
-        scenario: "soak",
-        detected_by: GAPS,
-        also_allowed: &[],
-        allowed_elsewhere: &[],
-    },
-    Mutant {
-        name: "remembers-no-signatures",
-        scenario: OWN_HABITS,
-        detected_by: REPLAYED,
-        also_allowed: &[],
-        allowed_elsewhere: &[],
-    },
-    Mutant {
-        name: "turns-a-crowd-away",
-        scenario: "enrollment-storm",
-        detected_by: ENROLL_REQUESTS,
-        also_allowed: &[],
-        allowed_elsewhere: &[],
-    },
-    Mutant {
-        name: "takes-any-image",
-        scenario: "refused-tokens",
-        detected_by: ENROLL_REQUESTS,
-        also_allowed: &[ONE_WRONG_IMAGE],
-        allowed_elsewhere: &[],
-    },
-    Mutant {
-        name: "closes-after-two-minutes",
-        scenario: "ramp-to-1000",
-        detected_by: ENROLLED,
-        also_allowed: &[DEFICIT, ENROLL_REQUESTS],
-        allowed_elsewhere: &[],
-    },
-    Mutant {
-        name: "lets-revoked-agents-in",
-        scenario: "revocation-wave",
-        detected_by: Invariant(20),
-        also_allowed: &[REJECTED, SYNCS],
-        allowed_elsewhere: &[],
-    },
-    Mutant {
-        name: "takes-any-clock",
-        scenario: OWN_HABITS,
-        detected_by: SKEWED,
-        also_allowed: &[],
-        allowed_elsewhere: &[CLOCK_CORRECTED],
-    },
-    Mutant {
-        name: "refuses-half-a-minute",
-        scenario: "clock-skew",
-        detected_by: SYNCS,
-        also_allowed: &[],
-        allowed_elsewhere: &[],
-    },
-    Mutant {
-        name: "keeps-its-time-to-itself",
-        scenario: "clock-skew",
-        detected_by: SYNCS,
-        also_allowed: &[CLOCK_CORRECTED, DEFICIT],
-        allowed_elsewhere: &[OPERATIONS, RESULTS, GAPS],
-    },
-    Mutant {
-        name: "forgets-whom-it-enrolled",
-        scenario: "lost-answers",
-        detected_by: ENROLLED,
-        also_allowed: &[OPERATIONS, RESULTS, SYNCS],
-        allowed_elsewhere: &[RECOVERY],
-    },
-    Mutant {
-        name: "gives-one-identity-to-two",
-        scenario: "two-servers",
-        detected_by: Identities,
-        also_allowed: &[
-            ONE_IDENTITY,
-            ENROLLED,
-            CONVERGENCE,
-            OPERATIONS,
-            RESULTS,
-            SYNCS,
-        ],
-        allowed_elsewhere: &[],
-    },
-    Mutant {
-        name: "hands-out-two-at-once",
-        scenario: "two-servers",
-        detected_by: Invariant(3),
-        also_allowed: &[],
-        allowed_elsewhere: &[OPERATIONS, RESULTS],
-    },
-    Mutant {
-        name: "hands-one-out-to-all",
-        scenario: "two-servers",
-        detected_by: OPERATIONS,
-        also_allowed: &[RESULTS, Invariant(16), Invariant(17)],
-        allowed_elsewhere: &[],
-    },
-    Mutant {
-        name: "loses-a-result",
-        scenario: "steady",
-        detected_by: Invariant(11),
-        also_allowed: &[OPERATIONS, Invariant(17)],
-        allowed_elsewhere: &[RESULTS],
-    },
-    Mutant {
-        name: "stores-what-came-before",
-        scenario: "lost-answers",
-        detected_by: Invariant(11),
-        also_allowed: &[RESULTS],
-        allowed_elsewhere: &[],
-    },
-    Mutant {
-        name: "never-ends-an-operation",
-        scenario: "steady",
-        detected_by: OPERATIONS,
-        also_allowed: &[Invariant(17)],
-        allowed_elsewhere: &[RESULTS],
-    },
-    Mutant {
-        name: "counts-no-generations",
-        scenario: "rotation-wave",
-        detected_by: CONVERGENCE,
-        also_allowed: &[Invariant(14)],
-        allowed_elsewhere: &[CONVERGED],
-    },
-    Mutant {
-        name: "seals-to-the-first-keys",
-        scenario: "rotation-wave",
-        detected_by: CONVERGENCE,
-        also_allowed: &[],
-        allowed_elsewhere: &[OPERATIONS],
-    },
-    Mutant {
-        name: "seals-a-document-once",
-        scenario: "rotation-wave",
-        detected_by: CONVERGENCE,
-        also_allowed: &[],
-        allowed_elsewhere: &[CONVERGED, UPDATED],
-    },
-    Mutant {
-        name: "drops-old-keys-at-once",
-        scenario: "lost-answers",
-        detected_by: NO_WRONG_KEYS,
-        also_allowed: &[OPERATIONS, RESULTS, SYNCS],
-        allowed_elsewhere: &[],
-    },
-    Mutant {
-        name: "registers-no-keys",
-        scenario: "rotation-wave",
-        detected_by: OPERATIONS,
-        also_allowed: &[],
-        allowed_elsewhere: &[NO_WRONG_KEYS],
-    },
-    Mutant {
-        name: "forgets-to-count",
-        scenario: "steady",
-        detected_by: RequestCounters,
-        also_allowed: &[],
-        allowed_elsewhere: &[],
-    },
-    Mutant {
-        name: "publishes-nothing",
-        scenario: "operations-mix",
-        detected_by: OPERATIONS,
-        also_allowed: &[],
+        ]),
+    mutant("syncs-only-with-an-api", "api-down", DEFICIT).also_allowed(&[Invariant(6)]),
+    mutant(
+        "forgets-what-it-was-doing",
+        "operations-under-faults",
+        RESULTS,
+    )
+    .allowed_elsewhere(&[OPERATIONS, Invariant(2), Invariant(11)]),
+    mutant("never-forgets-a-failure", "soak", GAPS),
+    mutant("remembers-no-signatures", OWN_HABITS, REPLAYED),
+    mutant("turns-a-crowd-away", "enrollment-storm", ENROLL_REQUESTS),
+    mutant("takes-any-image", "refused-tokens", ENROLL_REQUESTS).also_allowed(&[ONE_WRONG_IMAGE]),
+    mutant("closes-after-two-minutes", "ramp-to-1000", ENROLLED)
+        .also_allowed(&[DEFICIT, ENROLL_REQUESTS]),
+    mutant("lets-revoked-agents-in", "revocation-wave", Invariant(20))
+        .also_allowed(&[REJECTED, SYNCS]),
+    mutant("takes-any-clock", OWN_HABITS, SKEWED).allowed_elsewhere(&[CLOCK_CORRECTED]),
+    mutant("refuses-half-a-minute", "clock-skew", SYNCS),
+    mutant("keeps-its-time-to-itself", "clock-skew", SYNCS)
+        .also_allowed(&[CLOCK_CORRECTED, DEFICIT])
+        .allowed_elsewhere(&[OPERATIONS, RESULTS, GAPS]),
+    mutant("forgets-whom-it-enrolled", "lost-answers", ENROLLED)
+        .also_allowed(&[OPERATIONS, RESULTS, SYNCS])
+        .allowed_elsewhere(&[RECOVERY]),
+    mutant("gives-one-identity-to-two", "two-servers", Identities).also_allowed(&[
+        ONE_IDENTITY,
+        ENROLLED,
+        CONVERGENCE,
+        OPERATIONS,
+        RESULTS,
+        SYNCS,
+    ]),
+    mutant("hands-out-two-at-once", "two-servers", Invariant(3))
+        .allowed_elsewhere(&[OPERATIONS, RESULTS]),
+    mutant("hands-one-out-to-all", "two-servers", OPERATIONS).also_allowed(&[
+        RESULTS,
+        Invariant(16),
+        Invariant(17),
+    ]),
+    mutant("loses-a-result", "steady", Invariant(11))
+        .also_allowed(&[OPERATIONS, Invariant(17)])
+        .allowed_elsewhere(&[RESULTS]),
+    mutant("stores-what-came-before", "lost-answers", Invariant(11)).also_allowed(&[RESULTS]),
+    mutant("never-ends-an-operation", "steady", OPERATIONS)
+        .also_allowed(&[Invariant(17)])
+        .allowed_elsewhere(&[RESULTS]),
+    mutant("counts-no-generations", "rotation-wave", CONVERGENCE)
+        .also_allowed(&[Invariant(14)])
+        .allowed_elsewhere(&[CONVERGED]),
+    mutant("seals-to-the-first-keys", "rotation-wave", CONVERGENCE)
+        .allowed_elsewhere(&[OPERATIONS]),
+    mutant("seals-a-document-once", "rotation-wave", CONVERGENCE)
+        .allowed_elsewhere(&[CONVERGED, UPDATED]),
+    mutant("drops-old-keys-at-once", "lost-answers", NO_WRONG_KEYS)
+        .also_allowed(&[OPERATIONS, RESULTS, SYNCS]),
+    mutant("registers-no-keys", "rotation-wave", OPERATIONS).allowed_elsewhere(&[NO_WRONG_KEYS]),
+    mutant("forgets-to-count", "steady", RequestCounters),
+    mutant("publishes-nothing", "operations-mix", OPERATIONS)
         // Without a release no node boots a new image, so a fault after that boot cannot trigger.
-        allowed_elsewhere: &[
+        .allowed_elsewhere(&[
             CONVERGED,
             CONVERGENCE,
             UPDATED,
             UPDATE_AFTER_426,
             FaultsTriggered,
-        ],
-    },
+        ]),
 ];
