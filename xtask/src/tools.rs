@@ -10,7 +10,7 @@ use std::sync::Mutex;
 use anyhow::{Context, Result};
 use tempfile::TempDir;
 
-use crate::project::Project;
+use crate::project::{CommandOutput, Project};
 
 /// A tool installed with `cargo install`.
 struct CargoTool {
@@ -104,12 +104,9 @@ pub(crate) const CLUSTER: PythonEnvironment = PythonEnvironment {
 /// Installs the load generators that the benchmarks compare with ours, and returns the paths of wrk, oha and k6.
 pub(crate) fn peers(project: &Project) -> Result<[PathBuf; 3]> {
     let home = project.tools.join("wrk-4.2.0-k6-1.2.3");
-    let directory = home.join("bin");
-    let [wrk, k6] = ["wrk", "k6"].map(|name| directory.join(name));
-    // Full paths, so that other versions in `PATH` are not taken for these.
-    let binaries = format!("'{}' '{}'", wrk.display(), k6.display());
-    conda(project, &home, &["wrk=4.2.0", "k6=1.2.3"], &binaries, "")?;
-    Ok([wrk, oha(project)?, k6])
+    let packages = ["wrk=4.2.0", "k6=1.2.3"];
+    let directory = pinned(project, &home, &packages, &["wrk", "k6"])?;
+    Ok([directory.join("wrk"), oha(project)?, directory.join("k6")])
 }
 
 /// Installs oha if necessary and returns its path.
@@ -120,45 +117,29 @@ pub(crate) fn oha(project: &Project) -> Result<PathBuf> {
 /// Installs mdBook and the link checker lychee if necessary, and returns their directory.
 pub(crate) fn manual(project: &Project) -> Result<PathBuf> {
     let home = project.tools.join("mdbook-0.5.2-lychee-0.23.0");
-    let directory = home.join("bin");
-    let binaries = format!("'{0}/mdbook' '{0}/lychee'", directory.display());
-    conda(
-        project,
-        &home,
-        &["mdbook=0.5.2", "lychee=0.23.0"],
-        &binaries,
-        "",
-    )?;
-    Ok(directory)
+    let packages = ["mdbook=0.5.2", "lychee=0.23.0"];
+    pinned(project, &home, &packages, &["mdbook", "lychee"])
 }
 
 /// Installs actionlint and ShellCheck if necessary, and returns their directory.
 pub(crate) fn workflow_linters(project: &Project) -> Result<PathBuf> {
     let home = project.tools.join("actionlint-1.7.12-shellcheck-0.11.0");
-    let directory = home.join("bin");
-    let binaries = format!("'{0}/actionlint' '{0}/shellcheck'", directory.display());
     let packages = ["actionlint=1.7.12", "shellcheck=0.11.0"];
-    conda(project, &home, &packages, &binaries, "")?;
-    Ok(directory)
+    pinned(project, &home, &packages, &["actionlint", "shellcheck"])
 }
 
 /// Installs Traefik and Go if necessary, and returns their directory.
 pub(crate) fn front_ends(project: &Project) -> Result<PathBuf> {
     let home = project.tools.join("traefik-3.7.1-go-1.26.3");
-    let directory = home.join("bin");
-    let binaries = format!("'{0}/traefik' '{0}/go'", directory.display());
     let packages = ["traefik=3.7.1", "go-nocgo=1.26.3"];
-    conda(project, &home, &packages, &binaries, "")?;
-    Ok(directory)
+    pinned(project, &home, &packages, &["traefik", "go"])
 }
 
 /// Checks that the system has nginx and openssl. Nothing is installed.
 pub(crate) fn nginx(project: &Project) -> Result<()> {
     let find = "PATH=$PATH:/usr/sbin; command -v nginx && command -v openssl";
-    project
-        .run("find nginx", Command::new("sh").args(["-c", find]))?
-        .ensure_success("install nginx and openssl")
-        .map(drop)
+    shell(project, "find nginx", find)?.ensure_success("install nginx and openssl")?;
+    Ok(())
 }
 
 /// Installs PostgreSQL if necessary and returns the directory of its programs.
@@ -166,12 +147,7 @@ pub(crate) fn nginx(project: &Project) -> Result<()> {
 /// Root has to run them as another user, who may not reach the tools directory, and an installation cannot be moved. Root therefore
 /// gets a temporary one from the cached packages, which lasts as long as the second value.
 pub(crate) fn postgresql(project: &Project) -> Result<(PathBuf, Option<TempDir>)> {
-    let is_root = project
-        .run(
-            "find user",
-            Command::new("sh").args(["-c", "[ $(id -u) = 0 ]"]),
-        )?
-        .success;
+    let is_root = shell(project, "find user", "[ $(id -u) = 0 ]")?.success;
     let temporary = is_root
         .then(|| {
             tempfile::Builder::new()
@@ -184,19 +160,20 @@ pub(crate) fn postgresql(project: &Project) -> Result<(PathBuf, Option<TempDir>)
         .as_ref()
         .map_or(project.tools.as_path(), TempDir::path)
         .join("postgresql-18.6");
-    let directory = home.join("bin");
-    let binaries = format!("'{0}/initdb' '{0}/postgres'", directory.display());
-    conda(project, &home, &["postgresql=18.6"], &binaries, "")?;
+    let directory = pinned(
+        project,
+        &home,
+        &["postgresql=18.6"],
+        &["initdb", "postgres"],
+    )?;
     Ok((directory, temporary))
 }
 
 /// Installs Valgrind if necessary and returns its path.
 pub(crate) fn valgrind(project: &Project) -> Result<PathBuf> {
     let home = project.tools.join("valgrind-3.27.1");
-    let binary = home.join("bin/valgrind");
-    let quoted = format!("'{}'", binary.display());
-    conda(project, &home, &["valgrind=3.27.1"], &quoted, "")?;
-    Ok(binary)
+    let directory = pinned(project, &home, &["valgrind=3.27.1"], &["valgrind"])?;
+    Ok(directory.join("valgrind"))
 }
 
 /// Installs `cargo-deny` if necessary and returns its path.
@@ -232,10 +209,7 @@ pub(crate) fn kubernetes(project: &Project) -> Result<String> {
     }
     conda(project, &home, &PACKAGES, BINARIES, &path)?;
     let home = project.tools.join("helm-4.1.3");
-    let directory = home.join("bin");
-    // The full path, so that a Helm 3 in `PATH` is not taken for it.
-    let helm = format!("'{}'", directory.join("helm").display());
-    conda(project, &home, &["kubernetes-helm=4.1.3"], &helm, "")?;
+    let directory = pinned(project, &home, &["kubernetes-helm=4.1.3"], &["helm"])?;
     Ok(format!("{}:{path}", directory.display()))
 }
 
@@ -245,15 +219,11 @@ pub(crate) fn kubernetes(project: &Project) -> Result<String> {
 /// When the container runtime is missing, or the kubelet cannot be installed.
 pub(crate) fn kubelet(project: &Project) -> Result<String> {
     let find = "PATH=$PATH:/usr/sbin; for name in containerd ctr runc busybox ip /usr/lib/cni/bridge; do command -v $name || exit; done";
-    project
-        .run("find containerd", Command::new("sh").args(["-c", find]))?
-        .ensure_success(
-            "install containerd, runc, containernetworking-plugins, busybox-static and iproute2",
-        )?;
+    shell(project, "find containerd", find)?.ensure_success(
+        "install containerd, runc, containernetworking-plugins, busybox-static and iproute2",
+    )?;
     let find = "[ $(id -u) = 0 ] && [ -d /sys/fs/cgroup/memory ]";
-    project
-        .run("find cgroups", Command::new("sh").args(["-c", find]))?
-        .ensure_success("the kubelet needs root and cgroup v1")?;
+    shell(project, "find cgroups", find)?.ensure_success("the kubelet needs root and cgroup v1")?;
     let home = project.tools.join("kubelet-1.34.3");
     let path = format!("{}:{}", kubernetes(project)?, home.join("bin").display());
     conda(
@@ -269,19 +239,21 @@ pub(crate) fn kubelet(project: &Project) -> Result<String> {
 /// Installs zig and a Rust toolchain with the macOS target, and returns their directory.
 pub(crate) fn macos(project: &Project) -> Result<PathBuf> {
     let home = project.tools.join("macos-1.96");
-    let directory = home.join("bin");
     let packages = [
         "rust=1.96",
         "rust-std-aarch64-apple-darwin=1.96",
         "zig=0.15.2",
     ];
-    conda(
-        project,
-        &home,
-        &packages,
-        &format!("'{}'", directory.join("zig").display()),
-        "",
-    )?;
+    pinned(project, &home, &packages, &["zig"])
+}
+
+/// Installs packages of conda-forge into `home`, unless it already has all of `programs`. Returns their directory.
+fn pinned(project: &Project, home: &Path, packages: &[&str], programs: &[&str]) -> Result<PathBuf> {
+    let directory = home.join("bin");
+    // Full paths, so that other versions in `PATH` are not taken for these.
+    let quoted = |name| format!("'{}'", directory.join(name).display());
+    let binaries: Vec<String> = programs.iter().map(quoted).collect();
+    conda(project, home, packages, &binaries.join(" "), "")?;
     Ok(directory)
 }
 
@@ -330,13 +302,15 @@ fn conda(
 /// # Errors
 /// When Docker does not respond or mmdebstrap is missing.
 pub(crate) fn containers(project: &Project) -> Result<()> {
-    project
-        .run(
-            "find docker",
-            Command::new("sh").args(["-c", "command -v mmdebstrap && docker info"]),
-        )?
-        .ensure_success("install Docker and mmdebstrap, and start dockerd")
-        .map(drop)
+    let find = "command -v mmdebstrap && docker info";
+    shell(project, "find docker", find)?
+        .ensure_success("install Docker and mmdebstrap, and start dockerd")?;
+    Ok(())
+}
+
+/// Runs a script with `sh`. `name` names its log.
+fn shell(project: &Project, name: &str, script: &str) -> Result<CommandOutput> {
+    project.run(name, Command::new("sh").args(["-c", script]))
 }
 
 fn cargo(project: &Project, tool: &CargoTool) -> Result<PathBuf> {
