@@ -15,6 +15,7 @@ use record::{Outcome, PortalCounters};
 
 use super::Simulation;
 use super::calls::CallResult;
+use super::wire::borrow_headers;
 
 /// A check-in in transit.
 #[derive(Debug)]
@@ -41,19 +42,12 @@ impl CheckInRequest {
         }
     }
 
-    fn headers(&self) -> Vec<(&str, &[u8])> {
-        self.headers
-            .iter()
-            .map(|(name, it)| (*name, it.as_bytes()))
-            .collect()
-    }
-
     /// The faults that apply to this request.
     pub(super) fn faults(&self, portal: &Portal, now: PortalNow) -> Option<RequestFaults> {
         let request = RawRequest {
             method: "POST",
             target: checkin::PATH,
-            headers: &self.headers(),
+            headers: &borrow_headers(&self.headers),
             body: Body::Complete(&self.body),
         };
         portal.select_faults(&request, now)
@@ -70,10 +64,7 @@ pub(super) fn read_response(response: EncodedResponse) -> CallResult {
         .into_iter()
         .map(|(name, value)| (name.to_ascii_lowercase(), value))
         .collect();
-    let headers: Vec<(&str, &[u8])> = headers
-        .iter()
-        .map(|(name, value)| (name.as_str(), value.as_bytes()))
-        .collect();
+    let headers = borrow_headers(&headers);
     CallResult::CheckIn(read_reply(response.status, &headers, &response.body))
 }
 
@@ -104,7 +95,7 @@ impl<O> Simulation<O> {
             peer: request.peer,
             place: ManagerRoute::Hosts,
             method: "POST",
-            headers: &request.headers(),
+            headers: &borrow_headers(&request.headers),
             body: Some(&request.body),
         };
         let manager = &self.manager;

@@ -9,7 +9,8 @@ use std::sync::Arc;
 use agent_core::machine::{Call, Stamp, Unreachable};
 use foldhash::fast::FixedState;
 use portal_core::{
-    Body, EncodedResponse, Portal, PortalNow, PortalResponse, RawRequest, RequestFaults, TypedCall,
+    Body, Changes, EncodedResponse, Portal, PortalNow, PortalResponse, RawRequest, RequestFaults,
+    TypedCall,
 };
 use protocol::dialect::{Dialect, SignedRequest};
 use protocol::endpoint::Endpoint;
@@ -38,26 +39,20 @@ pub enum Wire {
 pub(super) enum WireRequest {
     Typed(TypedCall),
     Json {
-        claim: ClaimedIdentity,
+        /// Of the request in this call, only the path parameters are used.
+        call: TypedCall,
         body: Vec<u8>,
     },
-    Signed {
-        method: &'static str,
-        path: String,
-        headers: Vec<(String, String)>,
-        body: Vec<u8>,
-    },
+    Signed(HttpRequest),
 }
 
-/// The claimed signer of an unsigned request, and other data that is not in the body.
+/// A request as it is sent over HTTP.
 #[derive(Debug)]
-pub(super) struct ClaimedIdentity {
-    /// The original request. Over JSON, only its path parameters are used.
-    request: Request,
-    agent: Option<protocol::id::AgentId>,
-    key: SigningPublicKey,
-    at: UnixSeconds,
-    request_hash: RequestHash,
+pub(super) struct HttpRequest {
+    method: &'static str,
+    path: String,
+    headers: Vec<(String, String)>,
+    body: Vec<u8>,
 }
 
 /// A response in transit.
@@ -85,30 +80,28 @@ impl Wire {
             return encode_signed(dialect, node, &request, stamp, time);
         }
 
-        let claim = match stamp {
-            Some(stamp) if node.host.holds(&stamp.key) => ClaimedIdentity {
-                agent: Some(stamp.agent),
-                key: stamp.key.signing,
-                at: stamp.at,
-                request_hash,
-                request,
-            },
+        let (agent, key, at) = match stamp {
+            Some(stamp) if node.host.holds(&stamp.key) => {
+                (Some(stamp.agent), stamp.key.signing, stamp.at)
+            }
             Some(_) => return Err(missing_key()),
-            None => ClaimedIdentity {
-                agent: None,
-                key: SigningPublicKey([0; 32]),
-                at: UnixSeconds(0),
-                request_hash,
-                request,
-            },
+            None => (None, SigningPublicKey([0; 32]), UnixSeconds(0)),
+        };
+        let call = TypedCall {
+            // Replaces the signed bytes: the timestamp, and a hash of the method, path and body.
+            fingerprint: (u128::from(at.0) << 64 | u128::from(request_hash.0)).to_be_bytes(),
+            agent,
+            key,
+            at,
+            request,
         };
 
         Ok(match self {
             Self::Json => WireRequest::Json {
-                body: node.requests.body(&claim.request),
-                claim,
+                body: node.requests.body(&call.request),
+                call,
             },
-            Self::Typed | Self::Signed => WireRequest::Typed(typed(claim)),
+            Self::Typed | Self::Signed => WireRequest::Typed(call),
         })
     }
 }
@@ -168,12 +161,12 @@ fn encode_signed(
         );
     }
 
-    Ok(WireRequest::Signed {
+    Ok(WireRequest::Signed(HttpRequest {
         method,
         path,
         headers,
         body,
-    })
+    }))
 }
 
 fn missing_key() -> Unreachable {
@@ -186,13 +179,10 @@ impl WireRequest {
     /// The faults that apply to this request at the portal.
     pub(super) fn faults(&self, portal: &Portal, now: PortalNow) -> Option<RequestFaults> {
         match self {
-            Self::Typed(call) => {
+            Self::Typed(call) | Self::Json { call, .. } => {
                 portal.select_faults_typed(call.agent.as_ref(), &call.request, now)
             }
-            Self::Json { claim, .. } => {
-                portal.select_faults_typed(claim.agent.as_ref(), &claim.request, now)
-            }
-            Self::Signed { .. } => self.with_raw(|request| portal.select_faults(request, now)),
+            Self::Signed(request) => request.with_raw(|raw| portal.select_faults(raw, now)),
         }
     }
 
@@ -204,63 +194,43 @@ impl WireRequest {
         faults: &mut RequestFaults,
     ) -> EncodedResponse {
         faults.prepare(portal, now);
-        let (response, _) = faults.respond(portal, now, |now| match self {
-            Self::Typed(call) => portal.respond_typed(call, now),
-            Self::Json { mut claim, body } => {
-                claim.request = read_body(portal, &claim, &body);
-                portal.respond_typed(typed(claim), now)
-            }
-            Self::Signed { .. } => self.with_raw(|request| portal.respond(request, now)),
-        });
+        let (response, _) = faults.respond(portal, now, |now| self.handle(portal, now));
         let mut encoded = response.encode(&portal.settings().dialect);
         faults.corrupt(portal, &mut encoded, now);
         encoded
     }
 
-    /// Calls `f` with the raw form of a signed request. Other variants have none and pass an empty
-    /// request.
-    fn with_raw<T>(&self, f: impl FnOnce(&RawRequest<'_>) -> T) -> T {
-        let Self::Signed {
-            method,
-            path: target,
-            headers,
-            body,
-        } = self
-        else {
-            return f(&RawRequest {
-                method: "",
-                target: "",
-                headers: &[],
-                body: Body::Complete(&[]),
-            });
-        };
-        let headers: Vec<(&str, &[u8])> = headers
-            .iter()
-            .map(|(name, value)| (name.as_str(), value.as_bytes()))
-            .collect();
-        f(&RawRequest {
-            method,
-            target,
-            headers: &headers,
-            body: Body::Complete(body),
-        })
-    }
-
     /// Delivers the request to the portal.
     pub(super) fn deliver(self, portal: &Portal, now: PortalNow) -> WireResponse {
-        let dialect = &portal.settings().dialect;
-        match self {
-            Self::Typed(call) => WireResponse::Typed(portal.respond_typed(call, now).0),
-            Self::Json { mut claim, body } => {
-                claim.request = read_body(portal, &claim, &body);
-                let (response, _) = portal.respond_typed(typed(claim), now);
-                WireResponse::Bytes(response.encode(dialect))
-            }
-            Self::Signed { .. } => {
-                let (response, _) = self.with_raw(|request| portal.respond(request, now));
-                WireResponse::Bytes(response.encode(dialect))
-            }
+        let is_typed = matches!(self, Self::Typed(_));
+        let (response, _) = self.handle(portal, now);
+        if is_typed {
+            WireResponse::Typed(response)
+        } else {
+            WireResponse::Bytes(response.encode(&portal.settings().dialect))
         }
+    }
+
+    fn handle(self, portal: &Portal, now: PortalNow) -> (PortalResponse, Changes) {
+        match self {
+            Self::Typed(call) => portal.respond_typed(call, now),
+            Self::Json { mut call, body } => {
+                call.request = read_body(portal, &call, &body);
+                portal.respond_typed(call, now)
+            }
+            Self::Signed(request) => request.with_raw(|raw| portal.respond(raw, now)),
+        }
+    }
+}
+
+impl HttpRequest {
+    fn with_raw<T>(&self, f: impl FnOnce(&RawRequest<'_>) -> T) -> T {
+        f(&RawRequest {
+            method: self.method,
+            target: &self.path,
+            headers: &borrow_headers(&self.headers),
+            body: Body::Complete(&self.body),
+        })
     }
 }
 
@@ -290,37 +260,20 @@ impl WireResponse {
     ) -> Reply {
         match self {
             Self::Typed(response) => response.into_reply(),
-            Self::Bytes(EncodedResponse {
-                status,
-                headers,
-                body,
-            }) => {
-                let headers: Vec<(&str, &[u8])> = headers
-                    .iter()
-                    .map(|(name, value)| (*name, value.as_bytes()))
-                    .collect();
-                replies.read(dialect, endpoint, status, &headers, &body)
+            Self::Bytes(encoded) => {
+                let headers = borrow_headers(&encoded.headers);
+                replies.read(dialect, endpoint, encoded.status, &headers, &encoded.body)
             }
         }
     }
 }
 
-fn typed(claim: ClaimedIdentity) -> TypedCall {
-    let ClaimedIdentity {
-        request,
-        agent,
-        key,
-        at,
-        request_hash: RequestHash(request_hash),
-    } = claim;
-    TypedCall {
-        // Replaces the signed bytes: the timestamp, and a hash of the method, path and body.
-        fingerprint: (u128::from(at.0) << 64 | u128::from(request_hash)).to_be_bytes(),
-        agent,
-        key,
-        at,
-        request,
-    }
+/// Headers in the form that the parsers take.
+pub(super) fn borrow_headers(headers: &[(impl AsRef<str>, String)]) -> Vec<(&str, &[u8])> {
+    headers
+        .iter()
+        .map(|(name, value)| (name.as_ref(), value.as_bytes()))
+        .collect()
 }
 
 /// The hash of a request.
@@ -336,17 +289,13 @@ impl RequestHash {
 const ROUND_TRIP: &str = "a serialized request parses again";
 
 /// Parses a request's body as the portal does. Path parameters come from the original request.
-fn read_body(
-    portal: &Portal,
-    ClaimedIdentity { request, agent, .. }: &ClaimedIdentity,
-    body: &[u8],
-) -> Request {
+fn read_body(portal: &Portal, call: &TypedCall, body: &[u8]) -> Request {
     fn parse<T: serde::de::DeserializeOwned>(body: &[u8]) -> Arc<T> {
         json::parse(body).map(Arc::new).expect(ROUND_TRIP)
     }
-    match request {
+    match &call.request {
         Request::Enroll(_) => Request::Enroll(parse(body)),
-        Request::Sync(_) => Request::Sync(match agent {
+        Request::Sync(_) => Request::Sync(match &call.agent {
             Some(agent) => portal.read_report(agent, body).expect(ROUND_TRIP),
             None => parse(body),
         }),
