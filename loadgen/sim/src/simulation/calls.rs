@@ -42,8 +42,6 @@ pub(super) struct InFlightRequest {
     faults: Option<Box<RequestFaults>>,
     /// How long the request has waited at the portal.
     waited_ms: u64,
-    /// Whether the request uses an existing connection.
-    reused: bool,
 }
 
 /// The content of a request.
@@ -58,15 +56,6 @@ pub(super) enum Payload {
 pub(super) struct Latency {
     request_ms: u64,
     response_ms: u64,
-}
-
-/// A call that has a connection.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct ConnectedCall {
-    ticket: Ticket,
-    latency: Latency,
-    /// Whether the connection existed before.
-    reused: bool,
 }
 
 /// The effect of faults on the response to a call or Lease request.
@@ -160,9 +149,9 @@ impl<O: Observer> Simulation<O> {
             self.mark_faulted(agent);
             return self.fail_call(agent, ticket, CONNECT_TIMEOUT_MS, Outcome::TimedOutConnect);
         }
-        let Some(connected) = self.connect(agent, ticket, latency) else {
+        if !self.connect(agent, ticket, latency) {
             return;
-        };
+        }
 
         let dialect = &self.portal.settings().dialect;
         let time = self.wall();
@@ -203,13 +192,8 @@ impl<O: Observer> Simulation<O> {
             self.schedule_after(agent, crash_ms, EventKind::Crash);
         }
 
-        self.send(
-            agent,
-            connected,
-            endpoint,
-            Payload::Pbx(payload),
-            response_fate,
-        );
+        let payload = Payload::Pbx(payload);
+        self.send(agent, ticket, latency, endpoint, payload, response_fate);
     }
 
     pub(super) fn draw_latency(&mut self, agent: usize) -> Latency {
@@ -221,13 +205,8 @@ impl<O: Observer> Simulation<O> {
         }
     }
 
-    /// Opens a connection unless the agent has one. If that fails, fails the call and returns `None`.
-    pub(super) fn connect(
-        &mut self,
-        agent: usize,
-        ticket: Ticket,
-        latency: Latency,
-    ) -> Option<ConnectedCall> {
+    /// Opens a connection unless the agent has one. If that fails, fails the call and returns `false`.
+    pub(super) fn connect(&mut self, agent: usize, ticket: Ticket, latency: Latency) -> bool {
         let now = self.portal_now();
         let link = self.link(agent);
         let reused = link.has_connection;
@@ -243,35 +222,30 @@ impl<O: Observer> Simulation<O> {
         if let Some(outcome) = failure {
             self.mark_faulted(agent);
             self.fail_call(agent, ticket, latency.request_ms, outcome);
-            return None;
         }
-        Some(ConnectedCall {
-            ticket,
-            latency,
-            reused,
-        })
+        failure.is_none()
     }
 
     pub(super) fn send(
         &mut self,
         agent: usize,
-        call: ConnectedCall,
+        ticket: Ticket,
+        latency: Latency,
         endpoint: Endpoint,
         payload: Payload,
         response_fate: ResponseFate,
     ) {
         let request = self.pools.requests.wrap(InFlightRequest {
-            ticket: call.ticket,
+            ticket,
             endpoint,
             payload,
             portal_restarts: self.portal_restarts,
-            response_ms: call.latency.response_ms,
+            response_ms: latency.response_ms,
             response_fate,
             faults: None,
             waited_ms: 0,
-            reused: call.reused,
         });
-        self.schedule_after(agent, call.latency.request_ms, EventKind::Arrives(request));
+        self.schedule_after(agent, latency.request_ms, EventKind::Arrives(request));
     }
 
     /// Handles a request that reaches the portal. A fault may delay it first.
@@ -341,7 +315,6 @@ impl<O: Observer> Simulation<O> {
             response_fate,
             faults,
             waited_ms: _,
-            reused,
         } = request;
         let held = &mut self.link(agent).held;
         held.take_if(|held| is_alive && held.ticket == ticket);
@@ -370,7 +343,7 @@ impl<O: Observer> Simulation<O> {
                 };
 
                 let latency_ms = response_ms;
-                let delivery = Delivery::of(faults.script(), encoded, reused);
+                let delivery = Delivery::of(faults.script(), encoded, false);
                 response_ms = response_ms.saturating_add(millis(delivery.later));
                 match delivery.heard {
                     Ok(bytes) => WireResponse::Bytes(bytes),

@@ -254,8 +254,9 @@ impl<O: Observer> Simulation<O> {
         let peer = host.link.address.into();
         let payload = Payload::CheckIn(CheckInRequest::new(&call.request, api_key, peer));
         let latency = self.draw_latency(agent);
-        if let Some(connected) = self.connect(agent, ticket, latency) {
-            self.send(agent, connected, endpoint, payload, ResponseFate::Delivered);
+        if self.connect(agent, ticket, latency) {
+            let fate = ResponseFate::Delivered;
+            self.send(agent, ticket, latency, endpoint, payload, fate);
         }
     }
 
