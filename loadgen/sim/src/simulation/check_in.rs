@@ -121,7 +121,7 @@ impl<O: Observer> Simulation<O> {
             without_power_until: Monotonic::default(),
             loop_detector: LoopDetector::default(),
         });
-        self.schedule_run(agent, first_run);
+        self.schedule_at(agent, first_run, EventKind::AgentStart);
         agent
     }
 
@@ -168,12 +168,6 @@ impl<O: Observer> Simulation<O> {
         let now = self.host_now(agent);
         self.observer.on_check_in(agent, now, event);
         self.digest.check_in(agent, now, event);
-    }
-
-    fn schedule_run(&mut self, agent: usize, at: Monotonic) {
-        let boot = self.boot_of(agent);
-        let kind = EventKind::AgentStart;
-        self.clock.schedule(at, Scheduled { agent, boot, kind });
     }
 
     /// Boots the machine, and returns its first input if that is immediate.
@@ -237,7 +231,7 @@ impl<O: Observer> Simulation<O> {
                     let interval_ms = host.spec.timer.interval_ms(host.run);
                     let next_run = host.run_started_at.plus_ms(interval_ms);
                     host.stop();
-                    self.schedule_run(agent, next_run);
+                    self.schedule_at(agent, next_run, EventKind::AgentStart);
                 }
                 Action::Note(_) => {}
             }
@@ -321,7 +315,7 @@ impl<O: Observer> Simulation<O> {
             .plus_ms(host.spec.timer.boot_ms(host.run));
         host.stop();
         self.observer.gone(agent, now);
-        self.schedule_run(agent, next_run);
+        self.schedule_at(agent, next_run, EventKind::AgentStart);
     }
 }
 

@@ -4,7 +4,7 @@
 //! Equal digests mean identical runs. Messages are hashed by value and not by encoding, so a run
 //! has the same digest on every [`Wire`](super::Wire).
 
-use std::fmt::{Debug, Display, Formatter};
+use std::fmt::{Display, Formatter};
 use std::hash::{Hash, Hasher};
 
 use agent_core::internal::pbx::Agent;
@@ -48,15 +48,6 @@ pub(super) struct TraceDigest {
     pending: Pending,
     /// Each agent's last document and its hash, since most responses repeat it.
     documents: Vec<Option<(RawJson, u128)>>,
-}
-
-impl Debug for TraceDigest {
-    fn fmt(&self, formatter: &mut Formatter<'_>) -> std::fmt::Result {
-        formatter
-            .debug_tuple("TraceDigest")
-            .field(&self.value())
-            .finish()
-    }
 }
 
 /// Bytes that are buffered but not yet hashed.

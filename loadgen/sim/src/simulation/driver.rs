@@ -25,7 +25,7 @@ pub struct TightLoop {
 }
 
 /// The limit on an agent's inputs within one millisecond. A correct agent needs only a handful.
-pub(super) const INPUTS_MAX: u32 = 64;
+const INPUTS_MAX: u32 = 64;
 
 impl<O: Observer> Simulation<O> {
     pub(super) fn start(&mut self, agent: usize) -> Result<(), TightLoop> {
@@ -43,10 +43,7 @@ impl<O: Observer> Simulation<O> {
         let seed = node.boot_seed();
         node.machine = Some(Agent::boot(durable, node.facts(), seed, now));
         if let Some(at) = node.host.image_rollback_at() {
-            let boot = node.boot;
-            let kind = EventKind::ImageRollback;
-            let at = at.max(self.clock.now());
-            self.clock.schedule(at, Scheduled { agent, boot, kind });
+            self.schedule_at(agent, at, EventKind::ImageRollback);
         }
         self.drain(agent, now);
         self.feed_immediate_inputs(agent)
@@ -66,7 +63,7 @@ impl<O: Observer> Simulation<O> {
         };
         notify_input(&mut self.observer, agent, now, &input, &mut node.host);
         self.digest.input(agent, now, &input);
-        if node.loop_detector.record_input(at) {
+        if node.loop_detector.count_input(at) > INPUTS_MAX {
             return Err(TightLoop {
                 member: agent,
                 at_ms: at.as_ms(),
@@ -127,7 +124,7 @@ impl<O: Observer> Simulation<O> {
                     None
                 }
                 Action::Exit => {
-                    self.nodes[agent].exit();
+                    self.nodes[agent].end_boot();
                     self.restart_agent(agent);
                     None
                 }

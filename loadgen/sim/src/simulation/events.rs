@@ -2,6 +2,7 @@
 
 use agent_core::machine::{Input, LeaseFailure, StoreFailure, Ticket};
 use agent_core::pbx::lease::LeaseReply;
+use agent_core::time::Monotonic;
 
 use super::calls::{CallResult, InFlightRequest};
 use super::lease::InFlightLease;
@@ -54,35 +55,22 @@ impl<O: Observer> Simulation<O> {
         let Scheduled { agent, boot, kind } = scheduled;
         let is_alive = self.nodes[agent].boot == boot;
 
-        // A request in flight arrives even if its sender has crashed.
-        if let EventKind::Arrives(request) = kind {
-            self.arrive(agent, boot, request);
-            return Ok(());
-        }
-        if let EventKind::LeaseArrives(request) = kind {
-            let request = self.pools.lease_requests.take(request);
-            self.deliver_lease_request(agent, is_alive, &request);
-            return Ok(());
-        }
-        // The node's timer and power do not depend on the agent being alive.
-        if let EventKind::BinaryRollback = kind {
-            self.fire_binary_rollback(agent);
-            return Ok(());
-        }
-        if let EventKind::PowerCut(cut) = kind {
-            self.cut_power(agent, *cut);
-            return Ok(());
-        }
-
-        if !is_alive {
-            return Ok(());
-        }
-        if let Some(until) = self.nodes[agent].freeze_end(self.clock.now()) {
-            self.clock.schedule(until, Scheduled { agent, boot, kind });
-            return Ok(());
-        }
-
         match kind {
+            // A request in flight arrives even if its sender has crashed.
+            EventKind::Arrives(request) => self.arrive(agent, boot, request),
+            EventKind::LeaseArrives(request) => {
+                let request = self.pools.lease_requests.take(request);
+                self.deliver_lease_request(agent, is_alive, &request);
+            }
+            // The node's timer and power do not depend on the agent being alive.
+            EventKind::BinaryRollback => self.fire_binary_rollback(agent),
+            EventKind::PowerCut(cut) => self.cut_power(agent, *cut),
+
+            // The other events need an agent that is alive and not frozen.
+            _ if !is_alive => {}
+            kind if let Some(until) = self.nodes[agent].freeze_end(self.clock.now()) => {
+                self.clock.schedule(until, Scheduled { agent, boot, kind });
+            }
             EventKind::PowerOn => {
                 let delay_ms = self.nodes[agent].host.boot_delay_ms(self.clock.now());
                 self.schedule_after(agent, delay_ms, EventKind::AgentStart);
@@ -116,11 +104,7 @@ impl<O: Observer> Simulation<O> {
                 let reply = self.pools.lease_replies.take(reply);
                 return self.feed_input(agent, Input::Leased(ticket, reply));
             }
-            EventKind::Arrives(_)
-            | EventKind::HostTaskEnds(_)
-            | EventKind::LeaseArrives(_)
-            | EventKind::BinaryRollback
-            | EventKind::PowerCut(_) => {}
+            EventKind::HostTaskEnds(_) => {}
         }
         Ok(())
     }
@@ -152,8 +136,12 @@ impl<O: Observer> Simulation<O> {
     }
 
     pub(super) fn schedule_after(&mut self, agent: usize, ms: u64, kind: EventKind) {
+        self.schedule_at(agent, self.clock.now().plus_ms(ms), kind);
+    }
+
+    /// Schedules an event for an agent's current or next boot. A time in the past means now.
+    pub(super) fn schedule_at(&mut self, agent: usize, at: Monotonic, kind: EventKind) {
         let boot = self.boot_of(agent);
-        let at = self.clock.now().plus_ms(ms);
         self.clock.schedule(at, Scheduled { agent, boot, kind });
     }
 }

@@ -15,7 +15,6 @@ use protocol::pbx::cache::{ReplyReader, RequestWriter};
 
 use super::BootRandomness;
 use super::crash_plan::CrashPlan;
-use super::driver::INPUTS_MAX;
 use super::link::Link;
 use super::random_faults::{CrashPoint, RandomFault, Site};
 use super::rng::{Purpose, SeededRng, UniformRange};
@@ -76,11 +75,6 @@ pub(super) struct LoopDetector {
 }
 
 impl LoopDetector {
-    /// Counts one input and returns whether the limit is exceeded.
-    pub(super) fn record_input(&mut self, now: Monotonic) -> bool {
-        self.count_input(now) > INPUTS_MAX
-    }
-
     /// Counts one input and returns the number in this millisecond.
     pub(super) fn count_input(&mut self, now: Monotonic) -> u32 {
         if self.at != now {
@@ -276,19 +270,13 @@ impl SimNode {
 
     /// Ends the boot after a task rebooted the node.
     pub(super) fn on_reboot(&mut self) {
-        self.disk
-            .crash(self.crash_rng.pick([InFlight::Lost, InFlight::Kept]));
-        self.running = None;
+        self.fail_store();
         self.end_boot();
     }
 
-    /// Ends the boot after the agent exited between two tasks.
-    pub(super) fn exit(&mut self) {
+    /// Ends the boot of an agent that has exited or crashed.
+    pub(super) fn end_boot(&mut self) {
         self.running = None;
-        self.end_boot();
-    }
-
-    fn end_boot(&mut self) {
         self.machine = None;
         self.link.close();
         self.frozen_until = Monotonic::default();
@@ -298,10 +286,8 @@ impl SimNode {
 
     /// Fails a write. The new state may still have reached the disk.
     pub(super) fn fail_store(&mut self) {
-        match self.crash_rng.pick([InFlight::Lost, InFlight::Kept]) {
-            InFlight::Lost => self.disk.fail(),
-            InFlight::Kept => self.disk.finish(),
-        }
+        let write = self.crash_rng.pick([InFlight::Lost, InFlight::Kept]);
+        self.disk.crash(write);
     }
 
     pub(super) fn record_fault(&mut self, fault: RandomFault, now: Monotonic) {

@@ -7,7 +7,7 @@ use agent_core::pbx::facts::BootFacts;
 use agent_core::seed::Seed;
 use agent_core::time::Monotonic;
 
-use super::events::{EventKind, Scheduled};
+use super::events::EventKind;
 use super::lifecycle::SimNode;
 use super::{Observer, Simulation};
 use crate::clock::NodeClock;
@@ -63,15 +63,8 @@ impl<O: Observer> Simulation<O> {
         node.starts_at = starts_at;
         node.link.address = address;
         let boot_ms = node.boot_ms(self.settings.boot_ms);
-        self.clock.schedule(
-            starts_at.plus_ms(boot_ms),
-            Scheduled {
-                agent,
-                boot: node.boot,
-                kind: EventKind::PowerOn,
-            },
-        );
         self.nodes.push(node);
+        self.schedule_at(agent, starts_at.plus_ms(boot_ms), EventKind::PowerOn);
         agent
     }
 }

@@ -60,6 +60,11 @@ pub enum Site {
     Lease,
 }
 
+impl Site {
+    /// In the order of their declaration.
+    const ALL: [Self; 4] = [Self::Call, Self::Store, Self::Task, Self::Lease];
+}
+
 /// The timing of a crash relative to an action.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum CrashTiming {
@@ -103,12 +108,10 @@ impl RandomFault {
             Self::Frozen(Site::Lease),
         ];
         let rejections = ProblemCode::ALL.iter().copied().map(Self::Refused);
-        let crashes = [Site::Call, Site::Store, Site::Task, Site::Lease]
-            .into_iter()
-            .flat_map(|site| {
-                [CrashTiming::Before, CrashTiming::Inside, CrashTiming::After]
-                    .map(|timing| Self::Crash(site, timing))
-            });
+        let crashes = Site::ALL.into_iter().flat_map(|site| {
+            [CrashTiming::Before, CrashTiming::Inside, CrashTiming::After]
+                .map(|timing| Self::Crash(site, timing))
+        });
         plain.into_iter().chain(rejections).chain(crashes)
     }
 
@@ -191,10 +194,8 @@ impl RandomFaults {
 /// The cumulative fault rates of each site, for sampling.
 #[derive(Debug, Clone)]
 pub(super) struct FaultTable {
-    call: Vec<(u64, RandomFault)>,
-    store: Vec<(u64, RandomFault)>,
-    task: Vec<(u64, RandomFault)>,
-    lease: Vec<(u64, RandomFault)>,
+    /// Indexed by [`Site`].
+    by_site: [Vec<(u64, RandomFault)>; Site::ALL.len()],
     until: Monotonic,
 }
 
@@ -211,10 +212,7 @@ impl FaultTable {
                 .collect()
         };
         Self {
-            call: cumulative(Site::Call),
-            store: cumulative(Site::Store),
-            task: cumulative(Site::Task),
-            lease: cumulative(Site::Lease),
+            by_site: Site::ALL.map(cumulative),
             until: faults.until,
         }
     }
@@ -226,12 +224,7 @@ impl FaultTable {
         now: Monotonic,
         rng: &mut SeededRng,
     ) -> Option<RandomFault> {
-        let table = match site {
-            Site::Call => &self.call,
-            Site::Store => &self.store,
-            Site::Task => &self.task,
-            Site::Lease => &self.lease,
-        };
+        let table = &self.by_site[site as usize];
         if table.is_empty() || now >= self.until {
             return None;
         }

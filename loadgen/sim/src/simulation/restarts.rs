@@ -3,7 +3,7 @@
 
 use agent_core::time::Monotonic;
 
-use super::events::{EventKind, Scheduled};
+use super::events::EventKind;
 use super::{Observer, Simulation, millis};
 use crate::disk::InFlight;
 use crate::host::{CrashScope, Interruption};
@@ -22,9 +22,7 @@ pub struct PowerCut {
 impl<O: Observer> Simulation<O> {
     /// Schedules a power cut. If two cuts overlap, power returns at the later end.
     pub fn cut_power_at(&mut self, agent: usize, at: Monotonic, cut: PowerCut) {
-        let kind = EventKind::PowerCut(Box::new(cut));
-        let boot = self.boot_of(agent);
-        self.clock.schedule(at, Scheduled { agent, boot, kind });
+        self.schedule_at(agent, at, EventKind::PowerCut(Box::new(cut)));
     }
 
     /// Crashes an agent or its node and boots it again. Does nothing if the agent is not running.
@@ -110,11 +108,8 @@ impl<O: Observer> Simulation<O> {
 
     /// Schedules the rollback timer's event, if the timer is armed.
     pub(super) fn schedule_binary_rollback(&mut self, agent: usize) {
-        let node = &self.nodes[agent];
-        if let Some(at) = node.host.rolls_back_at() {
-            let boot = node.boot;
-            let kind = EventKind::BinaryRollback;
-            self.clock.schedule(at, Scheduled { agent, boot, kind });
+        if let Some(at) = self.nodes[agent].host.rolls_back_at() {
+            self.schedule_at(agent, at, EventKind::BinaryRollback);
         }
     }
 }

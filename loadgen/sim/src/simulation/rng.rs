@@ -17,10 +17,7 @@ pub struct UniformRange {
 impl UniformRange {
     /// A range with a single value.
     pub const fn fixed(number: u64) -> Self {
-        Self {
-            least: number,
-            most: number,
-        }
+        Self::new(number, number)
     }
 
     pub const fn new(least: u64, most: u64) -> Self {

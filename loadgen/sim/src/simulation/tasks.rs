@@ -40,33 +40,23 @@ impl<O: Observer> Simulation<O> {
 
         let now = self.clock.now();
         let node = &mut self.nodes[agent];
+        let remaining_ms = deadline.0.as_ms().saturating_sub(now.as_ms());
         let chosen = self.observer.choose_task_fault(agent, &task);
-        if chosen == Some(ChosenFault::Hangs) {
+        if chosen.is_some() || fault == Some(RandomFault::TaskFails) {
             let limit_ms = match (&*task, &task.record().work) {
                 (Task::StartK3s | Task::WaitApi, Work::Enrollment { .. }) => FIRST_START_MS,
-                _ => deadline.0.as_ms().saturating_sub(now.as_ms()),
+                _ => remaining_ms,
+            };
+            let (after_ms, task_end) = if chosen == Some(ChosenFault::Hangs) {
+                (limit_ms, TaskEnd::TimedOut)
+            } else {
+                (node.fault_rng.within(FAILING_TASK_MS), TaskEnd::Failed)
             };
             node.running = Some(RunningTask {
                 task,
                 has_begun: false,
             });
-            return self.schedule_after(
-                agent,
-                limit_ms,
-                EventKind::Performed(ticket, TaskEnd::TimedOut),
-            );
-        }
-        if chosen == Some(ChosenFault::Fails) || matches!(fault, Some(RandomFault::TaskFails)) {
-            node.running = Some(RunningTask {
-                task,
-                has_begun: false,
-            });
-            let failure_ms = node.fault_rng.within(FAILING_TASK_MS);
-            return self.schedule_after(
-                agent,
-                failure_ms,
-                EventKind::Performed(ticket, TaskEnd::Failed),
-            );
+            return self.schedule_after(agent, after_ms, EventKind::Performed(ticket, task_end));
         }
 
         let cost_ms = node.host.begin_task(task.record(), &task, now);
@@ -79,21 +69,17 @@ impl<O: Observer> Simulation<O> {
             return self.crash_as(agent, interruption);
         }
 
-        let remaining_ms = deadline.0.as_ms().saturating_sub(now.as_ms());
+        let after_ms = cost_ms.min(remaining_ms);
         let task_end = match fault {
             _ if cost_ms > remaining_ms => TaskEnd::TimedOut,
             Some(RandomFault::Crash(_, CrashTiming::After)) => TaskEnd::CrashAfter,
             _ => TaskEnd::Completed,
         };
         if let Some(RandomFault::Crash(_, CrashTiming::Inside)) = fault {
-            let crash_ms = node.fault_rng.below(cost_ms.min(remaining_ms));
+            let crash_ms = node.fault_rng.below(after_ms);
             self.schedule_after(agent, crash_ms, EventKind::Crash);
         }
-        self.schedule_after(
-            agent,
-            cost_ms.min(remaining_ms),
-            EventKind::Performed(ticket, task_end),
-        );
+        self.schedule_after(agent, after_ms, EventKind::Performed(ticket, task_end));
     }
 
     pub(super) fn finish_task(
