@@ -246,11 +246,7 @@ impl SimCluster {
 
     /// Takes an etcd snapshot.
     pub fn snapshot(&self) -> Result<Data, ApiDown> {
-        if self.is_up() {
-            Ok(self.data.clone())
-        } else {
-            Err(ApiDown)
-        }
+        self.read_data().cloned()
     }
 
     /// Replaces the data, as a cluster reset does.
@@ -273,9 +269,7 @@ impl SimCluster {
     }
 
     pub fn addons(&mut self) -> Result<AddonsApi<'_>, ApiDown> {
-        if !self.is_up() {
-            return Err(ApiDown);
-        }
+        self.read_data()?;
         Ok(AddonsApi {
             addons: &mut self.data.addons,
             obstacles: &self.obstacles,
@@ -401,17 +395,11 @@ impl SimCluster {
 impl SimCluster {
     /// Marks a node as unschedulable and returns its pods. Returns `None` if there is no such Node.
     pub fn cordon(&mut self, node: &NodeName) -> Result<Option<Vec<String>>, ApiDown> {
-        let data = self.api()?;
-        let Some(entry) = data.nodes.get_mut(node) else {
+        let Some(entry) = self.api()?.nodes.get_mut(node) else {
             return Ok(None);
         };
         entry.cordoned = true;
-        Ok(Some(
-            data.pods_of(node)
-                .iter()
-                .map(|pod| pod.name.clone())
-                .collect(),
-        ))
+        Ok(Some(self.pods(node)))
     }
 
     /// Undoes [`SimCluster::cordon`]. Returns false if there is no such Node.

@@ -67,6 +67,7 @@ use crate::cluster::{Data, SimCluster};
 use crate::faults::NodeFaults;
 use crate::sealing::SealingKey;
 use crate::signing::NodeKey;
+use crate::trace::operation_of;
 
 pub use crate::deprecated::in_host::*;
 #[expect(clippy::disallowed_types, reason = "released path")]
@@ -514,10 +515,7 @@ fn step(record: &StepRecord) -> Option<Step> {
 }
 
 fn operation(record: &StepRecord) -> Option<&OperationId> {
-    match &record.work {
-        Work::Operation { operation, .. } => Some(operation),
-        Work::Enrollment { .. } | Work::Document { .. } | Work::Update { .. } => None,
-    }
+    operation_of(&record.work)
 }
 
 #[cfg(test)]

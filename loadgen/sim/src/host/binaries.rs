@@ -139,7 +139,7 @@ impl Binaries {
         binary: &Program,
         defects: &Defects,
         effects: &mut EffectCounter,
-    ) -> Result<(), TaskError> {
+    ) -> Result<TaskOutput, TaskError> {
         if defects.get(&binary.sha256) == Some(&Defect::OtherHash) {
             return Err(format!("{} does not match the hash in its manifest", binary.url).into());
         }
@@ -148,7 +148,7 @@ impl Binaries {
             version: binary.version.clone(),
             sha256: Some(binary.sha256),
         }));
-        Ok(())
+        Ok(TaskOutput::Plain)
     }
 
     pub(super) fn check(
@@ -167,10 +167,10 @@ impl Binaries {
         }
     }
 
-    pub(super) fn back_up(&mut self, effects: &mut EffectCounter) -> Result<(), TaskError> {
+    pub(super) fn back_up(&mut self, effects: &mut EffectCounter) -> Result<TaskOutput, TaskError> {
         effects.next()?;
         self.previous = Some(Box::new(self.running.clone()));
-        Ok(())
+        Ok(TaskOutput::Plain)
     }
 
     pub(super) fn arm(
@@ -179,7 +179,7 @@ impl Binaries {
         after_ms: u64,
         now: Monotonic,
         effects: &mut EffectCounter,
-    ) -> Result<(), TaskError> {
+    ) -> Result<TaskOutput, TaskError> {
         effects.next()?;
         self.trial = Some(Trial {
             version: version.clone(),
@@ -190,32 +190,32 @@ impl Binaries {
             fires_at: now.plus_ms(after_ms),
             after_ms,
         });
-        Ok(())
+        Ok(TaskOutput::Plain)
     }
 
     pub(super) fn swap(
         &mut self,
         sha256: Sha256Hex,
         effects: &mut EffectCounter,
-    ) -> Result<(), TaskError> {
+    ) -> Result<TaskOutput, TaskError> {
         if self.running.sha256 == Some(sha256) {
-            return Ok(());
+            return Ok(TaskOutput::Plain);
         }
         let new = self.new.clone().filter(|new| new.sha256 == Some(sha256));
         let new = new.ok_or(NO_NEW_BINARY)?;
         effects.next()?;
         self.running = *new;
         self.new = None;
-        Ok(())
+        Ok(TaskOutput::Plain)
     }
 
-    pub(super) fn commit(&mut self, effects: &mut EffectCounter) -> Result<(), TaskError> {
+    pub(super) fn commit(&mut self, effects: &mut EffectCounter) -> Result<TaskOutput, TaskError> {
         let trial = self.trial.as_mut().ok_or("no version is on trial")?;
         effects.next()?;
         trial.state = TrialState::Committed;
         effects.next()?;
         self.timer = None;
-        Ok(())
+        Ok(TaskOutput::Plain)
     }
 }
 

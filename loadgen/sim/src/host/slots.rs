@@ -3,6 +3,8 @@
 
 use std::collections::BTreeMap;
 
+use agent_core::internal::pbx::TaskOutput;
+use agent_core::machine::Evidence;
 use agent_core::pbx::boot::{BootId, Booted, Image};
 use agent_core::time::Monotonic;
 use litemap::LiteMap;
@@ -193,23 +195,18 @@ impl Slots {
         &self,
         operation: &OperationId,
         entry: &EntryName,
-    ) -> RebootEvidence {
+    ) -> Evidence<TaskOutput> {
         match self.issued.get(operation) {
-            None => RebootEvidence::NotIssued,
-            Some(in_boot) if *in_boot != self.boot_id() => RebootEvidence::Booted(self.booted()),
-            Some(_) if self.one_shot.as_ref() == Some(entry) => RebootEvidence::NotIssued,
-            Some(_) => RebootEvidence::Unclear,
+            None => Evidence::NotStarted,
+            Some(in_boot) if *in_boot != self.boot_id() => {
+                Evidence::Completed(TaskOutput::Booted(self.booted()))
+            }
+            // The reboot was requested, and has not begun.
+            Some(_) if self.one_shot.as_ref() == Some(entry) => Evidence::NotStarted,
+            Some(_) => Evidence::Unclear(
+                "a reboot was about to be issued in this boot, and no entry is set for one boot"
+                    .to_owned(),
+            ),
         }
     }
-}
-
-/// The evidence of a reboot.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum RebootEvidence {
-    /// The reboot was not requested, or was requested and has not begun.
-    NotIssued,
-    /// The node has booted since the request.
-    Booted(Booted),
-    /// The reboot was about to be requested, and there is no evidence whether it was.
-    Unclear,
 }

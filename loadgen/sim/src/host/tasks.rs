@@ -11,7 +11,6 @@ use agent_core::time::Monotonic;
 
 use super::effects::{CrashScope, EffectCounter, Interruption, TaskError};
 use super::injection::InjectedTaskFault;
-use super::slots::RebootEvidence;
 use super::{K3s, NO_BOOTSTRAP, Reset, SimHost, TOKEN_MARK, operation, outcome};
 use crate::cluster::ApiDown;
 
@@ -224,15 +223,7 @@ impl SimHost {
                     Evidence::Unclear("the reset unit ran but left no result".to_owned())
                 }
             },
-            Task::Reboot { entry, .. } => match self.slots.reboot_evidence(operation, entry) {
-                RebootEvidence::NotIssued => Evidence::NotStarted,
-                RebootEvidence::Booted(booted) => Evidence::Completed(TaskOutput::Booted(booted)),
-                RebootEvidence::Unclear => Evidence::Unclear(
-                    "a reboot was about to be issued in this boot, \
-                     and no entry is set for one boot"
-                        .to_owned(),
-                ),
-            },
+            Task::Reboot { entry, .. } => self.slots.reboot_evidence(operation, entry),
             Task::ClearDatastore(_) if self.set_aside.contains(operation) => {
                 Evidence::Completed(TaskOutput::Plain)
             }
@@ -271,29 +262,18 @@ impl SimHost {
             Task::MakeKeys(KeySlot::Next { old }) => self.make_next_keys(old, effects),
             Task::PromoteKeys { new, taken } => self.promote_keys(new, taken, effects),
             Task::FetchProgram(program) => {
-                self.programs
-                    .fetch(program, &self.server.quirks.programs, effects)?;
-                Ok(TaskOutput::Plain)
+                let defects = &self.server.quirks.programs;
+                self.programs.fetch(program, defects, effects)
             }
             Task::CheckProgram(version) => {
                 self.programs.check(version, &self.server.quirks.programs)
             }
-            Task::KeepProgram => {
-                self.programs.back_up(effects)?;
-                Ok(TaskOutput::Plain)
-            }
+            Task::KeepProgram => self.programs.back_up(effects),
             Task::ArmRollback { version, after_ms } => {
-                self.programs.arm(version, *after_ms, now, effects)?;
-                Ok(TaskOutput::Plain)
+                self.programs.arm(version, *after_ms, now, effects)
             }
-            Task::SwapPrograms(sha256) => {
-                self.programs.swap(*sha256, effects)?;
-                Ok(TaskOutput::Plain)
-            }
-            Task::CommitProgram => {
-                self.programs.commit(effects)?;
-                Ok(TaskOutput::Plain)
-            }
+            Task::SwapPrograms(sha256) => self.programs.swap(*sha256, effects),
+            Task::CommitProgram => self.programs.commit(effects),
             Task::ReadServerId => Ok(TaskOutput::ServerId(self.server.id)),
             Task::StoreBootstrap(response) => self.store_bootstrap(response, effects),
             Task::DropToken => self.drop_token(effects),
@@ -304,13 +284,10 @@ impl SimHost {
             Task::StartK3s => self.enable_k3s(now, effects),
             Task::StopK3s(purpose) => self.stop_for(purpose, record, now, effects),
             Task::RestartK3s => self.restart_k3s(now, effects),
-            Task::WaitApi => {
-                if self.cluster().is_served_by(&self.server.node) {
-                    Ok(TaskOutput::Plain)
-                } else {
-                    Err(ApiDown.into())
-                }
+            Task::WaitApi if self.cluster().is_served_by(&self.server.node) => {
+                Ok(TaskOutput::Plain)
             }
+            Task::WaitApi => Err(ApiDown.into()),
             Task::WriteSecrets(Secrets::Bootstrap) => {
                 let bootstrap = self.bootstrap.as_ref().ok_or(NO_BOOTSTRAP)?;
                 self.write_secrets(&Arc::clone(&bootstrap.secrets), effects)

@@ -411,13 +411,17 @@ impl Builder {
     fn add_k3s_fault(&mut self) {
         if self.has_node_faults && self.rng.percent(50) {
             let fault = self.rng.pick(["exits_after_ready", "fails_at_next_start"]);
-            let rule = json!({
-                "name": "k3s-fails",
-                "fault": {"k3s": fault},
-                "when": {"probability": K3S_FAULT_PROBABILITY},
-            });
-            self.inject(0, FAULT_SECONDS, rule);
+            self.inject_k3s_fault("k3s-fails", fault, FAULT_SECONDS);
         }
+    }
+
+    fn inject_k3s_fault(&mut self, name: &str, fault: &str, until: u64) {
+        let rule = json!({
+            "name": name,
+            "fault": {"k3s": fault},
+            "when": {"probability": K3S_FAULT_PROBABILITY},
+        });
+        self.inject(0, until, rule);
     }
 
     /// Lets restores and rejoins meet damaged servers and workloads.
@@ -431,13 +435,8 @@ impl Builder {
             if !self.has_node_faults || self.rng.percent(50) {
                 continue;
             }
-            let rule = json!({
-                "name": fault.replace('_', "-"),
-                "fault": {"k3s": fault},
-                "when": {"probability": K3S_FAULT_PROBABILITY},
-            });
             // The workload has its restore at minute 16, and needs the repaired servers from minute 24.
-            self.inject(0, 23 * 60, rule);
+            self.inject_k3s_fault(&fault.replace('_', "-"), fault, 23 * 60);
             if fault == "separate_cluster" {
                 let (kind, params) = other_operation(REJOIN, "last");
                 self.operate(12 * 60, &kind, params);
