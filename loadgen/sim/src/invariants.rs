@@ -111,7 +111,25 @@ struct CheckRecorder<'a> {
     stats: &'a mut StatsByInvariant,
 }
 
-impl CheckRecorder<'_> {
+impl<'a> CheckRecorder<'a> {
+    fn new(location: &'a dyn fmt::Display, now: Now, stats: &'a mut StatsByInvariant) -> Self {
+        Self {
+            location,
+            now,
+            stats,
+        }
+    }
+
+    /// Like [`Self::record`]. Only a violation is described.
+    fn check(
+        &mut self,
+        invariant: Invariant,
+        is_violated: bool,
+        describe: impl FnOnce() -> String,
+    ) {
+        self.record(invariant, is_violated.then(describe));
+    }
+
     /// Counts one check of an invariant, and records the violation if there is one.
     fn record(&mut self, invariant: Invariant, violation: Option<String>) {
         let stats = &mut self.stats[invariant as usize];
@@ -173,12 +191,7 @@ impl InvariantCheckers {
         let Some(invariant) = Invariant::from_number(invariant) else {
             return;
         };
-        CheckRecorder {
-            location: node,
-            now,
-            stats: &mut self.stats,
-        }
-        .record(invariant, violation);
+        CheckRecorder::new(node, now, &mut self.stats).record(invariant, violation);
     }
 
     /// Checks one event of an agent.
@@ -193,11 +206,7 @@ impl InvariantCheckers {
             window,
             survival,
         } = &mut self.agents[agent];
-        let mut recorder = CheckRecorder {
-            location: node,
-            now,
-            stats: &mut self.stats,
-        };
+        let mut recorder = CheckRecorder::new(node, now, &mut self.stats);
         disk.observe(event, &self.context.release_keys, &mut recorder);
         pacing.observe(event, &mut recorder);
         convergence.observe(event, pacing, &mut recorder);
@@ -217,11 +226,7 @@ impl InvariantCheckers {
         let AgentState {
             node, convergence, ..
         } = &self.agents[agent];
-        let mut recorder = CheckRecorder {
-            location: node,
-            now,
-            stats: &mut self.stats,
-        };
+        let mut recorder = CheckRecorder::new(node, now, &mut self.stats);
         convergence.check(target, &mut recorder);
     }
 
@@ -232,11 +237,7 @@ impl InvariantCheckers {
         if self.is_result_pending(operation) {
             return;
         }
-        let mut recorder = CheckRecorder {
-            location: &"the portal",
-            now,
-            stats: &mut self.stats,
-        };
+        let mut recorder = CheckRecorder::new(&"the portal", now, &mut self.stats);
         operations::stored_at_portal(operation, results, &mut recorder);
     }
 
@@ -318,11 +319,7 @@ impl AgentMonitor {
     #[doc(hidden)]
     pub fn on_input(&mut self, now: Now, input: &Input<Agent>, checkers: &mut InvariantCheckers) {
         let AgentState { node, survival, .. } = &mut checkers.agents[self.agent];
-        let mut recorder = CheckRecorder {
-            location: node,
-            now,
-            stats: &mut checkers.stats,
-        };
+        let mut recorder = CheckRecorder::new(node, now, &mut checkers.stats);
         survival.observe_input(input, &mut recorder);
         self.tap_input(now, input, checkers);
     }
@@ -331,11 +328,7 @@ impl AgentMonitor {
     #[doc(hidden)]
     pub fn on_datastore(&self, now: Now, event: DatastoreEvent, checkers: &mut InvariantCheckers) {
         let AgentState { node, survival, .. } = &mut checkers.agents[self.agent];
-        let mut recorder = CheckRecorder {
-            location: node,
-            now,
-            stats: &mut checkers.stats,
-        };
+        let mut recorder = CheckRecorder::new(node, now, &mut checkers.stats);
         survival.observe_datastore(event, &mut recorder);
     }
 

@@ -134,8 +134,7 @@ impl Tap {
     pub fn on_input(&mut self, input: &Input<Agent>, mut emit: impl FnMut(&Event)) {
         match input {
             Input::Stored(ticket, result) => {
-                let Some((_, durable)) = self.writing.take_if(|(writing, _)| writing == ticket)
-                else {
+                let Some(durable) = take_finished(&mut self.writing, *ticket) else {
                     return;
                 };
                 emit(&match result {
@@ -144,7 +143,7 @@ impl Tap {
                 });
             }
             Input::Reply(ticket, reply) => {
-                let Some((_, call)) = self.calling.take_if(|(calling, _)| calling == ticket) else {
+                let Some(call) = take_finished(&mut self.calling, *ticket) else {
                     return;
                 };
                 emit(&match reply {
@@ -160,21 +159,15 @@ impl Tap {
                 });
             }
             Input::Performed(ticket, result) => {
-                let Some((_, began)) = self
-                    .performing
-                    .take_if(|(performing, _)| performing == ticket)
-                else {
+                let Some(began) = take_finished(&mut self.performing, *ticket) else {
                     return;
                 };
                 match result {
-                    Err(failure) => emit(&Event::Text {
-                        place: "a task's log",
-                        text: format!("{failure:?}"),
-                    }),
-                    Ok(TaskOutput::Collected(collected)) => emit(&Event::Text {
-                        place: "a diagnostic bundle",
-                        text: text_of(&collected.bundle),
-                    }),
+                    Err(failure) => emit(&text_event("a task's log", format!("{failure:?}"))),
+                    Ok(TaskOutput::Collected(collected)) => emit(&text_event(
+                        "a diagnostic bundle",
+                        text_of(&collected.bundle),
+                    )),
                     Ok(_) => {}
                 }
                 emit(&Event::Ended {
@@ -183,8 +176,7 @@ impl Tap {
                 });
             }
             Input::Probed(ticket, evidence) => {
-                let Some((_, record)) = self.probing.take_if(|(probing, _)| probing == ticket)
-                else {
+                let Some(record) = take_finished(&mut self.probing, *ticket) else {
                     return;
                 };
                 emit(&Event::Probed {
@@ -192,10 +184,7 @@ impl Tap {
                     not_started: matches!(evidence, Evidence::NotStarted),
                 });
             }
-            Input::Progress(_, lines) => emit(&Event::Text {
-                place: "a task's log",
-                text: format!("{lines:?}"),
-            }),
+            Input::Progress(_, lines) => emit(&text_event("a task's log", format!("{lines:?}"))),
             Input::Leased(_, Ok(LeaseReply::Written { .. })) => emit(&Event::LeaseWritten),
             Input::Leased(_, Ok(LeaseReply::Conflict)) => emit(&Event::LeaseLost),
             Input::Leased(
@@ -225,18 +214,12 @@ impl Tap {
             Action::Store(ticket, durable) => {
                 self.writing = Some((*ticket, Arc::clone(durable)));
                 for text in self.texts_on_disk(durable) {
-                    emit(&Event::Text {
-                        place: "a state file",
-                        text,
-                    });
+                    emit(&text_event("a state file", text));
                 }
             }
             Action::Call(ticket, call) => {
                 if let Some(text) = self.free_text(&call.request) {
-                    emit(&Event::Text {
-                        place: "a request",
-                        text,
-                    });
+                    emit(&text_event("a request", text));
                 }
                 let sent = Event::Sent(call.clone());
                 emit(&sent);
@@ -246,10 +229,7 @@ impl Tap {
             }
             Action::Perform(ticket, task, _) => {
                 if self.is_new(task) {
-                    emit(&Event::Text {
-                        place: "a task's argument",
-                        text: format!("{:?}", **task),
-                    });
+                    emit(&text_event("a task's argument", format!("{:?}", **task)));
                 }
                 let began = StartedTask {
                     record: task.record().clone(),
@@ -261,10 +241,7 @@ impl Tap {
             }
             Action::Probe(ticket, task) => self.probing = Some((*ticket, task.record().clone())),
             Action::Note(event) => {
-                emit(&Event::Text {
-                    place: "a log line",
-                    text: format!("{event:?}"),
-                });
+                emit(&text_event("a log line", format!("{event:?}")));
                 if let LogEvent::OperationEnded { operation, .. } = event {
                     emit(&Event::OperationEnded(operation.clone()));
                 }
@@ -348,16 +325,23 @@ impl Tap {
         match request {
             Request::Sync(report) => {
                 let previous = self.last_report.replace(Arc::clone(report));
-                let is_new = match previous {
-                    Some(previous) => free_parts(&previous) != free_parts(report),
-                    None => true,
-                };
+                let is_new = previous.is_none_or(|it| free_parts(&it) != free_parts(report));
                 is_new.then(|| format!("{:?}", free_parts(report)))
             }
             Request::Events { .. } => Some(String::from_utf8(request.body()).unwrap_or_default()),
             Request::Enroll(_) | Request::Manifest(_) | Request::RotateKey(_) => None,
         }
     }
+}
+
+fn text_event(place: &'static str, text: String) -> Event {
+    Event::Text { place, text }
+}
+
+/// Removes the action in flight, if it has this ticket.
+fn take_finished<T>(in_flight: &mut Option<(Ticket, T)>, ticket: Ticket) -> Option<T> {
+    let (_, action) = in_flight.take_if(|(own, _)| *own == ticket)?;
+    Some(action)
 }
 
 /// Serializes a part of the stored state, unless its hash is unchanged.

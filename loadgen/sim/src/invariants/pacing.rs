@@ -4,7 +4,7 @@
 //! The bounds are computed independently of the agent, from the numbers in the rules.
 
 use std::collections::VecDeque;
-use std::hash::BuildHasher as _;
+use std::hash::{BuildHasher as _, Hash};
 use std::sync::Arc;
 
 use agent_core::journal::Work;
@@ -35,7 +35,7 @@ const REJECTED_REQUESTS_MAX: usize = 8;
 const SIGNATURES_MAX: usize = 16;
 
 /// The checker's view of one agent's requests.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub(super) struct PacingChecker {
     limits: Arc<Limits>,
     booted: Option<Monotonic>,
@@ -106,6 +106,25 @@ impl WaitBounds {
         }
     }
 
+    /// The wait between two syncs.
+    fn sync_interval(from: Monotonic, limits: &Limits) -> Self {
+        Self {
+            from,
+            low_ms: limits
+                .sync_interval_ms
+                .saturating_sub(limits.sync_jitter_ms),
+            high_ms: limits.sync_interval_ms + limits.sync_jitter_ms,
+        }
+    }
+
+    fn at_most(from: Monotonic, high_ms: u64) -> Self {
+        Self {
+            from,
+            low_ms: 0,
+            high_ms,
+        }
+    }
+
     fn earliest(&self) -> Monotonic {
         self.from.plus_ms(self.low_ms)
     }
@@ -118,33 +137,16 @@ impl WaitBounds {
 /// Identifies a signature within a boot by its second, its key prefix and its request. It is a
 /// hash, because every request is compared with all remembered ones.
 fn signature(stamp: &Stamp, request_key: RequestKey) -> u64 {
-    let key = u64::from_le_bytes(first_eight(&stamp.key.signing.0));
-    let signed = FixedState::default().hash_one((stamp.at, key, request_key));
-    signed.max(1)
+    let key_prefix = &stamp.key.signing.0[..8];
+    hash((stamp.at, key_prefix, request_key)).max(1)
 }
 
 impl PacingChecker {
     pub(super) fn new(limits: Arc<Limits>) -> Self {
         Self {
             limits,
-            booted: None,
-            last_sync: None,
-            failed: None,
-            failure_streak: 0,
-            wake: None,
-            rejected: VecDeque::new(),
-            two_keys: false,
-            rejected_keys: Vec::new(),
-            revoked: false,
-            sent_this_boot: false,
-            token_rejections: 0,
             token_rejections_max: REJECTIONS_MAX,
-            signatures: [0; SIGNATURES_MAX],
-            next_signature: 0,
-            host_failed: None,
-            update_failed: None,
-            enrollment_failed: None,
-            store_failed: None,
+            ..Self::default()
         }
     }
 
@@ -246,31 +248,23 @@ impl PacingChecker {
             .find(|(rejected, _)| *rejected == request_key)
         {
             let is_violation = *times >= REJECTIONS_MAX;
-            recorder.record(
-                Invariant::RetryLimit,
-                is_violation.then(|| {
-                    format!("{endpoint} was refused with 400 {times} times and is sent again")
-                }),
-            );
+            recorder.check(Invariant::RetryLimit, is_violation, || {
+                format!("{endpoint} was refused with 400 {times} times and is sent again")
+            });
         }
 
         if self.revoked {
             let is_violation = self.sent_this_boot || call.stamp.is_none();
-            recorder.record(
-                Invariant::StopWhenRejected,
-                is_violation.then(|| {
-                    format!("{endpoint} is sent by a revoked agent that already sent its probe")
-                }),
-            );
+            recorder.check(Invariant::StopWhenRejected, is_violation, || {
+                format!("{endpoint} is sent by a revoked agent that already sent its probe")
+            });
         }
 
         if endpoint == Endpoint::Enroll && self.token_rejections > 0 {
             let is_violation = self.token_rejections >= self.token_rejections_max;
-            recorder.record(
-                Invariant::StopWhenRejected,
-                is_violation
-                    .then(|| "a token that was refused three times is sent again".to_owned()),
-            );
+            recorder.check(Invariant::StopWhenRejected, is_violation, || {
+                "a token that was refused three times is sent again".to_owned()
+            });
         }
     }
 
@@ -279,37 +273,26 @@ impl PacingChecker {
         let now = recorder.now.monotonic;
         if let Some(failure) = &self.failed {
             let early = failure.not_before.as_ms().saturating_sub(now.as_ms());
-            recorder.record(
-                Invariant::Pacing,
-                (early > 0).then(|| {
-                    format!(
-                        "{endpoint} is sent {} before its wait is over",
-                        record::Micros::from_ms(early)
-                    )
-                }),
-            );
+            recorder.check(Invariant::Pacing, early > 0, || {
+                format!(
+                    "{endpoint} is sent {} before its wait is over",
+                    record::Micros::from_ms(early)
+                )
+            });
         }
 
         if endpoint == Endpoint::Sync
             && self.failed.is_none()
             && let Some(last) = self.last_sync
         {
-            let limits = &self.limits;
-            let earliest = last.plus_ms(
-                limits
-                    .sync_interval_ms
-                    .saturating_sub(limits.sync_jitter_ms),
-            );
+            let earliest = WaitBounds::sync_interval(last, &self.limits).earliest();
             let early = earliest.as_ms().saturating_sub(now.as_ms());
-            recorder.record(
-                Invariant::Pacing,
-                (early > 0).then(|| {
-                    format!(
-                        "a sync is sent {} before one may be due",
-                        record::Micros::from_ms(early)
-                    )
-                }),
-            );
+            recorder.check(Invariant::Pacing, early > 0, || {
+                format!(
+                    "a sync is sent {} before one may be due",
+                    record::Micros::from_ms(early)
+                )
+            });
         }
     }
 
@@ -323,15 +306,12 @@ impl PacingChecker {
         let endpoint = request_key.endpoint;
         let signature_hash = signature(stamp, request_key);
         let is_reused = self.signatures.contains(&signature_hash);
-        recorder.record(
-            Invariant::UniqueSignatures,
-            is_reused.then(|| {
-                format!(
-                    "{endpoint} carries a signature of {} a second time",
-                    stamp.at.0
-                )
-            }),
-        );
+        recorder.check(Invariant::UniqueSignatures, is_reused, || {
+            format!(
+                "{endpoint} carries a signature of {} a second time",
+                stamp.at.0
+            )
+        });
 
         self.signatures[self.next_signature] = signature_hash;
         self.next_signature = (self.next_signature + 1) % SIGNATURES_MAX;
@@ -455,15 +435,12 @@ impl PacingChecker {
 
         if let WakeReason::Backoff { failures } = reason {
             let shrunk = failures < self.failure_streak;
-            recorder.record(
-                Invariant::Pacing,
-                shrunk.then(|| {
-                    format!(
-                        "the backoff is for {failures} failures, but the previous count was {}",
-                        self.failure_streak
-                    )
-                }),
-            );
+            recorder.check(Invariant::Pacing, shrunk, || {
+                format!(
+                    "the backoff is for {failures} failures, but the previous count was {}",
+                    self.failure_streak
+                )
+            });
             self.failure_streak = self.failure_streak.max(failures);
         }
 
@@ -473,35 +450,24 @@ impl PacingChecker {
         };
         // A slow cycle delays the next one, so an overdue wake-up is due immediately (SYNC-9).
         let fits = at >= bounds.earliest() && (at <= bounds.latest() || at <= now);
-        recorder.record(
-            Invariant::Pacing,
-            (!fits).then(|| {
-                let wait = record::Micros::from_ms(at.as_ms().saturating_sub(bounds.from.as_ms()));
-                let low = record::Micros::from_ms(bounds.low_ms);
-                let high = record::Micros::from_ms(bounds.high_ms);
-                format!("waits {wait} for {reason:?}, which is not {low} to {high}")
-            }),
-        );
+        recorder.check(Invariant::Pacing, !fits, || {
+            let wait = record::Micros::from_ms(at.as_ms().saturating_sub(bounds.from.as_ms()));
+            let low = record::Micros::from_ms(bounds.low_ms);
+            let high = record::Micros::from_ms(bounds.high_ms);
+            format!("waits {wait} for {reason:?}, which is not {low} to {high}")
+        });
     }
 
     /// The range that the rules allow for a wake-up that is set for `at`, if it can be checked.
     fn wait_bounds(&self, reason: WakeReason, at: Monotonic, now: Monotonic) -> Option<WaitBounds> {
         let limits = &self.limits;
         match reason {
-            WakeReason::SyncDue => self.last_sync.map(|last| {
-                let interval = limits.sync_interval_ms;
-                let jitter = limits.sync_jitter_ms;
-                WaitBounds {
-                    from: last,
-                    low_ms: interval.saturating_sub(jitter),
-                    high_ms: interval + jitter,
-                }
-            }),
-            WakeReason::FirstSync => self.booted.map(|booted| WaitBounds {
-                from: booted,
-                low_ms: 0,
-                high_ms: limits.first_sync_ms_max,
-            }),
+            WakeReason::SyncDue => self
+                .last_sync
+                .map(|last| WaitBounds::sync_interval(last, limits)),
+            WakeReason::FirstSync => self
+                .booted
+                .map(|booted| WaitBounds::at_most(booted, limits.first_sync_ms_max)),
             WakeReason::PortalsWord { seconds } => self.failed.and_then(|failure| {
                 let retry_after = failure.retry_after_seconds.unwrap_or(seconds);
                 let ms = retry_after * 1000;
@@ -532,23 +498,11 @@ impl PacingChecker {
             WakeReason::StoreRetry { failures } => self
                 .store_failed
                 .map(|failed| WaitBounds::backoff(failed, failures, limits)),
-            WakeReason::LooksAgain => Some(WaitBounds {
-                from: now,
-                low_ms: 0,
-                high_ms: limits.health_look_ms,
-            }),
-            WakeReason::SignAgain => Some(WaitBounds {
-                from: now,
-                low_ms: 0,
-                high_ms: SIGN_AGAIN_MS,
-            }),
+            WakeReason::LooksAgain => Some(WaitBounds::at_most(now, limits.health_look_ms)),
+            WakeReason::SignAgain => Some(WaitBounds::at_most(now, SIGN_AGAIN_MS)),
             WakeReason::Lease => {
                 let latest = now.plus_ms(limits.lease_alone_ms);
-                Some(WaitBounds {
-                    from: Monotonic::default(),
-                    low_ms: 0,
-                    high_ms: latest.as_ms(),
-                })
+                Some(WaitBounds::at_most(Monotonic::default(), latest.as_ms()))
             }
             WakeReason::Reapply | WakeReason::WindowOpens | WakeReason::TaskDeadline => None,
         }
@@ -577,12 +531,9 @@ fn key_of(request: &Request) -> RequestKey {
         Request::Sync(report) => [report.sequence, 0],
         Request::Enroll(_) => [0, 0],
         // A rebuilt or resent event has an earlier one's number, but other content (OPS-8).
-        Request::Events { operation, body } => [
-            hash(operation.as_str()),
-            FixedState::default().hash_one(body),
-        ],
+        Request::Events { operation, body } => [hash(operation.as_str()), hash(body)],
         Request::Manifest(release) => [hash(release.as_str()), 0],
-        Request::RotateKey(request) => [u64::from_le_bytes(first_eight(&request.signing_key.0)), 0],
+        Request::RotateKey(request) => [hash(request.signing_key.0), 0],
     };
     RequestKey {
         endpoint: request.endpoint(),
@@ -590,15 +541,6 @@ fn key_of(request: &Request) -> RequestKey {
     }
 }
 
-fn first_eight(bytes: &[u8; 32]) -> [u8; 8] {
-    let mut first = [0; 8];
-    first.copy_from_slice(&bytes[..8]);
-    first
-}
-
-/// FNV-1a, which is stable across processes and sufficient to distinguish names.
-fn hash(text: &str) -> u64 {
-    text.bytes().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
-        (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
-    })
+fn hash(value: impl Hash) -> u64 {
+    FixedState::default().hash_one(value)
 }
