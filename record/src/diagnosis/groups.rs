@@ -113,10 +113,7 @@ fn slow_agents(history: &History<'_>, quiet: &Period) -> Option<String> {
     }
 
     let by_responses = &history.observed.breakdown.fastest[history.endpoint];
-    let mut fastest = CompactBins::default();
-    by_responses
-        .iter()
-        .for_each(|agents| fastest.add_all(agents));
+    let fastest = CompactBins::pool(by_responses);
 
     let splits = fastest.bins().filter_map(|(limit, _)| {
         let slow = fastest.count_from(limit);

@@ -157,15 +157,9 @@ impl<'a> Requests<'a> {
         buckets: &Buckets,
         selects: &dyn Fn(Ending) -> bool,
     ) -> CompactBins {
-        let mut all = CompactBins::default();
         let groups = self.observed.sent.groups().iter();
-        for group in groups.filter(|it| selects(it.ending)) {
-            let row = group.durations.buckets().iter();
-            for durations in row.take(buckets.end).skip(buckets.start) {
-                all.add_all(durations);
-            }
-        }
-        all
+        let selected = groups.filter(|it| selects(it.ending));
+        CompactBins::pool(selected.flat_map(|it| it.durations.within(buckets)))
     }
 }
 
@@ -200,9 +194,6 @@ fn usual_time(observed: &Observed<'_>, endpoint: Endpoint, len: usize) -> Option
     let Some(best) = samples.iter().map(CompactBins::median).min() else {
         return sample.quantile(0.5);
     };
-    let mut usual = CompactBins::default();
-    for sample in samples.iter().filter(|it| it.median().0 <= 2 * best.0) {
-        usual.add_all(sample);
-    }
-    Some(usual.median())
+    let usual = samples.iter().filter(|it| it.median().0 <= 2 * best.0);
+    Some(CompactBins::pool(usual).median())
 }

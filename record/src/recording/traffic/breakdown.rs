@@ -183,13 +183,9 @@ impl Breakdown {
 
     /// The durations in those intervals of `row` that `selects` accepts.
     pub(crate) fn pool(&self, row: &Row, selects: impl Fn(Window) -> bool) -> CompactBins {
-        let mut all = CompactBins::default();
-        for (interval, bins) in self.intervals().zip(row.buckets()) {
-            if selects(interval) {
-                all.add_all(bins);
-            }
-        }
-        all
+        let intervals = self.intervals().zip(row.buckets());
+        let selected = intervals.filter(|(interval, _)| selects(*interval));
+        CompactBins::pool(selected.map(|(_, bins)| bins))
     }
 
     /// The intervals in which `row` has durations.

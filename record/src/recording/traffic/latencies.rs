@@ -137,12 +137,7 @@ impl Latencies {
             LatencyKind::Service(None) => self.service.values().collect(),
         };
         let buckets = self.width_seconds.buckets(window, BUCKETS_MAX);
-        let mut all = CompactBins::default();
-        for row in rows {
-            let in_window = row.0.iter().take(buckets.end).skip(buckets.start);
-            in_window.for_each(|bins| all.add_all(bins));
-        }
-        all
+        CompactBins::pool(rows.into_iter().flat_map(|row| row.within(&buckets)))
     }
 
     /// The time buckets that are entirely inside `window`.
@@ -156,13 +151,10 @@ impl Latencies {
 
     /// Returns the index of the bucket for `at`, widening the buckets until it is in range.
     fn bucket(&mut self, at: Micros) -> usize {
-        loop {
-            let bucket = self.width_seconds.bucket_of(at);
-            if bucket < BUCKETS_MAX {
-                return bucket;
-            }
+        while self.width_seconds.bucket_of(at) >= BUCKETS_MAX {
             self.widen();
         }
+        self.width_seconds.bucket_of(at)
     }
 
     fn widen(&mut self) {
@@ -187,6 +179,12 @@ impl Row {
         &self.0
     }
 
+    /// Those of `buckets` that are stored.
+    pub(crate) fn within(&self, buckets: &Range<usize>) -> &[CompactBins] {
+        let end = buckets.end.min(self.0.len());
+        self.0.get(buckets.start..end).unwrap_or_default()
+    }
+
     pub(crate) fn at_mut(&mut self, bucket: usize) -> &mut CompactBins {
         if self.0.len() <= bucket {
             self.0.resize_with(bucket + 1, CompactBins::default);
@@ -202,18 +200,7 @@ impl Row {
 
     /// Merges each pair of adjacent buckets.
     pub(crate) fn halve(&mut self) {
-        let pairs = self.0.chunks_mut(2).map(|pair| match pair {
-            [one, other] => {
-                one.add_all(other);
-                std::mem::take(one)
-            }
-            rest => rest
-                .iter_mut()
-                .map(std::mem::take)
-                .next()
-                .unwrap_or_default(),
-        });
-        self.0 = pairs.collect();
+        self.0 = self.0.chunks(2).map(CompactBins::pool).collect();
     }
 }
 
@@ -254,6 +241,15 @@ impl Default for DenseBins {
 }
 
 impl CompactBins {
+    /// The durations of all `parts` together.
+    pub(crate) fn pool<'a>(parts: impl IntoIterator<Item = &'a Self>) -> Self {
+        let mut all = Self::default();
+        for part in parts {
+            all.add_all(part);
+        }
+        all
+    }
+
     pub(crate) fn record(&mut self, duration: Micros) {
         self.add(bin_of(duration), 1);
     }

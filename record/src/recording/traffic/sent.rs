@@ -250,10 +250,8 @@ impl SentRequests {
                 });
             let (_, counts) = &mut outcomes[index];
             for (count, window) in counts.iter_mut().zip(windows) {
-                *count += self
-                    .during(group, *window)
-                    .map(CompactBins::count)
-                    .sum::<u64>();
+                let during = self.during(group, *window);
+                *count += during.iter().map(CompactBins::count).sum::<u64>();
             }
         }
         for track in &self.symptoms {
@@ -314,25 +312,13 @@ impl SentRequests {
 
     /// How long the requests that were sent in `window` waited, at `quantile`, whatever their outcome.
     pub fn quantile(&self, window: Window, quantile: f64) -> Option<Micros> {
-        let mut all = CompactBins::default();
-        for group in &self.groups {
-            self.during(group, window).for_each(|it| all.add_all(it));
-        }
-        all.quantile(quantile)
+        let parts = self.groups.iter().flat_map(|it| self.during(it, window));
+        CompactBins::pool(parts).quantile(quantile)
     }
 
-    fn during<'a>(
-        &self,
-        group: &'a Group,
-        window: Window,
-    ) -> impl Iterator<Item = &'a CompactBins> {
+    fn during<'a>(&self, group: &'a Group, window: Window) -> &'a [CompactBins] {
         let buckets = self.width_seconds.buckets(window, BUCKETS_MAX);
-        group
-            .durations
-            .buckets()
-            .iter()
-            .take(buckets.end)
-            .skip(buckets.start)
+        group.durations.within(&buckets)
     }
 
     pub(crate) fn groups(&self) -> &[Group] {
