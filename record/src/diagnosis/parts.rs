@@ -33,48 +33,27 @@ pub(super) fn diagnose(history: &History<'_>, has_trend: bool) -> Vec<Finding> {
     ];
     let comparisons = others.map(|other| Comparison::new(history, other));
     for comparison in &comparisons {
-        if is_much_slower(
-            &comparison.other,
-            &comparison.syncs,
-            &comparison.period.lateness,
-        ) {
-            findings.push(slow_endpoint(
-                history,
-                comparison.endpoint,
-                &comparison.other,
-                Endpoint::Sync,
-                &comparison.syncs,
-                &comparison.period,
-            ));
-        }
+        findings.extend(comparison.finding(history, &comparison.other, &comparison.syncs));
     }
 
     // A trend already says that syncs are slow, and why.
-    if let Some(comparison) = comparisons.first().filter(|_| !has_trend)
-        && is_much_slower(
-            &comparison.syncs,
-            &comparison.other,
-            &comparison.period.lateness,
-        )
-    {
-        findings.push(slow_endpoint(
-            history,
-            Endpoint::Sync,
-            &comparison.syncs,
-            comparison.endpoint,
-            &comparison.other,
-            &comparison.period,
-        ));
+    if !has_trend {
+        let comparison = &comparisons[0];
+        findings.extend(comparison.finding(history, &comparison.syncs, &comparison.other));
     }
     findings
 }
 
 /// The service times of another endpoint, and those of the syncs at the same time. Service times leave out connecting.
 struct Comparison {
-    endpoint: Endpoint,
-    other: CompactBins,
-    syncs: CompactBins,
+    other: ServiceTimes,
+    syncs: ServiceTimes,
     period: Period,
+}
+
+struct ServiceTimes {
+    endpoint: Endpoint,
+    times: CompactBins,
 }
 
 impl Comparison {
@@ -88,18 +67,45 @@ impl Comparison {
             .iter()
             .filter(|interval| !interval.is_delayed && service(endpoint, interval).count() > 0)
             .collect();
-        let mut other = CompactBins::default();
-        let mut syncs = CompactBins::default();
-        for interval in &intervals {
-            other.add_all(&service(endpoint, interval));
-            syncs.add_all(&service(Endpoint::Sync, interval));
-        }
+        let pooled = |endpoint| {
+            let mut times = CompactBins::default();
+            for interval in &intervals {
+                times.add_all(&service(endpoint, interval));
+            }
+            ServiceTimes { endpoint, times }
+        };
         Self {
-            endpoint,
-            other,
-            syncs,
-            period: Period::of(intervals),
+            other: pooled(endpoint),
+            syncs: pooled(Endpoint::Sync),
+            period: Period::of(intervals.iter().copied()),
         }
+    }
+
+    /// Reports `slow`, which is one side of the comparison, if it is much slower than the `fast` side.
+    fn finding(
+        &self,
+        history: &History<'_>,
+        slow: &ServiceTimes,
+        fast: &ServiceTimes,
+    ) -> Option<Finding> {
+        if !is_much_slower(&slow.times, &fast.times, &self.period.lateness) {
+            return None;
+        }
+        let endpoint = slow.endpoint;
+        let text = format!(
+            "The median {} took {}, and the median {} at the same time {}{}.",
+            noun(endpoint),
+            slow.times.median(),
+            noun(fast.endpoint),
+            fast.times.median(),
+            server_timing::largest(history.observed.breakdown, endpoint, &self.period.windows),
+        );
+        Some(Finding::new(
+            FindingKind::SlowPart,
+            endpoint,
+            Vec::new(),
+            text,
+        ))
     }
 }
 
@@ -110,25 +116,6 @@ fn is_much_slower(times: &CompactBins, others: &CompactBins, lateness: &CompactB
         && ratio(fast, others.median()) >= FACTOR_MIN
         && fast.since(others.median()) >= INCREASE_MIN
         && times.is_slower_than(others, FACTOR_MIN, lateness)
-}
-
-fn slow_endpoint(
-    history: &History<'_>,
-    endpoint: Endpoint,
-    times: &CompactBins,
-    other: Endpoint,
-    other_times: &CompactBins,
-    period: &Period,
-) -> Finding {
-    let text = format!(
-        "The median {} took {}, and the median {} at the same time {}{}.",
-        noun(endpoint),
-        times.median(),
-        noun(other),
-        other_times.median(),
-        server_timing::largest(history.observed.breakdown, endpoint, &period.windows),
-    );
-    Finding::new(FindingKind::SlowPart, endpoint, Vec::new(), text)
 }
 
 fn slow_phase(history: &History<'_>, phase: Phase) -> Option<Finding> {
