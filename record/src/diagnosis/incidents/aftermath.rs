@@ -49,10 +49,7 @@ impl Aftermath {
             .map(|it| it.start.max(last.end))
             .min();
         let after = last.end..recurrence.unwrap_or(series.requests.end);
-        let during = Counts {
-            affected: sum(&series.affected, &last),
-            normal: sum(&series.normal, &last),
-        };
+        let during = series.counts(&last);
         let later = sum(&series.normal, &after);
 
         let is_absent = later >= REQUESTS_MIN

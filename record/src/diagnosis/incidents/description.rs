@@ -12,9 +12,9 @@ use protocol::time::Timestamp;
 use super::aftermath::{Aftermath, Later};
 use super::agents::{self, AGENTS_NAMED_MAX, AffectedAgents, EXAMPLES_MAX, REPEATS_MIN};
 use super::episodes::Episode;
-use super::periods::{self, Counts};
+
 use super::requests::{Buckets, LONG_WAIT, is_periodic, sum};
-use super::{Incident, Measured, Peak, Recovery, Row, origin};
+use super::{Incident, Measured, Peak, Recovery, Row, origin, periods};
 use crate::base::micros::{Micros, Window};
 use crate::base::outcome::Outcome;
 use crate::base::text::{grouped, pluralize};
@@ -454,10 +454,7 @@ impl<'a> Description<'a> {
             return None;
         };
         let series = self.episode.series;
-        let counts = |bucket: usize| Counts {
-            affected: sum(&series.affected, &(bucket..bucket + 1)),
-            normal: sum(&series.normal, &(bucket..bucket + 1)),
-        };
+        let counts = |bucket: usize| series.counts(&(bucket..bucket + 1));
         let parts: Vec<_> = period.clone().map(counts).collect();
         // An incident fills only a part of its first and its last bucket.
         let burst = periods::burst(&parts).filter(|it| it.start > 1 || it.end + 1 < parts.len())?;

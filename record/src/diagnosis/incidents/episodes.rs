@@ -15,7 +15,7 @@ use super::symptom_series::{Period, SymptomSeries};
 use super::{origin, periods};
 use crate::base::micros::Micros;
 use crate::recording::traffic::latencies::CompactBins;
-use crate::recording::traffic::sent::{Origin, Symptom};
+use crate::recording::traffic::sent::{Origin, Symptom, Track};
 
 /// The shortest response of a stall. Shorter delays occur on any shared machine.
 const STALL_MIN: Micros = Micros::from_ms(700);
@@ -121,18 +121,13 @@ impl<'a> Episode<'a> {
 
     /// Whether its responses are some of the slowest of `other`.
     pub(super) fn is_within(&self, other: &Self) -> bool {
-        let ours = self.series.track;
-        let theirs = other.series.track;
         let outer = other.buckets();
         let is_covered = |inner: &Buckets| {
             outer
                 .iter()
                 .any(|it| it.start <= inner.start && inner.end <= it.end)
         };
-        (ours.endpoint, ours.origin) == (theirs.endpoint, theirs.origin)
-            && ours.symptom.is_like(&theirs.symptom)
-            && ours.symptom > theirs.symptom
-            && self.buckets().iter().all(is_covered)
+        is_slower(self.series.track, other.series.track) && self.buckets().iter().all(is_covered)
     }
 
     /// The damage that it did, as an equivalent number of failed requests.
@@ -278,12 +273,7 @@ fn slower_parts<'a>(
     };
     let track = episode.series.track;
     let buckets = episode.series.buckets(period);
-    let slower = all_series.iter().filter(|other| {
-        other.track.endpoint == track.endpoint
-            && other.track.origin == track.origin
-            && other.track.symptom.is_like(&track.symptom)
-            && other.track.symptom > track.symptom
-    });
+    let slower = all_series.iter().filter(|it| is_slower(it.track, track));
     let within = |series: &'a SymptomSeries<'a>| {
         let spells = &series.track.spells;
         let period = spells.partition_point(|it| it.start < buckets.start)
@@ -291,6 +281,13 @@ fn slower_parts<'a>(
         (!period.is_empty()).then_some((series, period))
     };
     slower.filter_map(within).collect()
+}
+
+/// Whether both tracks count the same slow responses, and `one` has the higher threshold.
+fn is_slower(one: &Track, other: &Track) -> bool {
+    (one.endpoint, one.origin) == (other.endpoint, other.origin)
+        && one.symptom.is_like(&other.symptom)
+        && one.symptom > other.symptom
 }
 
 /// One episode for the periods that repeat regularly, and one for each other period.

@@ -10,7 +10,6 @@
 
 use std::ops::Range;
 
-use super::requests::sum;
 use super::symptom_series::{Period, SymptomSeries};
 use crate::base::micros::Micros;
 
@@ -90,10 +89,7 @@ fn spells_and_gaps(series: &SymptomSeries<'_>, period: &Period) -> Vec<Counts> {
         .iter()
         .flat_map(|it| [it.start, it.buckets().end])
         .collect();
-    let counts = |pair: &[usize]| Counts {
-        affected: sum(&series.affected, &(pair[0]..pair[1])),
-        normal: sum(&series.normal, &(pair[0]..pair[1])),
-    };
+    let counts = |pair: &[usize]| series.counts(&(pair[0]..pair[1]));
     edges.windows(2).map(counts).collect()
 }
 

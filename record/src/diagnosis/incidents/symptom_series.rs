@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use super::periods::Counts;
 use super::requests::{Buckets, Requests, sum};
 use crate::base::outcome::Outcome;
 use crate::recording::traffic::latencies::CompactBins;
@@ -54,6 +55,13 @@ impl<'a> SymptomSeries<'a> {
 
     pub(super) fn count(&self, period: &Period) -> u64 {
         sum(&self.affected, &self.buckets(period))
+    }
+
+    pub(super) fn counts(&self, buckets: &Buckets) -> Counts {
+        Counts {
+            affected: sum(&self.affected, buckets),
+            normal: sum(&self.normal, buckets),
+        }
     }
 
     /// The durations of the affected requests. Empty for a symptom of the content.
