@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use crate::clock::PortalInstant;
-use crate::hetzner::{Hetzner, ServerCheck};
+use crate::hetzner::Hetzner;
 use crate::identities::{Agent, Enrollment, KeyPair, KeyRegistry, parse_strong_keys};
 use crate::releases::Releases;
 use crate::response::Rejection;
@@ -68,32 +68,32 @@ fn check_server(
     request: &EnrollRequest,
     binding: &TokenBinding,
 ) -> Result<(), Box<Rejection>> {
-    match hetzner.check_server(request.server_id, &binding.cluster, &binding.node_name) {
-        ServerCheck::Match => Ok(()),
-        ServerCheck::Mismatch(metadata) => {
-            let expected = format!(
-                "server {} with label {:?} and name {:?} at the Hetzner API",
-                request.server_id,
-                binding.cluster.as_str(),
-                binding.node_name.as_str()
-            );
-            Err(Rejection::new(
-                ProblemCode::ServerMismatch,
-                "ENR-4",
-                expected,
-                format!("one with {metadata}"),
-            ))
-        }
-        ServerCheck::Unreachable => {
-            let expected = format!("the Hetzner API's record of server {}", request.server_id);
-            Err(Rejection::new(
-                ProblemCode::Internal,
-                "ENR-4",
-                expected,
-                "no response; try again later",
-            ))
-        }
+    let server = request.server_id;
+    let Some(record) = hetzner.record(server) else {
+        return Ok(());
+    };
+    if !record.reachable {
+        return Err(Rejection::new(
+            ProblemCode::Internal,
+            "ENR-4",
+            format!("the Hetzner API's record of server {server}"),
+            "no response; try again later",
+        ));
     }
+
+    let cluster = binding.cluster.as_str();
+    let node = binding.node_name.as_str();
+    let label = record.label.as_deref().unwrap_or(cluster);
+    let name = record.name.as_deref().unwrap_or(node);
+    if label == cluster && name == node {
+        return Ok(());
+    }
+    Err(Rejection::new(
+        ProblemCode::ServerMismatch,
+        "ENR-4",
+        format!("server {server} with label {cluster:?} and name {node:?} at the Hetzner API"),
+        format!("one with label {label:?} and name {name:?}"),
+    ))
 }
 
 /// Runs the enrollment checks in the order of SIGN-6. State changes only after all of them pass.

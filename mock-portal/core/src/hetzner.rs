@@ -4,9 +4,8 @@
 //! server without a record always matches.
 
 use std::collections::BTreeMap;
-use std::fmt;
 
-use protocol::id::{ClusterId, NodeName, ServerId};
+use protocol::id::ServerId;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -37,46 +36,9 @@ fn yes() -> bool {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Hetzner(BTreeMap<ServerId, HetznerServer>);
 
-/// The result of checking a server against its token.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum ServerCheck<'a> {
-    /// The server has the cluster's label and the node's name.
-    Match,
-    /// The label or the name differs.
-    Mismatch(ServerMetadata<'a>),
-    /// The API did not respond.
-    Unreachable,
-}
-
-/// A server's label and name, for error messages.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct ServerMetadata<'a> {
-    label: &'a str,
-    name: &'a str,
-}
-
 impl Hetzner {
-    pub(crate) fn check_server<'a>(
-        &'a self,
-        server: ServerId,
-        cluster: &'a ClusterId,
-        node: &'a NodeName,
-    ) -> ServerCheck<'a> {
-        let Some(record) = self.0.get(&server) else {
-            return ServerCheck::Match;
-        };
-        if !record.reachable {
-            return ServerCheck::Unreachable;
-        }
-        let metadata = ServerMetadata {
-            label: record.label.as_deref().unwrap_or(cluster.as_str()),
-            name: record.name.as_deref().unwrap_or(node.as_str()),
-        };
-        if (metadata.label, metadata.name) == (cluster.as_str(), node.as_str()) {
-            ServerCheck::Match
-        } else {
-            ServerCheck::Mismatch(metadata)
-        }
+    pub(crate) fn record(&self, server: ServerId) -> Option<&HetznerServer> {
+        self.0.get(&server)
     }
 
     /// Applies a change if it concerns server records.
@@ -88,11 +50,5 @@ impl Hetzner {
             Change::HetznerForgotten => self.0.clear(),
             _ => {}
         }
-    }
-}
-
-impl fmt::Display for ServerMetadata<'_> {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "label {:?} and name {:?}", self.label, self.name)
     }
 }
