@@ -148,40 +148,32 @@ impl WrongSignature<'_> {
         // Terminators and separators.
         add("a newline at the end", [canonical, b"\n"].concat());
         add("CR LF at the end", [canonical, b"\r\n"].concat());
-        add(
-            "CR LF between the parts",
-            replace_separator(canonical, "\r\n"),
-        );
-        add(
-            "nothing between the parts",
-            replace_separator(canonical, ""),
-        );
-        add(
-            "spaces between the parts",
-            replace_separator(canonical, " "),
-        );
+        for (mistake, separator) in [
+            ("CR LF between the parts", "\r\n"),
+            ("nothing between the parts", ""),
+            ("spaces between the parts", " "),
+        ] {
+            add(mistake, replace_separator(canonical, separator));
+        }
 
         // The path.
         let base = self.dialect.base_path();
         let path = target.split_once('?').map_or(target, |(path, _)| path);
         let relative = path.strip_prefix(base).unwrap_or(path);
-        add("a path without its query", signed_with(method, path, body));
-        add(
-            "a path without the base path",
-            signed_with(method, relative, body),
-        );
-        add(
-            "a path with the base path twice",
-            signed_with(method, &format!("{base}{path}"), body),
-        );
-        add(
-            "a path with a slash at the end",
-            signed_with(method, &format!("{path}/"), body),
-        );
-        add(
-            "a path without its first slash",
-            signed_with(method, path.trim_start_matches('/'), body),
-        );
+        let doubled = format!("{base}{path}");
+        let with_slash = format!("{path}/");
+        for (mistake, path) in [
+            ("a path without its query", path),
+            ("a path without the base path", relative),
+            ("a path with the base path twice", doubled.as_str()),
+            ("a path with a slash at the end", with_slash.as_str()),
+            (
+                "a path without its first slash",
+                path.trim_start_matches('/'),
+            ),
+        ] {
+            add(mistake, signed_with(method, path, body));
+        }
         if let Some(host) = self.host {
             for scheme in ["https://", "http://", ""] {
                 add(
@@ -287,11 +279,12 @@ fn reformatted_bodies(body: &[u8]) -> Vec<(&'static str, Vec<u8>)> {
     let Ok(json) = std::str::from_utf8(body) else {
         return candidates;
     };
-    let Ok(value) = serde_json::from_str::<Value>(json) else {
+    let Ok(mut value) = serde_json::from_str::<Value>(json) else {
         return candidates;
     };
 
-    let sorted = sorted(value).to_string();
+    value.sort_all_objects();
+    let sorted = value.to_string();
     candidates.push((
         "the hash of the trimmed body",
         json.trim().as_bytes().to_vec(),
@@ -324,23 +317,6 @@ fn reformatted_bodies(body: &[u8]) -> Vec<(&'static str, Vec<u8>)> {
         candidates.push((sorted_label, reformat(&sorted, style)));
     }
     candidates
-}
-
-/// Sorts the fields of every object by name, regardless of which map type serde_json was built
-/// with.
-fn sorted(value: Value) -> Value {
-    match value {
-        Value::Object(fields) => {
-            let mut fields: Vec<_> = fields
-                .into_iter()
-                .map(|(name, value)| (name, sorted(value)))
-                .collect();
-            fields.sort_by(|(one, _), (other, _)| one.cmp(other));
-            Value::Object(fields.into_iter().collect())
-        }
-        Value::Array(items) => Value::Array(items.into_iter().map(sorted).collect()),
-        other => other,
-    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
