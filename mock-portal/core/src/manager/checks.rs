@@ -329,19 +329,15 @@ impl Manager {
             mail = self.mail_for(state, &key, now);
         }
 
-        let empty_snapshot = || {
-            let json = checkin::Snapshot::default().to_json();
-            (EntityTag::of(&json), json.into())
-        };
+        let tagged = |json: Vec<u8>| (EntityTag::of(&json), json.into());
         let stored = state.sites.get(&site);
         let (tag, snapshot): (EntityTag, Arc<[u8]>) = match (stored, mail) {
-            (None, _) => empty_snapshot(),
+            (None, _) => tagged(checkin::Snapshot::default().to_json()),
             (Some(site), None) => (site.tag.clone(), Arc::clone(&site.snapshot_json)),
             (Some(site), Some((_, Some(_)))) if !self.is_confidential(request) => {
                 let mut withheld = json!(site.snapshot);
                 withheld["mailStatus"] = INSECURE_TRANSPORT.into();
-                let bytes = withheld.to_string().into_bytes();
-                (EntityTag::of(&bytes), bytes.into())
+                tagged(withheld.to_string().into_bytes())
             }
             (Some(site), Some((status, mail))) => {
                 let with_mail = checkin::Snapshot {
@@ -349,28 +345,17 @@ impl Manager {
                     mail,
                     ..site.snapshot.clone()
                 };
-                let bytes = with_mail.to_json();
-                (EntityTag::of(&bytes), bytes.into())
+                tagged(with_mail.to_json())
             }
         };
         let if_none_match = request.header("if-none-match");
         let mut headers = vec![("ETag", tag.to_string())];
         if if_none_match.is_some_and(|if_none_match| self.tag_matches(if_none_match, &tag)) {
-            return Ok(ManagerResponse {
-                status: 304,
-                headers,
-                body: Vec::new(),
-                code: None,
-            });
+            return Ok(success(304, headers, Vec::new()));
         }
         headers.push(("Content-Type", JSON.to_owned()));
         let body = [&b"{\"data\":"[..], &snapshot, b"}"].concat();
-        Ok(ManagerResponse {
-            status: 200,
-            headers,
-            body,
-            code: None,
-        })
+        Ok(success(200, headers, body))
     }
 
     /// Builds a host's record from its report. The host is pinned to the first key that it
@@ -436,12 +421,7 @@ fn unpin(state: &mut ManagerState, host: u64) -> Result<ManagerResponse, Rejecti
         .ok_or(NOT_FOUND)?;
     host.key = None;
     host.has_api_key_pin = false;
-    Ok(ManagerResponse {
-        status: 204,
-        headers: Vec::new(),
-        body: Vec::new(),
-        code: None,
-    })
+    Ok(success(204, Vec::new(), Vec::new()))
 }
 
 fn list(state: &ManagerState, now: Timestamp) -> ManagerResponse {
@@ -455,12 +435,8 @@ fn list(state: &ManagerState, now: Timestamp) -> ManagerResponse {
         row
     });
     let hosts: Vec<Value> = hosts.collect();
-    ManagerResponse {
-        status: 200,
-        headers: vec![("Content-Type", JSON.to_owned())],
-        body: json!({ "data": hosts }).to_string().into_bytes(),
-        code: None,
-    }
+    let body = json!({ "data": hosts }).to_string().into_bytes();
+    success(200, vec![("Content-Type", JSON.to_owned())], body)
 }
 
 const JSON: &str = "application/json; charset=utf-8";
@@ -515,6 +491,19 @@ impl ManagerResponse {
                 tag.clone_into(value);
             }
         }
+    }
+}
+
+pub(super) fn success(
+    status: u16,
+    headers: Vec<(&'static str, String)>,
+    body: Vec<u8>,
+) -> ManagerResponse {
+    ManagerResponse {
+        status,
+        headers,
+        body,
+        code: None,
     }
 }
 

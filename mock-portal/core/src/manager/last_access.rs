@@ -6,7 +6,7 @@ use protocol::time::Timestamp;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::checks::Rejection;
+use super::checks::{Rejection, success};
 use super::{Manager, ManagerRequest, ManagerResponse, ManagerRoute};
 
 /// The reports that a service was used.
@@ -54,12 +54,7 @@ impl Manager {
                 reports: earlier + 1,
             };
             state.last_access.insert(service, entry);
-            Ok(ManagerResponse {
-                status: 204,
-                headers: Vec::new(),
-                body: Vec::new(),
-                code: None,
-            })
+            Ok(success(204, Vec::new(), Vec::new()))
         })
     }
 
