@@ -113,7 +113,7 @@ fn check_content_type(request: &RawRequest<'_>) -> Result<(), Box<Rejection>> {
             actual,
         ))
     };
-    let mut lines = header(request, "content-type");
+    let mut lines = request.header_values("content-type");
     let first = lines.next();
     let extra_count = lines.count();
     match first {
@@ -245,7 +245,7 @@ pub(crate) fn check_extras(
 }
 
 fn single_header<'a>(request: &RawRequest<'a>, name: &str) -> Result<&'a str, Box<Rejection>> {
-    let mut lines = header(request, name);
+    let mut lines = request.header_values(name);
     match (lines.next(), lines.count()) {
         (Some(line), 0) => std::str::from_utf8(line)
             .map_err(|_| malformed(name, "ASCII", "non-text bytes".to_owned())),
@@ -265,14 +265,6 @@ fn malformed(name: &str, expected: &str, actual: String) -> Box<Rejection> {
         format!("{name}: {expected}"),
         actual,
     )
-}
-
-fn header<'a>(request: &RawRequest<'a>, name: &str) -> impl Iterator<Item = &'a [u8]> {
-    request
-        .headers
-        .iter()
-        .filter(move |(header, _)| header.eq_ignore_ascii_case(name))
-        .map(|(_, value)| *value)
 }
 
 /// A request with a valid signature. [`crate::Portal::respond`] verifies raw requests; for a typed

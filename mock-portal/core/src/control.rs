@@ -38,11 +38,12 @@ use serde_json::Value;
 use crate::clock::ClockSetting;
 use crate::documents::Document;
 use crate::enroll::{TokenBinding, hash_token};
+use crate::identities::Agent;
 use crate::operations::ClearParams;
 use crate::portal::{Portal, Shard};
 use crate::releases::{self, Releases};
 use crate::request::PortalNow;
-use crate::state::{Change, Changes, Transaction};
+use crate::state::{Change, Changes, Cluster, ShardState, Transaction};
 
 /// A handle for making control calls at a given time.
 #[derive(Clone, Copy)]
@@ -68,6 +69,16 @@ fn check_size(field: &str, bytes: usize, max_bytes: usize) -> Result<(), Control
     }
     let message = format!("it has {bytes} bytes, but agents accept at most {max_bytes}");
     Err(ControlError::invalid(field, message))
+}
+
+fn find_cluster<'a>(state: &'a ShardState, id: &ClusterId) -> Result<&'a Cluster, ControlError> {
+    let cluster = state.clusters.get(id);
+    cluster.ok_or_else(|| ControlError::UnknownCluster(id.clone()))
+}
+
+fn find_agent<'a>(state: &'a ShardState, id: &AgentId) -> Result<&'a Agent, ControlError> {
+    let agent = state.agents.get(id);
+    agent.ok_or_else(|| ControlError::UnknownAgent(id.clone()))
 }
 
 fn json_bytes(value: &impl Serialize) -> usize {
@@ -178,32 +189,22 @@ impl<'a> Control<'a> {
 
     /// `GET /agents/{id}`.
     pub fn agent(&self, agent: &AgentId) -> Result<AgentDetail, ControlError> {
-        let shard = self
-            .portal
-            .shard(self.portal.settings().shards.of_agent(agent));
-        let detail = shard
-            .state
-            .agents
-            .get(agent)
-            .map(|stored| AgentDetail::of(agent, stored));
-        detail.ok_or_else(|| ControlError::UnknownAgent(agent.clone()))
+        let shard = self.portal.agent_shard(agent);
+        Ok(AgentDetail::of(agent, find_agent(&shard.state, agent)?))
     }
 
     /// `POST /agents/{id}/revoke`. Revoking a revoked agent changes nothing.
     pub fn revoke(&self, agent: &AgentId) -> Result<(AgentSummary, Changes), ControlError> {
         let instant = self.portal.instant(self.now);
-        let mut shard = self
-            .portal
-            .shard(self.portal.settings().shards.of_agent(agent));
+        let mut shard = self.portal.agent_shard(agent);
         let mut tx = Transaction::new(&mut shard.state);
-        let unknown = || ControlError::UnknownAgent(agent.clone());
-        if !tx.agent(agent).ok_or_else(unknown)?.is_revoked() {
+        if !find_agent(tx.state(), agent)?.is_revoked() {
             tx.apply(Change::Revoked {
                 agent: agent.clone(),
                 at: instant.time,
             });
         }
-        let summary = AgentSummary::of(agent, tx.agent(agent).ok_or_else(unknown)?);
+        let summary = AgentSummary::of(agent, find_agent(tx.state(), agent)?);
         Ok((summary, self.portal.assign_sequence(tx.into_changes())))
     }
 
@@ -226,15 +227,9 @@ impl<'a> Control<'a> {
     ) -> Result<(DesiredSet, Changes), ControlError> {
         check_size("document", json_bytes(&input), DOCUMENT_BYTES_MAX)?;
         let instant = self.portal.instant(self.now);
-        let mut shard = self
-            .portal
-            .shard(self.portal.settings().shards.of_cluster(cluster));
+        let mut shard = self.portal.cluster_shard(cluster);
         let mut tx = Transaction::new(&mut shard.state);
-        let cluster_state = tx
-            .state()
-            .clusters
-            .get(cluster)
-            .ok_or_else(|| ControlError::UnknownCluster(cluster.clone()))?;
+        let cluster_state = find_cluster(tx.state(), cluster)?;
         let previous = cluster_state
             .document
             .as_ref()
@@ -261,14 +256,8 @@ impl<'a> Control<'a> {
 
     /// `GET /clusters/{id}/desired`.
     pub fn desired(&self, cluster: &ClusterId) -> Result<DesiredView, ControlError> {
-        let shard = self
-            .portal
-            .shard(self.portal.settings().shards.of_cluster(cluster));
-        let cluster_state = shard
-            .state
-            .clusters
-            .get(cluster)
-            .ok_or_else(|| ControlError::UnknownCluster(cluster.clone()))?;
+        let shard = self.portal.cluster_shard(cluster);
+        let cluster_state = find_cluster(&shard.state, cluster)?;
         let document = cluster_state.document.as_ref();
         Ok(DesiredView {
             generation: document.map_or(Generation(0), |document| document.generation),
@@ -316,16 +305,10 @@ impl<'a> Control<'a> {
             ));
         }
 
-        let mut shard = self
-            .portal
-            .shard(self.portal.settings().shards.of_cluster(cluster));
+        let mut shard = self.portal.cluster_shard(cluster);
         let Shard { state, sealer, .. } = &mut *shard;
         let mut tx = Transaction::new(state);
-        let cluster_state = tx
-            .state()
-            .clusters
-            .get(cluster)
-            .ok_or_else(|| ControlError::UnknownCluster(cluster.clone()))?;
+        let cluster_state = find_cluster(tx.state(), cluster)?;
 
         let is_enrolled = |node: &NodeName| {
             cluster_state

@@ -227,7 +227,7 @@ impl Portal {
     }
 
     fn sender_of(&self, agent: AgentId) -> Sender {
-        let shard = self.shard(self.settings().shards.of_agent(&agent));
+        let shard = self.agent_shard(&agent);
         let stored = shard.state.agents.get(&agent);
         Sender {
             node: stored.map(|stored| stored.node_name.to_string()),
@@ -261,19 +261,11 @@ impl Sender {
             ),
             (Some(Endpoint::CheckIn), Body::Complete(body)) => check_in_sender(body),
             _ => dialect
-                .header_field(HeaderField::AgentId, |name| header(request, name))
+                .header_field(HeaderField::AgentId, |name| request.header(name))
                 .and_then(|agent| agent.parse().ok())
                 .map_or_else(Self::default, look_up),
         }
     }
-}
-
-fn header<'a>(request: &RawRequest<'a>, name: &str) -> Option<&'a str> {
-    let (_, value) = request
-        .headers
-        .iter()
-        .find(|(header_name, _)| header_name.eq_ignore_ascii_case(name))?;
-    std::str::from_utf8(value).ok()
 }
 
 /// The agent version in an enrollment or a sync.

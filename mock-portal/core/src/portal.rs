@@ -10,7 +10,7 @@ mod settings;
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 
 use foldhash::fast::FixedState;
 use protocol::dialect::{Dialect, Message, SignedRequest};
@@ -30,28 +30,35 @@ use scenario::internal::FaultRules;
 
 pub use self::settings::{RateLimit, RateLimits, Seal, Settings};
 use crate::checks::{self, BodyError, RoutedRequest, SignatureHeaders, VerifiedRequest};
-use crate::clock::PortalInstant;
+use crate::clock::{ClockSetting, PortalInstant};
 use crate::control::Control;
 use crate::counters::ResponseCounters;
 use crate::enroll::EnrollContext;
-use crate::identities::{self, KeyPair};
+use crate::hetzner::Hetzner;
+use crate::identities::{self, KeyPair, KeyRegistry};
 use crate::known_secrets::KnownSecrets;
 use crate::limiter::Window;
 use crate::near_miss::{SearchBudget, WrongSignature};
 use crate::operations;
+use crate::releases::Releases;
 use crate::replay::ReplayKey;
 use crate::request::{PortalNow, RawRequest, TypedCall};
 use crate::response::{Content, PortalResponse, Rejection};
 use crate::seals::Sealer;
 use crate::snapshot::{ShardCountMismatch, ShardSnapshot, SharedSnapshot, Snapshot};
-use crate::state::{Change, Changes, ShardState, SharedState, Transaction};
+use crate::state::{Change, Changes, ShardState, Transaction};
 
 /// The mock portal. It can be shared by reference between threads, and requests to different shards
 /// run concurrently.
 pub struct Portal {
     settings: Settings,
     shards: Box<[Mutex<Shard>]>,
-    shared: SharedState,
+    // The state that all shards share. The lock order is: shard, `registry`, `releases`, `hetzner`,
+    // `clock`.
+    registry: Mutex<KeyRegistry>,
+    releases: RwLock<Releases>,
+    hetzner: RwLock<Hetzner>,
+    clock: RwLock<ClockSetting>,
     sequence: AtomicU64,
     counters: ResponseCounters,
     enroll_window: Mutex<Window>,
@@ -87,7 +94,10 @@ impl Portal {
         };
         Self {
             shards: (0..settings.shards.count()).map(shard).collect(),
-            shared: SharedState::new(&settings.release_key),
+            registry: Mutex::default(),
+            releases: RwLock::new(Releases::initial(&settings.release_key)),
+            hetzner: RwLock::default(),
+            clock: RwLock::default(),
             sequence: AtomicU64::new(0),
             counters: ResponseCounters::new(),
             enroll_window: Mutex::default(),
@@ -162,7 +172,7 @@ impl Portal {
 
     /// Parses an agent's sync report, reusing its previous report where possible.
     pub fn read_report(&self, agent: &AgentId, json: &[u8]) -> Result<Arc<SyncReport>, JsonError> {
-        let shard = || self.shard(self.settings.shards.of_agent(agent));
+        let shard = || self.agent_shard(agent);
         let cached = shard().reports.get(agent).and_then(|last| last.read(json));
         if let Some(report) = cached {
             return Ok(Arc::new(report));
@@ -287,7 +297,7 @@ impl Portal {
 
     /// The cluster and node of an enrolled agent.
     pub fn node_of(&self, agent: &AgentId) -> Option<(ClusterId, NodeName)> {
-        let shard = self.shard(self.settings.shards.of_agent(agent));
+        let shard = self.agent_shard(agent);
         let agent = shard.state.agents.get(agent)?;
         Some((agent.cluster.clone(), agent.node_name.clone()))
     }
@@ -309,14 +319,9 @@ impl Portal {
             extras,
         } = checks::parse_signature_headers(dialect, request)?;
 
-        let keys = {
-            let shard = self.shard(self.settings.shards.of_agent(&agent));
-            shard
-                .state
-                .agents
-                .get(&agent)
-                .map(|agent| agent.keys.clone())
-        };
+        let shard = self.agent_shard(&agent);
+        let keys = shard.state.agents.get(&agent).map(|it| it.keys.clone());
+        drop(shard);
         let keys = keys.ok_or_else(|| checks::unknown_agent(&agent))?;
 
         let parts = SignedRequest {
@@ -341,15 +346,11 @@ impl Portal {
             });
         }
 
-        let host = request
-            .headers
-            .iter()
-            .find(|(name, _)| name.eq_ignore_ascii_case("host"));
         let wrong_signature = WrongSignature {
             dialect,
             request: parts,
             extras: &extras,
-            host: host.and_then(|(_, value)| std::str::from_utf8(value).ok()),
+            host: request.header("host"),
             at,
             signature: &signature,
             keys: &keys,
@@ -379,7 +380,7 @@ impl Portal {
         parsed: Result<Request, BodyError>,
         instant: PortalInstant,
     ) -> (PortalResponse, Changes) {
-        let mut shard = self.shard(self.settings.shards.of_agent(&verified.agent));
+        let mut shard = self.agent_shard(&verified.agent);
         let Shard {
             state,
             sealer,

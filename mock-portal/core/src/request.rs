@@ -26,6 +26,21 @@ pub struct RawRequest<'a> {
     pub body: Body<'a>,
 }
 
+impl<'a> RawRequest<'a> {
+    /// The values of all headers with this name.
+    pub(crate) fn header_values(&self, name: &str) -> impl Iterator<Item = &'a [u8]> {
+        self.headers
+            .iter()
+            .filter(move |(header, _)| header.eq_ignore_ascii_case(name))
+            .map(|(_, value)| *value)
+    }
+
+    /// The first header with this name, if it is text.
+    pub(crate) fn header(&self, name: &str) -> Option<&'a str> {
+        std::str::from_utf8(self.header_values(name).next()?).ok()
+    }
+}
+
 /// A request body.
 #[derive(Debug, Clone, Copy)]
 pub enum Body<'a> {

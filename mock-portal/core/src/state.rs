@@ -6,14 +6,14 @@
 //! random values and timestamps that it needs.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, RwLock};
+use std::sync::Arc;
 
 use protocol::hash::Sha256Hex;
 use protocol::id::{AgentId, ClusterId, NodeName, OperationId, ServerId};
 use protocol::mutant;
 use protocol::pbx::operation::{Consent, OperationEvent, OperationKind};
 use protocol::pbx::sync::SyncReport;
-use protocol::sign::{SigningKey, SigningPublicKey};
+use protocol::sign::SigningPublicKey;
 use protocol::time::{Timestamp, UnixSeconds};
 use protocol::verified::SignedManifest;
 use serde::{Deserialize, Serialize};
@@ -21,10 +21,9 @@ use serde::{Deserialize, Serialize};
 use crate::clock::{ClockSetting, PortalInstant};
 use crate::documents::{Document, SecretsInput};
 use crate::enroll::{Token, TokenBinding};
-use crate::hetzner::{Hetzner, HetznerServer};
+use crate::hetzner::HetznerServer;
 use crate::identities::{Agent, Enrollment, KeyPair, KeyRegistry, Keys, ReceivedReport};
 use crate::operations::{ClearParams, DiscardedEvents, Operation};
-use crate::releases::Releases;
 use crate::replay::{ReplayCache, ReplayKey};
 use crate::secret::{ClearOrSealed, in_clear};
 use crate::shard::Shards;
@@ -182,26 +181,6 @@ pub(crate) struct Cluster {
     pub(crate) queue: VecDeque<OperationId>,
     /// The number of reports from all of the cluster's agents.
     pub(crate) reports: u64,
-}
-
-/// The state that all shards share. The lock order is: shard, `registry`, `releases`, `hetzner`,
-/// `clock`.
-pub(crate) struct SharedState {
-    pub(crate) registry: Mutex<KeyRegistry>,
-    pub(crate) releases: RwLock<Releases>,
-    pub(crate) hetzner: RwLock<Hetzner>,
-    pub(crate) clock: RwLock<ClockSetting>,
-}
-
-impl SharedState {
-    pub(crate) fn new(release_key: &SigningKey) -> Self {
-        Self {
-            registry: Mutex::default(),
-            releases: RwLock::new(Releases::initial(release_key)),
-            hetzner: RwLock::default(),
-            clock: RwLock::default(),
-        }
-    }
 }
 
 /// Exclusive access to a shard's state during one request. Each change is applied and recorded
@@ -362,11 +341,7 @@ impl ShardState {
                 consent,
                 at,
             } => {
-                let Some(queue) = self
-                    .clusters
-                    .get_mut(cluster)
-                    .map(|cluster| &mut cluster.queue)
-                else {
+                let Some(Cluster { queue, .. }) = self.clusters.get_mut(cluster) else {
                     return;
                 };
                 queue.push_back(operation.clone());

@@ -24,7 +24,7 @@ use scenario::internal::Fault;
 pub use self::content::INJECTED_OPERATION;
 use self::content::ResponseHistory;
 use super::script::Script;
-use super::{RequestFaults, Sender, header, reported_version, retain_effective};
+use super::{RequestFaults, Sender, reported_version, retain_effective};
 use crate::manager::ManagerResponse;
 use crate::portal::Portal;
 use crate::request::{Body, PortalNow, RawRequest};
@@ -118,7 +118,7 @@ impl Relay {
                 released: Default::default(),
             },
             route,
-            if_none_match: header(&raw, IF_NONE_MATCH.as_str()).map(str::to_owned),
+            if_none_match: raw.header(IF_NONE_MATCH.as_str()).map(str::to_owned),
             explanation: None,
         }
     }

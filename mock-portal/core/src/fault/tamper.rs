@@ -41,7 +41,7 @@ impl Portal {
         let Some(agent) = &sender.agent else {
             return false;
         };
-        let shard = self.shard(self.settings().shards.of_agent(agent));
+        let shard = self.agent_shard(agent);
         let state = &shard.state;
         let stored = state.agents.get(agent);
         let cluster = stored.and_then(|stored| state.clusters.get(&stored.cluster));
@@ -141,7 +141,7 @@ impl Sender {
     /// its events.
     pub(super) fn hand_out_next(&self, portal: &Portal, now: PortalNow) -> Option<Changes> {
         let agent = self.agent.as_ref()?;
-        let mut shard = portal.shard(portal.settings().shards.of_agent(agent));
+        let mut shard = portal.agent_shard(agent);
         let mut tx = Transaction::new(&mut shard.state);
         let stored = tx.agent(agent)?;
         let target = stored.node_name.clone();
@@ -192,7 +192,7 @@ impl Sender {
         find: impl for<'a> FnOnce(&'a ShardState, &'a Cluster, &AgentId) -> Option<OperationEntry<'a>>,
     ) -> Option<OperationOffer> {
         let agent = self.agent.as_ref()?;
-        let mut shard = portal.shard(portal.settings().shards.of_agent(agent));
+        let mut shard = portal.agent_shard(agent);
         let Shard { state, sealer, .. } = &mut *shard;
         let stored = state.agents.get(agent)?;
         let cluster = state.clusters.get(&stored.cluster)?;

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::sync::{MutexGuard, PoisonError, RwLockReadGuard, RwLockWriteGuard};
 
+use protocol::id::{AgentId, ClusterId};
 use scenario::internal::{FaultRules, TriggeredFault};
 
 use super::{Portal, Shard, initial_fault_rules, lock};
@@ -89,49 +90,41 @@ impl Portal {
         lock(&self.shards[index])
     }
 
+    pub(crate) fn agent_shard(&self, agent: &AgentId) -> MutexGuard<'_, Shard> {
+        self.shard(self.settings.shards.of_agent(agent))
+    }
+
+    pub(crate) fn cluster_shard(&self, cluster: &ClusterId) -> MutexGuard<'_, Shard> {
+        self.shard(self.settings.shards.of_cluster(cluster))
+    }
+
     pub(crate) fn registry(&self) -> MutexGuard<'_, KeyRegistry> {
-        lock(&self.shared.registry)
+        lock(&self.registry)
     }
 
     pub(crate) fn releases(&self) -> RwLockReadGuard<'_, Releases> {
-        self.shared
-            .releases
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.releases.read().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn releases_mut(&self) -> RwLockWriteGuard<'_, Releases> {
-        self.shared
-            .releases
+        self.releases
             .write()
             .unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn hetzner(&self) -> RwLockReadGuard<'_, Hetzner> {
-        self.shared
-            .hetzner
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.hetzner.read().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn hetzner_mut(&self) -> RwLockWriteGuard<'_, Hetzner> {
-        self.shared
-            .hetzner
-            .write()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.hetzner.write().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn clock(&self) -> RwLockReadGuard<'_, ClockSetting> {
-        self.shared
-            .clock
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.clock.read().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn clock_mut(&self) -> RwLockWriteGuard<'_, ClockSetting> {
-        self.shared
-            .clock
-            .write()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.clock.write().unwrap_or_else(PoisonError::into_inner)
     }
 }
