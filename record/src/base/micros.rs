@@ -10,6 +10,8 @@ use std::time::Duration;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::base::text::format_rounded;
+
 /// Microseconds, as a span or since the start of the run.
 #[derive(
     Debug,
@@ -63,6 +65,16 @@ pub struct Window {
 }
 
 impl Window {
+    pub(crate) const ALL_TIME: Window = Window::up_to(Micros(u64::MAX));
+
+    /// From the start of the run.
+    pub(crate) const fn up_to(until: Micros) -> Window {
+        Window {
+            from: Micros::ZERO,
+            until,
+        }
+    }
+
     /// Whether a request scheduled at `intended` is inside the window.
     pub fn contains(&self, intended: Micros) -> bool {
         (self.from..self.until).contains(&intended)
@@ -196,18 +208,7 @@ pub fn describe_offset(ms: i64) -> String {
 }
 
 fn three_digits(value: f64, unit: &str) -> String {
-    let decimals = match value {
-        _ if value >= 99.95 => 0,
-        _ if value >= 9.995 => 1,
-        _ => 2,
-    };
-    let digits = format!("{value:.decimals$}");
-    let digits = if digits.contains('.') {
-        digits.trim_end_matches('0').trim_end_matches('.')
-    } else {
-        digits.as_str()
-    };
-    format!("{digits} {unit}")
+    format!("{} {unit}", format_rounded(value))
 }
 
 fn two_units(small: u64, per_large: u64, large_unit: &str, small_unit: &str) -> String {

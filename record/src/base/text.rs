@@ -1,4 +1,4 @@
-//! Formats counts as text.
+//! Formats numbers as text.
 
 /// ASCII only, so that every terminal and log can show it.
 const SPARKLINE_LEVELS: [char; 8] = ['.', ':', '-', '=', '+', '*', '#', '@'];
@@ -20,6 +20,23 @@ pub fn grouped(count: u64) -> String {
 pub fn pluralize(count: u64, noun: &str) -> String {
     let plural = if count == 1 { "" } else { "s" };
     format!("{} {noun}{plural}", grouped(count))
+}
+
+/// Three significant digits, without trailing zeros.
+pub(crate) fn format_rounded(value: f64) -> String {
+    let decimals = match value {
+        _ if value >= 99.95 => 0,
+        _ if value >= 9.995 => 1,
+        _ if value >= 0.1 || value <= 0.0 => 2,
+        // Keep two significant digits, so that a small value is not shown as zero.
+        _ => (1.0 - value.log10().floor()).min(9.0) as usize,
+    };
+    let text = format!("{value:.decimals$}");
+    if text.contains('.') {
+        text.trim_end_matches('0').trim_end_matches('.').to_owned()
+    } else {
+        text
+    }
 }
 
 /// One character for each value, on a linear scale from zero to the largest. Zero is a space.

@@ -51,10 +51,7 @@ pub(super) struct History<'a> {
 impl<'a> History<'a> {
     /// Returns `None` if no request to the endpoint succeeded.
     pub(super) fn new(observed: &'a Observed<'a>, endpoint: Endpoint) -> Option<Self> {
-        let run = Window {
-            from: Micros::ZERO,
-            ..observed.window
-        };
+        let run = Window::up_to(observed.window.until);
         let latencies = observed.series.latencies();
         latencies.quantile(LatencyKind::Response(Some(endpoint)), run, 0.5)?;
         let mut intervals: Vec<Interval> = Vec::new();

@@ -9,6 +9,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::base::micros::Micros;
+use crate::base::text::format_rounded;
 use crate::judging::verdict::Verdict;
 use crate::recording::population::agents::AgentName;
 use crate::recording::population::history::AgentHistory;
@@ -432,22 +433,6 @@ fn percent(share: f64) -> String {
         }
     }
     format!("{percentage}")
-}
-
-fn format_rounded(value: f64) -> String {
-    let decimals = match value {
-        _ if value >= 99.95 => 0,
-        _ if value >= 9.995 => 1,
-        _ if value >= 0.1 || value <= 0.0 => 2,
-        // Keep two significant digits, so that a small value is not shown as zero.
-        _ => (1.0 - value.log10().floor()).min(9.0) as usize,
-    };
-    let text = format!("{value:.decimals$}");
-    if text.contains('.') {
-        text.trim_end_matches('0').trim_end_matches('.').to_owned()
-    } else {
-        text
-    }
 }
 
 #[cfg(test)]

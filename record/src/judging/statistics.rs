@@ -120,10 +120,11 @@ impl Statistics {
     /// Computes the statistics from a run's data.
     pub fn of(window: Window, series: &Series, samples: &Samples, fleet: &Fleet) -> Statistics {
         let (ended, failed_in_transport) = count_transport_failures(samples);
+        let staleness = &fleet.syncs.staleness;
         Statistics {
             endpoints: ByLabel::from_fn(|it| EndpointStatistics::of(it, window, samples)),
             lateness: Distribution::of(&samples.lateness),
-            staleness: Distribution::of_staleness(fleet),
+            staleness: Distribution::from_quantiles(staleness.count(), |it| staleness.quantile(it)),
             convergence: ConvergenceStatistics::of(fleet),
             peak: Peak::of(window, window, series),
             sync_deficit: SyncDeficit::of(samples, fleet),
@@ -186,14 +187,16 @@ impl Distribution {
         })
     }
 
-    fn of_staleness(fleet: &Fleet) -> Option<Self> {
-        let staleness = &fleet.syncs.staleness;
+    pub(crate) fn from_quantiles(
+        count: u64,
+        time_at: impl Fn(f64) -> Option<Micros>,
+    ) -> Option<Self> {
         Some(Distribution {
-            count: staleness.count(),
-            p50: staleness.quantile(0.5)?,
-            p95: staleness.quantile(0.95)?,
-            p99: staleness.quantile(0.99)?,
-            max: staleness.quantile(1.0)?,
+            count,
+            p50: time_at(0.5)?,
+            p95: time_at(0.95)?,
+            p99: time_at(0.99)?,
+            max: time_at(1.0)?,
         })
     }
 }

@@ -48,27 +48,10 @@ pub fn approximate_quantile(
     quantile: f64,
 ) -> Option<Micros> {
     // Responses can arrive after the end of the measurement window.
-    let all_time = Window {
-        from: Micros::ZERO,
-        until: Micros(u64::MAX),
-    };
-    let latencies = result.series.latencies();
-    latencies.quantile(LatencyKind::Response(Some(endpoint)), all_time, quantile)
-}
 
-fn approximate_distribution(
-    result: &RunResult,
-    endpoint: Endpoint,
-    count: u64,
-) -> Option<Distribution> {
-    let time_at = |quantile| approximate_quantile(result, endpoint, quantile);
-    Some(Distribution {
-        count,
-        p50: time_at(0.5)?,
-        p95: time_at(0.95)?,
-        p99: time_at(0.99)?,
-        max: time_at(1.0)?,
-    })
+    let latencies = result.series.latencies();
+    let kind = LatencyKind::Response(Some(endpoint));
+    latencies.quantile(kind, Window::ALL_TIME, quantile)
 }
 
 /// The time for which the run sent requests.
@@ -84,10 +67,7 @@ fn run_length(result: &RunResult) -> Micros {
 
 /// All requests of the run, including the warm-up.
 pub fn whole_run(result: &RunResult) -> Vec<Row> {
-    let run = Window {
-        from: Micros::ZERO,
-        until: run_length(result),
-    };
+    let run = Window::up_to(run_length(result));
     let active_endpoints = result
         .account
         .by_endpoint()
@@ -112,7 +92,8 @@ pub fn whole_run(result: &RunResult) -> Vec<Row> {
                     .map(|error| error.occurrences.count)
                     .sum(),
                 response: if is_approximate {
-                    approximate_distribution(result, endpoint, successes)
+                    let time_at = |quantile| approximate_quantile(result, endpoint, quantile);
+                    Distribution::from_quantiles(successes, time_at)
                 } else {
                     Distribution::of(&result.samples.all_successes(endpoint))
                 },

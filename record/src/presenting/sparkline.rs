@@ -19,10 +19,7 @@ pub fn sparklines(series: &Series) -> Vec<String> {
 }
 
 fn whole_run(series: &Series) -> Window {
-    Window {
-        from: Micros::ZERO,
-        until: series.bucket_start(series.len()),
-    }
+    Window::up_to(series.bucket_start(series.len()))
 }
 
 fn load(series: &Series) -> Option<String> {

@@ -174,11 +174,7 @@ impl Breakdown {
     }
 
     fn intervals(&self) -> impl Iterator<Item = Window> + use<> {
-        let all_time = Window {
-            from: Micros::ZERO,
-            until: Micros(u64::MAX),
-        };
-        self.width_seconds.steps(all_time, BUCKETS_MAX)
+        self.width_seconds.steps(Window::ALL_TIME, BUCKETS_MAX)
     }
 
     /// The durations in those intervals of `row` that `selects` accepts.
