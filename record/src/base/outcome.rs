@@ -79,28 +79,28 @@ pub enum Class {
     Aborted,
 }
 
-/// The outcomes without a code, in order.
-const WITHOUT_CODE: [Outcome; 20] = [
-    Outcome::Ok,
-    Outcome::NotModified,
-    Outcome::BrokenAnswer,
-    Outcome::Status3xx,
-    Outcome::Status4xx,
-    Outcome::Status5xx,
-    Outcome::StatusOther,
-    Outcome::Dns,
-    Outcome::ConnectRefused,
-    Outcome::ConnectOther,
-    Outcome::ClientPorts,
-    Outcome::ClientFiles,
-    Outcome::Tls,
-    Outcome::Reset,
-    Outcome::ClosedEarly,
-    Outcome::StaleConnection,
-    Outcome::AnswerTooLarge,
-    Outcome::TimedOutConnect,
-    Outcome::TimedOutAnswer,
-    Outcome::Aborted,
+/// The outcomes without a code, in order, each with its name.
+const WITHOUT_CODE: [(Outcome, &str); 20] = [
+    (Outcome::Ok, "ok"),
+    (Outcome::NotModified, "not_modified"),
+    (Outcome::BrokenAnswer, "broken_answer"),
+    (Outcome::Status3xx, "other_3xx"),
+    (Outcome::Status4xx, "other_4xx"),
+    (Outcome::Status5xx, "other_5xx"),
+    (Outcome::StatusOther, "other_status"),
+    (Outcome::Dns, "dns"),
+    (Outcome::ConnectRefused, "connect_refused"),
+    (Outcome::ConnectOther, "connect_other"),
+    (Outcome::ClientPorts, "client_ports"),
+    (Outcome::ClientFiles, "client_files"),
+    (Outcome::Tls, "tls"),
+    (Outcome::Reset, "reset"),
+    (Outcome::ClosedEarly, "closed_early"),
+    (Outcome::StaleConnection, "stale_connection"),
+    (Outcome::AnswerTooLarge, "answer_too_large"),
+    (Outcome::TimedOutConnect, "timed_out_connect"),
+    (Outcome::TimedOutAnswer, "timed_out_answer"),
+    (Outcome::Aborted, "aborted"),
 ];
 
 impl Outcome {
@@ -112,7 +112,7 @@ impl Outcome {
         let mut all = [Outcome::Ok; Self::COUNT];
         let mut index = 0;
         while index < WITHOUT_CODE.len() {
-            all[index] = WITHOUT_CODE[index];
+            all[index] = WITHOUT_CODE[index].0;
             index += 1;
         }
         while index < Self::COUNT {
@@ -314,27 +314,8 @@ impl Label for Outcome {
 
     fn label(self) -> &'static str {
         match self {
-            Outcome::Ok => "ok",
-            Outcome::NotModified => "not_modified",
-            Outcome::BrokenAnswer => "broken_answer",
-            Outcome::Status3xx => "other_3xx",
-            Outcome::Status4xx => "other_4xx",
-            Outcome::Status5xx => "other_5xx",
-            Outcome::StatusOther => "other_status",
-            Outcome::Dns => "dns",
-            Outcome::ConnectRefused => "connect_refused",
-            Outcome::ConnectOther => "connect_other",
-            Outcome::ClientPorts => "client_ports",
-            Outcome::ClientFiles => "client_files",
-            Outcome::Tls => "tls",
-            Outcome::Reset => "reset",
-            Outcome::ClosedEarly => "closed_early",
-            Outcome::StaleConnection => "stale_connection",
-            Outcome::AnswerTooLarge => "answer_too_large",
-            Outcome::TimedOutConnect => "timed_out_connect",
-            Outcome::TimedOutAnswer => "timed_out_answer",
-            Outcome::Aborted => "aborted",
             Outcome::Problem(code) => code.as_str(),
+            _ => WITHOUT_CODE[self.index()].1,
         }
     }
 }
