@@ -29,7 +29,7 @@ use serde_json::value::RawValue;
 use serde_json::{Map, Value};
 
 pub use self::counters::{ConnectionsView, CountersView};
-use super::{BASE_PATH, CallOutput, ControlApi, ControlApiError, ControlRequest, json_response};
+use super::{BASE_PATH, CallResult, ControlApi, ControlApiError, ControlRequest, json_response};
 use crate::journal::export::{self, Format};
 use crate::journal::verify::MatchResult;
 use crate::journal::{Match, Page};
@@ -49,7 +49,7 @@ pub struct Call {
     pub does: &'static str,
     /// The schema of the response.
     pub answer: SchemaOf,
-    pub(super) handler: fn(&ControlApi, &ControlRequest) -> Result<CallOutput, ControlApiError>,
+    pub(super) handler: fn(&ControlApi, &ControlRequest) -> CallResult,
 }
 
 /// Generates the JSON Schema of a type and registers the types that it refers to.
@@ -584,7 +584,7 @@ struct IndexLine {
     does: &'static str,
 }
 
-fn index(_: &ControlApi, _: &ControlRequest) -> Result<CallOutput, ControlApiError> {
+fn index(_: &ControlApi, _: &ControlRequest) -> CallResult {
     let line = |call: &Call| IndexLine {
         call: format!("{} {BASE_PATH}{}", call.verb.as_str(), call.path),
         query: call.query_names(),
@@ -599,7 +599,7 @@ fn index(_: &ControlApi, _: &ControlRequest) -> Result<CallOutput, ControlApiErr
     })
 }
 
-fn openapi(api: &ControlApi, request: &ControlRequest) -> Result<CallOutput, ControlApiError> {
+fn openapi(api: &ControlApi, request: &ControlRequest) -> CallResult {
     let document = match request.query.get_enum::<Api>("api")?.unwrap_or(Api::Lab) {
         Api::Lab => openapi::lab(),
         Api::Agent => openapi::agent(&api.portal.settings().dialect),

@@ -264,6 +264,8 @@ fn unknown_method(request: &ControlRequest) -> Response {
     response
 }
 
+type CallResult = Result<CallOutput, ControlApiError>;
+
 /// A handler's response and the state changes that it made.
 struct CallOutput {
     response: CallResponse,
@@ -305,10 +307,7 @@ impl ControlApi {
 
     /// Returns the response once the changes are persisted. An error response also waits, because
     /// it may reveal changes made by other requests.
-    async fn persist_and_respond(
-        &self,
-        output: Result<CallOutput, ControlApiError>,
-    ) -> Result<Response, ControlApiError> {
+    async fn persist_and_respond(&self, output: CallResult) -> Result<Response, ControlApiError> {
         if let Some(store) = &self.store {
             let no_changes = Changes::default();
             let changes = output
@@ -334,15 +333,12 @@ impl From<PersistError> for ControlApiError {
 }
 
 /// Returns 200 with a JSON body, for a call that changed nothing.
-fn json_response(value: &impl Serialize) -> Result<CallOutput, ControlApiError> {
+fn json_response(value: &impl Serialize) -> CallResult {
     json_with_changes(value, Changes::default())
 }
 
 /// Returns 200 with a JSON body, together with the changes to persist.
-fn json_with_changes(
-    value: &impl Serialize,
-    changes: Changes,
-) -> Result<CallOutput, ControlApiError> {
+fn json_with_changes(value: &impl Serialize, changes: Changes) -> CallResult {
     let response = CallResponse::Ready(response_with_type("application/json", json_line(value)));
     Ok(CallOutput { response, changes })
 }
@@ -350,7 +346,7 @@ fn json_with_changes(
 /// Returns 200 with a JSON body once `value` resolves, for a call that changes nothing.
 fn json_deferred<T: Serialize>(
     value: impl Future<Output = Result<T, ControlApiError>> + Send + 'static,
-) -> Result<CallOutput, ControlApiError> {
+) -> CallResult {
     let response = async move {
         Ok(response_with_type(
             "application/json",

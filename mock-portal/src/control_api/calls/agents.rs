@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use crate::control_api::parse::{self, Fields, Shape};
 use crate::control_api::{
-    CallOutput, ControlApi, ControlApiError, ControlRequest, json_response, json_with_changes,
+    CallResult, ControlApi, ControlRequest, json_response, json_with_changes,
 };
 use crate::journal::AgentAnomalies;
 
@@ -22,20 +22,14 @@ const TOKENS: Fields = Fields(&[
     ("servers_per_cluster", Shape::Any),
 ]);
 
-pub(super) fn create_tokens(
-    api: &ControlApi,
-    request: &ControlRequest,
-) -> Result<CallOutput, ControlApiError> {
+pub(super) fn create_tokens(api: &ControlApi, request: &ControlRequest) -> CallResult {
     let input: TokensInput = parse::body(&request.body, &TOKENS)?;
     let (created, changes) = api.control().make_tokens(&input)?;
     tracing::info!(tokens = created.tokens.len(), cluster = %input.cluster_id, "tokens created");
     json_with_changes(&created, changes)
 }
 
-pub(super) fn agents(
-    api: &ControlApi,
-    request: &ControlRequest,
-) -> Result<CallOutput, ControlApiError> {
+pub(super) fn agents(api: &ControlApi, request: &ControlRequest) -> CallResult {
     let query = AgentsQuery {
         state: request.query.get_enum::<AgentsState>("state")?,
         cluster: request.query.get("cluster")?,
@@ -56,10 +50,7 @@ pub(super) struct AgentView {
     anomalies: AgentAnomalies,
 }
 
-pub(super) fn agent(
-    api: &ControlApi,
-    request: &ControlRequest,
-) -> Result<CallOutput, ControlApiError> {
+pub(super) fn agent(api: &ControlApi, request: &ControlRequest) -> CallResult {
     let id = request.id()?;
     json_response(&AgentView {
         detail: api.control().agent(&id)?,
@@ -67,10 +58,7 @@ pub(super) fn agent(
     })
 }
 
-pub(super) fn revoke(
-    api: &ControlApi,
-    request: &ControlRequest,
-) -> Result<CallOutput, ControlApiError> {
+pub(super) fn revoke(api: &ControlApi, request: &ControlRequest) -> CallResult {
     let (agent, changes) = api.control().revoke(&request.id()?)?;
     tracing::info!(agent = %agent.id, node = %agent.node_name, "agent revoked");
     json_with_changes(&agent, changes)
@@ -82,10 +70,7 @@ const HETZNER_SERVER: Fields = Fields(&[
     ("reachable", Shape::Any),
 ]);
 
-pub(super) fn put_hetzner_server(
-    api: &ControlApi,
-    request: &ControlRequest,
-) -> Result<CallOutput, ControlApiError> {
+pub(super) fn put_hetzner_server(api: &ControlApi, request: &ControlRequest) -> CallResult {
     let server_id = ServerId(request.id()?);
     let input: HetznerServer = parse::body(&request.body, &HETZNER_SERVER)?;
     let (server, changes) = api.control().put_hetzner_server(server_id, input)?;

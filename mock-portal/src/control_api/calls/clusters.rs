@@ -4,7 +4,7 @@ use portal_core::control::{DesiredInput, OperationInput};
 
 use crate::control_api::parse::{self, Fields, Shape};
 use crate::control_api::{
-    CallOutput, ControlApi, ControlApiError, ControlRequest, json_response, json_with_changes,
+    CallResult, ControlApi, ControlRequest, json_response, json_with_changes,
 };
 
 const DESIRED: Fields = Fields(&[
@@ -46,10 +46,7 @@ const ADDON: Fields = Fields(&[
     ("secret_options", Shape::Any),
 ]);
 
-pub(super) fn set_desired(
-    api: &ControlApi,
-    request: &ControlRequest,
-) -> Result<CallOutput, ControlApiError> {
+pub(super) fn set_desired(api: &ControlApi, request: &ControlRequest) -> CallResult {
     let cluster = request.id()?;
     let input: DesiredInput = parse::body(&request.body, &DESIRED)?;
     let (result, changes) = api.control().set_desired(&cluster, input)?;
@@ -57,10 +54,7 @@ pub(super) fn set_desired(
     json_with_changes(&result, changes)
 }
 
-pub(super) fn desired(
-    api: &ControlApi,
-    request: &ControlRequest,
-) -> Result<CallOutput, ControlApiError> {
+pub(super) fn desired(api: &ControlApi, request: &ControlRequest) -> CallResult {
     json_response(&api.control().desired(&request.id()?)?)
 }
 
@@ -72,10 +66,7 @@ const OPERATION: Fields = Fields(&[
 ]);
 const CONSENT: Fields = Fields(&[("by", Shape::Any), ("at", Shape::Any), ("text", Shape::Any)]);
 
-pub(super) fn post_operation(
-    api: &ControlApi,
-    request: &ControlRequest,
-) -> Result<CallOutput, ControlApiError> {
+pub(super) fn post_operation(api: &ControlApi, request: &ControlRequest) -> CallResult {
     let cluster = request.id()?;
     let input: OperationInput = parse::body(&request.body, &OPERATION)?;
     let kind = input.kind.clone();
@@ -84,9 +75,6 @@ pub(super) fn post_operation(
     json_with_changes(&queued, changes)
 }
 
-pub(super) fn operation(
-    api: &ControlApi,
-    request: &ControlRequest,
-) -> Result<CallOutput, ControlApiError> {
+pub(super) fn operation(api: &ControlApi, request: &ControlRequest) -> CallResult {
     json_response(&api.control().operation(&request.id()?)?)
 }

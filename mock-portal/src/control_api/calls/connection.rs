@@ -4,7 +4,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::control_api::{CallOutput, ControlApi, ControlApiError, ControlRequest, json_response};
+use crate::control_api::{CallResult, ControlApi, ControlApiError, ControlRequest, json_response};
 
 /// The response of `GET /connection`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -17,10 +17,7 @@ pub struct ConnectionView {
     pub dialect: Option<Value>,
 }
 
-pub(super) fn connection(
-    _: &ControlApi,
-    request: &ControlRequest,
-) -> Result<CallOutput, ControlApiError> {
+pub(super) fn connection(_: &ControlApi, request: &ControlRequest) -> CallResult {
     let connection = request.connection.as_deref().ok_or_else(|| {
         ControlApiError::not_found(
             "this control API has no listener for agents",

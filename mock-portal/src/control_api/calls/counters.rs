@@ -9,7 +9,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::control_api::{
-    CallOutput, ControlApi, ControlApiError, ControlRequest, json_response, json_with_changes,
+    CallResult, ControlApi, ControlRequest, json_response, json_with_changes,
 };
 use crate::journal::JournalUsage;
 use crate::latency::LatencyLine;
@@ -73,14 +73,11 @@ impl CountersView {
     }
 }
 
-pub(super) fn counters(
-    api: &ControlApi,
-    _: &ControlRequest,
-) -> Result<CallOutput, ControlApiError> {
+pub(super) fn counters(api: &ControlApi, _: &ControlRequest) -> CallResult {
     json_response(&CountersView::new(api, api.control().counters()))
 }
 
-pub(super) fn reset(api: &ControlApi, _: &ControlRequest) -> Result<CallOutput, ControlApiError> {
+pub(super) fn reset(api: &ControlApi, _: &ControlRequest) -> CallResult {
     // Clearing a rule also ends the responses that it stalls.
     api.control().clear_faults();
     let (counters, changes) = api.control().reset();

@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use crate::control_api::parse;
 use crate::control_api::{
-    CallOutput, ControlApi, ControlApiError, ControlRequest, json_response, json_with_changes,
+    CallResult, ControlApi, ControlApiError, ControlRequest, json_response, json_with_changes,
 };
 
 /// The response of `GET /faults`.
@@ -49,10 +49,7 @@ pub(super) fn fault_name(_: &mut SchemaGenerator) -> Schema {
     json_schema!({"type": "string", "pattern": "^[a-z0-9][a-z0-9-]{0,39}$"})
 }
 
-pub(super) fn add_fault(
-    api: &ControlApi,
-    request: &ControlRequest,
-) -> Result<CallOutput, ControlApiError> {
+pub(super) fn add_fault(api: &ControlApi, request: &ControlRequest) -> CallResult {
     let rule_json = parse::any_object(&request.body)?;
     if !api.doors.uses_tls() && !rule_json["fault"]["tls"].is_null() {
         return Err(ControlApiError::invalid(
@@ -65,33 +62,24 @@ pub(super) fn add_fault(
     json_response(&rule)
 }
 
-pub(super) fn faults(api: &ControlApi, _: &ControlRequest) -> Result<CallOutput, ControlApiError> {
+pub(super) fn faults(api: &ControlApi, _: &ControlRequest) -> CallResult {
     let faults = api.control().faults();
     json_response(&FaultsView::new(faults))
 }
 
-pub(super) fn clear_fault(
-    api: &ControlApi,
-    request: &ControlRequest,
-) -> Result<CallOutput, ControlApiError> {
+pub(super) fn clear_fault(api: &ControlApi, request: &ControlRequest) -> CallResult {
     let cleared = api.control().clear_fault(&request.id)?;
     tracing::info!(fault = %cleared.name, struck = cleared.struck, "fault rule cleared");
     json_response(&cleared)
 }
 
-pub(super) fn clear_faults(
-    api: &ControlApi,
-    _: &ControlRequest,
-) -> Result<CallOutput, ControlApiError> {
+pub(super) fn clear_faults(api: &ControlApi, _: &ControlRequest) -> CallResult {
     let faults = api.control().clear_faults();
     tracing::info!(rules = faults.len(), "all fault rules cleared");
     json_response(&FaultsView::new(faults))
 }
 
-pub(super) fn set_clock(
-    api: &ControlApi,
-    request: &ControlRequest,
-) -> Result<CallOutput, ControlApiError> {
+pub(super) fn set_clock(api: &ControlApi, request: &ControlRequest) -> CallResult {
     let input = super::clock_input::read(&request.body)?;
     let (clock, changes) = api.control().set_clock(input);
     tracing::info!(
@@ -102,6 +90,6 @@ pub(super) fn set_clock(
     json_with_changes(&clock, changes)
 }
 
-pub(super) fn clock(api: &ControlApi, _: &ControlRequest) -> Result<CallOutput, ControlApiError> {
+pub(super) fn clock(api: &ControlApi, _: &ControlRequest) -> CallResult {
     json_response(&api.control().clock())
 }

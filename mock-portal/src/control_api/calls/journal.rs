@@ -10,8 +10,8 @@ use serde::Deserialize;
 
 use crate::control_api::parse::{self, Fields, Shape};
 use crate::control_api::{
-    CallOutput, CallResponse, ControlApi, ControlApiError, ControlRequest, json_deferred,
-    json_response, response_with_type,
+    CallOutput, CallResponse, CallResult, ControlApi, ControlApiError, ControlRequest,
+    json_deferred, json_response, response_with_type,
 };
 use crate::journal::export::{self, Format};
 use crate::journal::verify::ExpectedCount;
@@ -22,10 +22,7 @@ pub(super) const JOURNAL_LIMIT: usize = 100;
 /// The maximum number of entries per page.
 pub(super) const JOURNAL_LIMIT_MAX: usize = 1000;
 
-pub(super) fn journal(
-    api: &ControlApi,
-    request: &ControlRequest,
-) -> Result<CallOutput, ControlApiError> {
+pub(super) fn journal(api: &ControlApi, request: &ControlRequest) -> CallResult {
     let limit = request.query.get("limit")?.unwrap_or(JOURNAL_LIMIT);
     if !(1..=JOURNAL_LIMIT_MAX).contains(&limit) {
         return Err(ControlApiError::invalid(
@@ -77,10 +74,7 @@ const VERIFY: Fields = Fields(&[
     ("at_most", Shape::Any),
 ]);
 
-pub(super) fn verify(
-    api: &ControlApi,
-    request: &ControlRequest,
-) -> Result<CallOutput, ControlApiError> {
+pub(super) fn verify(api: &ControlApi, request: &ControlRequest) -> CallResult {
     let input: VerifyInput = parse::body(&request.body, &VERIFY)?;
     let (at_least, at_most) = match (input.exactly, input.at_least, input.at_most) {
         (None, None, None) => (1, None),
@@ -137,10 +131,7 @@ const WAIT_SECONDS: u64 = 30;
 /// The maximum timeout of a wait.
 const WAIT_SECONDS_MAX: u64 = 300;
 
-pub(super) fn wait(
-    api: &ControlApi,
-    request: &ControlRequest,
-) -> Result<CallOutput, ControlApiError> {
+pub(super) fn wait(api: &ControlApi, request: &ControlRequest) -> CallResult {
     let input: WaitInput = parse::body(&request.body, &WAIT)?;
     let seconds = input.timeout_seconds.unwrap_or(WAIT_SECONDS);
     if seconds > WAIT_SECONDS_MAX {
@@ -156,10 +147,7 @@ pub(super) fn wait(
     json_deferred(async move { pending.within(timeout).await.map_err(ControlApiError::from) })
 }
 
-pub(super) fn export_journal(
-    api: &ControlApi,
-    request: &ControlRequest,
-) -> Result<CallOutput, ControlApiError> {
+pub(super) fn export_journal(api: &ControlApi, request: &ControlRequest) -> CallResult {
     let format: Format = request.query.get_enum("format")?.unwrap_or_default();
     let matching = Match::read(&request.query)?;
     let since = request.query.get("since")?.unwrap_or(0);

@@ -9,7 +9,7 @@ use protocol::checkin::SiteId;
 use schemars::{Schema, SchemaGenerator, json_schema};
 
 use crate::control_api::parse::{self, Fields, Shape};
-use crate::control_api::{CallOutput, ControlApi, ControlApiError, ControlRequest, json_response};
+use crate::control_api::{CallResult, ControlApi, ControlApiError, ControlRequest, json_response};
 
 pub(super) fn site_id(_: &mut SchemaGenerator) -> Schema {
     json_schema!({"type": "integer", "minimum": 1})
@@ -66,10 +66,7 @@ const CONTAINER: Fields = Fields(&[
     ),
 ]);
 
-pub(super) fn put_site(
-    api: &ControlApi,
-    request: &ControlRequest,
-) -> Result<CallOutput, ControlApiError> {
+pub(super) fn put_site(api: &ControlApi, request: &ControlRequest) -> CallResult {
     let id = SiteId(request.id::<NonZeroU64>()?.get());
     let input: SiteInput = parse::body(&request.body, &SITE)?;
     let result = api.manager.put_site(id, input);
@@ -83,10 +80,7 @@ pub(super) fn put_site(
     json_response(&view)
 }
 
-pub(super) fn site(
-    api: &ControlApi,
-    request: &ControlRequest,
-) -> Result<CallOutput, ControlApiError> {
+pub(super) fn site(api: &ControlApi, request: &ControlRequest) -> CallResult {
     let id = SiteId(request.id::<NonZeroU64>()?.get());
     let view = api.manager.site(id).ok_or_else(|| {
         ControlApiError::not_found(format!("there is no site {id}"), "create it with PUT")
@@ -94,10 +88,7 @@ pub(super) fn site(
     json_response(&view)
 }
 
-pub(super) fn last_access(
-    api: &ControlApi,
-    _: &ControlRequest,
-) -> Result<CallOutput, ControlApiError> {
+pub(super) fn last_access(api: &ControlApi, _: &ControlRequest) -> CallResult {
     json_response(&api.manager.last_access())
 }
 
@@ -131,10 +122,7 @@ const MAIL: Fields = Fields(&[
     ),
 ]);
 
-pub(super) fn put_mail(
-    api: &ControlApi,
-    request: &ControlRequest,
-) -> Result<CallOutput, ControlApiError> {
+pub(super) fn put_mail(api: &ControlApi, request: &ControlRequest) -> CallResult {
     let input: MailInput = parse::body(&request.body, &MAIL)?;
     let view = api.manager.set_mail(input);
     let domains = view.mail.as_ref().map(|mail| mail.domains.len());
@@ -142,23 +130,17 @@ pub(super) fn put_mail(
     json_response(&view)
 }
 
-pub(super) fn mail(api: &ControlApi, _: &ControlRequest) -> Result<CallOutput, ControlApiError> {
+pub(super) fn mail(api: &ControlApi, _: &ControlRequest) -> CallResult {
     json_response(&api.manager.mail_config())
 }
 
-pub(super) fn release_mail(
-    api: &ControlApi,
-    _: &ControlRequest,
-) -> Result<CallOutput, ControlApiError> {
+pub(super) fn release_mail(api: &ControlApi, _: &ControlRequest) -> CallResult {
     let view = api.manager.release_mail_claim();
     tracing::info!("mail host released");
     json_response(&view)
 }
 
-pub(super) fn create_api_key(
-    api: &ControlApi,
-    request: &ControlRequest,
-) -> Result<CallOutput, ControlApiError> {
+pub(super) fn create_api_key(api: &ControlApi, request: &ControlRequest) -> CallResult {
     let input: KeyInput = parse::body(&request.body, &Fields(&[("admin", Shape::Any)]))?;
     let created = api.manager.make_key(input);
     tracing::info!(key = created.id, admin = input.admin, "API key created");

@@ -5,22 +5,16 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::control_api::{
-    CallOutput, ControlApi, ControlApiError, ControlRequest, json_response, json_with_changes,
+    CallResult, ControlApi, ControlRequest, json_response, json_with_changes,
 };
 
-pub(super) fn publish_release(
-    api: &ControlApi,
-    request: &ControlRequest,
-) -> Result<CallOutput, ControlApiError> {
+pub(super) fn publish_release(api: &ControlApi, request: &ControlRequest) -> CallResult {
     let (published, changes) = api.control().publish_release(&request.body)?;
     tracing::info!(release = %published.version, "release published");
     json_with_changes(&published, changes)
 }
 
-pub(super) fn publish_signed_release(
-    api: &ControlApi,
-    request: &ControlRequest,
-) -> Result<CallOutput, ControlApiError> {
+pub(super) fn publish_signed_release(api: &ControlApi, request: &ControlRequest) -> CallResult {
     let (published, changes) = api.control().publish_signed_release(&request.body)?;
     tracing::info!(release = %published.version, "signed release published");
     json_with_changes(&published, changes)
@@ -35,10 +29,7 @@ pub(super) struct ReleasesView {
     release_keys: Vec<ReleaseKeyView>,
 }
 
-pub(super) fn releases(
-    api: &ControlApi,
-    _: &ControlRequest,
-) -> Result<CallOutput, ControlApiError> {
+pub(super) fn releases(api: &ControlApi, _: &ControlRequest) -> CallResult {
     let control = api.control();
     json_response(&ReleasesView {
         releases: control.releases(),
