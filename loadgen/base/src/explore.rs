@@ -21,6 +21,7 @@ use scenario::finding::{Check, Failure};
 use scenario::internal::Scenario;
 use scenario::shrink::{Case, Runner};
 
+use crate::panics::lock;
 use crate::plan::NotStarted;
 use crate::usage::runtime_threads;
 use crate::virtual_time::{Options, Processors, Progress, Wire, simulate_scenario};
@@ -316,8 +317,4 @@ impl Runner for Explorer {
             steps: draft.steps(),
         });
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

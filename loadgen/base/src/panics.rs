@@ -52,7 +52,7 @@ impl PanicLog {
     /// Adds a panic, unless the log is full or has one from the same location. Returns whether it was added.
     #[doc(hidden)]
     pub fn record(&self, panic: Panic) -> bool {
-        let mut panics = self.lock();
+        let mut panics = lock(&self.0);
         let is_added =
             panics.len() < PANICS_MAX && panics.iter().all(|it| it.location != panic.location);
         if is_added {
@@ -63,22 +63,23 @@ impl PanicLog {
 
     #[doc(hidden)]
     pub fn is_empty(&self) -> bool {
-        self.lock().is_empty()
+        lock(&self.0).is_empty()
     }
 
     /// The panics in order, without secrets. The hook cannot redact, because the panicking thread may have locked the secrets.
     #[doc(hidden)]
     pub fn redacted(&self) -> Vec<Panic> {
-        let mut panics = self.lock().clone();
+        let mut panics = lock(&self.0).clone();
         for Panic { message, .. } in &mut panics {
             *message = redact(message).chars().take(MESSAGE_CHARS_MAX).collect();
         }
         panics
     }
+}
 
-    fn lock(&self) -> MutexGuard<'_, Vec<Panic>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
+/// Locks a mutex, even if another thread panicked while it held the lock.
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Drop for Attachment {

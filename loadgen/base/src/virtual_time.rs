@@ -26,7 +26,7 @@ use std::collections::BTreeMap;
 use std::num::NonZero;
 use std::ops::Range;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 use std::time::Duration;
 
@@ -46,6 +46,7 @@ pub use fleet_sim::simulation::{Digest, Wire};
 use self::partition::Partition;
 pub use self::trace::Trace;
 use crate::metrics::report::{PartReport, ResultMerger, run_info};
+use crate::panics::lock;
 use crate::plan::NotStarted;
 use crate::targets::embedded::ControlError;
 use crate::timeline::agenda::Agenda;
@@ -130,7 +131,7 @@ struct ProgressState {
 impl Progress {
     /// The elapsed virtual time, as the mean over all partitions.
     pub fn at(&self) -> Duration {
-        let state = self.lock();
+        let state = lock(&self.0);
         let partitions = u32::try_from(state.partitions.len()).unwrap_or(u32::MAX);
         let all: Duration = state.partitions.iter().sum();
         all.checked_div(partitions).unwrap_or_default()
@@ -139,16 +140,16 @@ impl Progress {
     /// Ends the run early. The result covers the partitions that have finished or, if none has,
     /// those that got furthest.
     pub fn end(&self) {
-        self.lock().is_ended = true;
+        lock(&self.0).is_ended = true;
     }
 
     fn is_ended(&self) -> bool {
-        self.lock().is_ended
+        lock(&self.0).is_ended
     }
 
     /// Records that `partitions` advance to `to`. Returns `false` if the run has been ended.
     fn advance_to(&self, partitions: &[Partition<'_>], to: Duration) -> bool {
-        let mut state = self.lock();
+        let mut state = lock(&self.0);
         if state.is_ended {
             return false;
         }
@@ -157,14 +158,6 @@ impl Progress {
         }
         true
     }
-
-    fn lock(&self) -> MutexGuard<'_, ProgressState> {
-        lock_ignoring_poison(&self.0)
-    }
-}
-
-fn lock_ignoring_poison<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Runs a scenario to its end.
@@ -181,7 +174,7 @@ pub fn simulate_scenario(
     progress: &Progress,
 ) -> Result<outcome::SimulationOutcome, NotStarted> {
     let partitions = layout::partition_count(scenario);
-    progress.lock().partitions = vec![Duration::ZERO; partitions];
+    lock(&progress.0).partitions = vec![Duration::ZERO; partitions];
 
     // Conditions apply to the whole fleet and a trace must be in time order, so both need all
     // partitions in lockstep.
@@ -261,7 +254,7 @@ impl SharedRun<'_> {
             // An error ends the run, so that the other threads stop too.
             let batch = self.run(first..first + self.batch_size);
             let batch = batch.inspect_err(|_| self.progress.end())?;
-            lock_ignoring_poison(&self.totals).add(batch);
+            lock(&self.totals).add(batch);
         }
         Ok(())
     }

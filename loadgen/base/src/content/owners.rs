@@ -1,7 +1,7 @@
 //! Invariant 19: a secret reaches only the cluster that owns it, and only in sealed form.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use agent_drive::secrets::Patterns;
 use fleet_sim::host::TOKEN_MARK;
@@ -14,6 +14,7 @@ use super::compare::{field_path, fingerprint};
 use super::secrets::Secrets;
 use super::template::{CANARY_PREFIXES, canary_at, canary_in};
 use super::{Findings, Unchecked};
+use crate::panics::lock;
 
 const SECRETS_MAX: usize = 1 << 20;
 /// A shorter secret could occur in ordinary text by chance.
@@ -89,11 +90,7 @@ impl Owners {
 
     /// Lets [`Self::find_in_clear`] also find the secrets that are claimed from now on.
     pub(super) fn search_opened(&self) {
-        self.lock().searches_opened = true;
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Registry> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0).searches_opened = true;
     }
 
     /// Records secrets that were sealed to an agent of `cluster`, and describes the first that belongs to another one.
@@ -105,7 +102,7 @@ impl Owners {
         is_exclusive: impl Fn(&str) -> bool,
         findings: &mut Findings,
     ) -> Option<String> {
-        let mut registry = self.lock();
+        let mut registry = lock(&self.0);
         let mut violation = None;
         for (field, secret) in secrets {
             // A default secret names its owner, so it needs no memory.
@@ -155,12 +152,12 @@ impl Owners {
 
     /// Describes the first known secret that `message` has in clear text.
     pub fn find_in_clear(&self, message: &Value) -> Option<String> {
-        self.lock().search("", message)
+        lock(&self.0).search("", message)
     }
 
     /// Like [`Self::find_in_clear`], for a body in any format.
     pub(super) fn find_in_body(&self, name: &str, body: &[u8]) -> Option<String> {
-        self.lock().describe_secret(name, body)
+        lock(&self.0).describe_secret(name, body)
     }
 }
 

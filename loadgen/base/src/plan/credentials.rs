@@ -9,7 +9,7 @@ use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::str::FromStr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use agent_drive::client::Client;
@@ -24,6 +24,7 @@ use serde::Deserialize;
 
 use portal_core::control::TokenLine;
 
+use crate::panics::lock;
 use crate::plan::command_log::CommandLog;
 use crate::plan::token_file::{decode, parse_tokens};
 
@@ -172,14 +173,14 @@ impl TokenCommand {
     /// Kills the running command and its children, and prevents any further command from starting.
     pub fn end(&self) {
         if let CommandState::Group(leader) =
-            std::mem::replace(&mut *self.lock(), CommandState::Cancelled)
+            std::mem::replace(&mut *lock(&self.0), CommandState::Cancelled)
         {
             kill_group(leader);
         }
     }
 
     pub fn is_running(&self) -> bool {
-        matches!(*self.lock(), CommandState::Group(_))
+        matches!(*lock(&self.0), CommandState::Group(_))
     }
 
     fn run_command(&self, command: &str, bytes_max: usize) -> Result<String, CredentialError> {
@@ -205,7 +206,7 @@ impl TokenCommand {
 
     fn start(&self, command: &str, stderr: Stdio) -> io::Result<(Child, Pid)> {
         // The lock is held until the group is recorded, or a concurrent cancellation would miss it.
-        let mut running = self.lock();
+        let mut running = lock(&self.0);
         if let CommandState::Cancelled = *running {
             return Err(io::ErrorKind::Interrupted.into());
         }
@@ -226,15 +227,11 @@ impl TokenCommand {
     fn wait(&self, child: &mut Child, leader: Pid) -> io::Result<ExitStatus> {
         let unreaped = WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
         rustix::io::retry_on_intr(|| waitid(WaitId::Pid(leader), unreaped))?;
-        let mut running = self.lock();
+        let mut running = lock(&self.0);
         if let CommandState::Group(_) = *running {
             *running = CommandState::Idle;
         }
         child.wait()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, CommandState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

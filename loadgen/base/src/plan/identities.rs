@@ -13,7 +13,7 @@ use std::fs::{self, DirBuilder, File, TryLockError};
 use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use agent_core::pbx::durable::Durable;
 
@@ -29,6 +29,7 @@ use scenario::Population;
 use serde::{Deserialize, Serialize};
 use serde_json::value::{RawValue, to_raw_value};
 
+use crate::panics::lock;
 use crate::plan::credentials::{CredentialError, read_at_most};
 use crate::plan::population::{AgentSeed, AgentSpec};
 use crate::plan::stored_agent::PreviousState;
@@ -184,10 +185,7 @@ impl StoredAgent {
     /// enough for a shared runtime thread. A power failure loses at most one run's progress.
     #[doc(hidden)]
     pub fn write(&self, spec: &AgentSpec, durable: &Durable) {
-        let bootstrap = self
-            .bootstrap
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let bootstrap = lock(&self.bootstrap);
         let contents = IdentityFile {
             schema: SCHEMA,
             cluster_id: spec.cluster.clone(),

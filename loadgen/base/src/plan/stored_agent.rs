@@ -1,7 +1,7 @@
 //! An agent that an earlier run stored, and how a new simulated node is restored from it.
 
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use agent_core::internal::pbx::{Task, TaskOutput};
 use agent_core::journal::{StepRecord, Work};
@@ -12,6 +12,8 @@ use agent_core::time::Monotonic;
 use fleet_sim::host::SimHost;
 use fleet_sim::internal::TaskOutcome;
 use protocol::pbx::enroll::EnrollResponse;
+
+use crate::panics::lock;
 
 /// The maximum number of keys that a node may have generated. Rotations are rare, so a file that
 /// needs more is corrupt.
@@ -114,10 +116,7 @@ impl StoredAgent {
     /// Records that the node has stored the enrollment response.
     #[doc(hidden)]
     pub fn set_bootstrap(&self, response: &Arc<EnrollResponse>) {
-        *self
-            .bootstrap
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner) = Some(Arc::clone(response));
+        *lock(&self.bootstrap) = Some(Arc::clone(response));
     }
 }
 

@@ -8,11 +8,13 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, sleep_until};
+
+use crate::panics::lock;
 
 const PERIOD: Duration = Duration::from_millis(20);
 /// About as many durable writes as one step of an agent makes, and the pause between such series.
@@ -56,14 +58,14 @@ impl Stalls {
     /// Measures until the runtime ends. Further calls return at once.
     pub async fn measure(self) {
         let mut due = Instant::now() + PERIOD;
-        if self.lock().due.replace(due).is_some() {
+        if lock(&self.0).due.replace(due).is_some() {
             return;
         }
         loop {
             sleep_until(due).await;
             self.add(Instant::now(), due.elapsed());
             due = Instant::now() + PERIOD;
-            self.lock().due = Some(due);
+            lock(&self.0).due = Some(due);
         }
     }
 
@@ -74,9 +76,9 @@ impl Stalls {
             loop {
                 let file = Arc::clone(&file);
                 let began = Instant::now();
-                self.lock().due = Some(began);
+                lock(&self.0).due = Some(began);
                 let written = spawn_blocking(move || write_durably(&file)).await;
-                self.lock().due = None;
+                lock(&self.0).due = None;
                 written??;
                 self.add(Instant::now(), began.elapsed());
                 sleep(DISK_PERIOD).await;
@@ -86,12 +88,8 @@ impl Stalls {
         tracing::warn!(%error, "cannot measure the disk; a slow one may fail a case");
     }
 
-    fn lock(&self) -> MutexGuard<'_, Measurements> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn add(&self, end: Instant, length: Duration) {
-        let ended = &mut self.lock().ended;
+        let ended = &mut lock(&self.0).ended;
         ended.retain(|(_, earlier)| *earlier > length);
         ended.push((end, length));
     }
@@ -109,7 +107,7 @@ impl Stalls {
     }
 
     pub fn longest_since(&self, since: Instant) -> Duration {
-        let measurements = self.lock();
+        let measurements = lock(&self.0);
         let current = measurements.due.map_or(Duration::ZERO, |due| due.elapsed());
         let ended = measurements.ended.iter().find(|(end, _)| *end >= since);
         ended.map_or(current, |(_, length)| current.max(*length))
@@ -133,7 +131,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_stall_counts_before_the_measuring_task_has_run() {
         let stalls = Stalls::default();
-        stalls.lock().due = Some(Instant::now());
+        lock(&stalls.0).due = Some(Instant::now());
         tokio::time::advance(STALL).await;
         assert_eq!(stalls.longest_since(Instant::now()), STALL);
     }

@@ -5,7 +5,7 @@ mod machines;
 
 use std::fmt::{self, Debug};
 use std::io::{self, Write};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use agent_core::time::Monotonic;
 use protocol::id::NodeName;
@@ -14,6 +14,7 @@ use scenario::internal::Scenario;
 use serde::Serialize;
 
 pub(super) use self::entry::Entry;
+use crate::panics::lock;
 use crate::plan::names::{name_prefix, scenario_names};
 
 #[derive(Debug, thiserror::Error)]
@@ -110,7 +111,7 @@ impl Trace {
                 entry,
             }),
         };
-        let mut output = self.output.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut output = lock(&self.output);
         if output.error.is_none() {
             let line = line.map_err(io::Error::from);
             output.error = line.and_then(|it| writeln!(output.writer, "{it}")).err();
@@ -122,7 +123,7 @@ impl Trace {
     /// # Errors
     /// Returns the first error that occurred while writing the trace.
     pub fn finish(&self) -> io::Result<()> {
-        let mut output = self.output.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut output = lock(&self.output);
         match output.error.take() {
             Some(error) => Err(error),
             None => output.writer.flush(),
