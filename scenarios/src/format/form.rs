@@ -97,12 +97,7 @@ impl Reader {
         message: impl Into<String>,
         suggestion: Option<Suggestion>,
     ) {
-        self.errors.push(PendingError {
-            origin: Origin::File(node.span.clone()),
-            key: node.path.clone(),
-            message: message.into(),
-            suggestion,
-        });
+        self.report_at(&node.locate(()), message, suggestion);
     }
 
     /// Reports a parsed value that is inconsistent with others.
@@ -165,8 +160,13 @@ impl<T> Located<T> {
 
     /// The location without the value.
     pub(crate) fn location(&self) -> Located<()> {
+        self.with_value(())
+    }
+
+    /// Another value at the same location.
+    pub(crate) fn with_value<U>(&self, value: U) -> Located<U> {
         Located {
-            value: (),
+            value,
             path: self.path.clone(),
             origin: self.origin.clone(),
         }
@@ -313,15 +313,8 @@ impl<'a> Table<'a> {
         let Some((key, (_, value))) = self.entry(key) else {
             return Slot::Absent;
         };
-        let node = self.node.field(key, value);
-        match T::read(&node, reader) {
-            Some(parsed) => Slot::Valid(Located {
-                value: parsed,
-                path: node.path,
-                origin: Origin::File(node.span),
-            }),
-            None => Slot::Invalid,
-        }
+        let parsed = Located::read(&self.node.field(key, value), reader);
+        parsed.map_or(Slot::Invalid, Slot::Valid)
     }
 
     pub(crate) fn has(&self, key: &str) -> bool {
@@ -350,6 +343,15 @@ fn has_bare_number(value: &DeValue<'_>) -> bool {
 }
 
 impl<'a> Node<'a> {
+    /// Gives `value` the location of this node.
+    pub(crate) fn locate<T>(&self, value: T) -> Located<T> {
+        Located {
+            value,
+            path: self.path.clone(),
+            origin: Origin::File(self.span.clone()),
+        }
+    }
+
     /// A field of this table.
     pub(crate) fn field(&self, key: &str, value: &'a Spanned<DeValue<'a>>) -> Node<'a> {
         Node {
@@ -511,10 +513,8 @@ impl<'a> FieldSchema<'a> {
 
     pub(crate) fn optional(key: &'a str, schema: Value, help: &'a str) -> Self {
         Self {
-            key,
-            schema,
-            help,
             is_required: false,
+            ..Self::required(key, schema, help)
         }
     }
 }
@@ -728,30 +728,24 @@ impl<T: FromToml> FromToml for Box<T> {
     }
 }
 
+impl<T: FromToml> Located<T> {
+    pub(crate) fn read(node: &Node<'_>, reader: &mut Reader) -> Option<Self> {
+        T::read(node, reader).map(|value| node.locate(value))
+    }
+}
+
 impl<T: FromToml> FromToml for Vec<Located<T>> {
     fn read(node: &Node<'_>, reader: &mut Reader) -> Option<Self> {
         let DeValue::Array(array) = node.value else {
             reader.report_type_error(node, "an array");
             return None;
         };
-        let mut values = Some(Vec::new());
+        let mut values = Vec::new();
+        // Continue after an invalid element, so that every error is reported.
         for (index, value) in array.iter().enumerate() {
-            let node = node.element(index, value);
-            match T::read(&node, reader) {
-                // Continue after an invalid element, so that every error is reported.
-                None => values = None,
-                Some(value) => {
-                    if let Some(values) = &mut values {
-                        values.push(Located {
-                            value,
-                            path: node.path,
-                            origin: Origin::File(node.span),
-                        });
-                    }
-                }
-            }
+            values.push(Located::read(&node.element(index, value), reader));
         }
-        values
+        values.into_iter().collect()
     }
 
     fn schema() -> Value {

@@ -71,26 +71,32 @@ pub(crate) struct PendingError {
     pub(crate) suggestion: Option<Suggestion>,
 }
 
+impl PendingError {
+    /// An error that is about no particular key, and has no suggestion.
+    pub(crate) fn new(origin: Origin, message: String) -> Self {
+        Self {
+            origin,
+            key: String::new(),
+            message,
+            suggestion: None,
+        }
+    }
+
+    /// An error about the whole file.
+    pub(crate) fn of_file(message: impl ToString) -> Self {
+        Self::new(Origin::File(0..0), message.to_string())
+    }
+}
+
 impl ValidationErrors {
     /// One error about a whole file.
     pub(crate) fn of_file(file: &str, message: impl ToString) -> Self {
-        let error = PendingError {
-            origin: Origin::File(0..0),
-            key: String::new(),
-            message: message.to_string(),
-            suggestion: None,
-        };
-        Self::new(file, "", vec![error])
+        Self::new(file, "", vec![PendingError::of_file(message)])
     }
 
     /// One error about a command-line option.
     pub(crate) fn of_option(file: &str, option: &'static str, message: String) -> Self {
-        let error = PendingError {
-            origin: Origin::Option(option),
-            key: String::new(),
-            message,
-            suggestion: None,
-        };
+        let error = PendingError::new(Origin::Option(option), message);
         Self::new(file, "", vec![error])
     }
 

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::validated::from_option;
 use crate::format::form::leaf::{DURATION_MAX, Positive, Span, duration_text, read_duration};
 use crate::format::form::{Located, Slot};
 use crate::format::raw;
-use crate::format::validation::Origin;
 
 pub(super) const RAMP: &str = "--ramp";
 
@@ -133,22 +133,14 @@ impl RampChange {
     /// Populations that start all at once keep doing so, unless none has a ramp.
     fn stretch(self, arrival: &mut Slot<raw::Arrival>) {
         if self.written.is_zero() && !arrival.is_invalid() {
-            let over = from_ramp(Positive(self.wanted));
-            *arrival = from_ramp(raw::Arrival::Ramp(raw::Ramp { over }));
+            let over = from_option(RAMP, Positive(self.wanted));
+            *arrival = from_option(RAMP, raw::Arrival::Ramp(raw::Ramp { over }));
             return;
         }
         for period in periods(arrival) {
             *period = self.scale(*period);
         }
     }
-}
-
-fn from_ramp<T>(value: T) -> Slot<T> {
-    Slot::Valid(Located {
-        value,
-        path: String::new(),
-        origin: Origin::Option(RAMP),
-    })
 }
 
 /// The valid lengths of an arrival's ramp or stages.

@@ -15,7 +15,7 @@ use record::offenders::ViolationRule;
 use record::timeline::Capability;
 
 pub use self::overrides::{Adjustments, Overrides};
-pub(super) use self::overrides::{DURATION, report_option};
+pub(super) use self::overrides::{DURATION, from_option, report_option};
 use super::client::ClientSettings;
 use super::ramp::Ramp;
 use super::tempo::Tempo;

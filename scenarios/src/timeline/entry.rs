@@ -444,11 +444,7 @@ impl OperationSpec {
                 path: kind.path.replace(".kind", ".params"),
                 origin: kind.origin.clone(),
             }),
-            slot => slot.valid().map(|at| Located {
-                value: at.value.0.clone(),
-                path: at.path.clone(),
-                origin: at.origin.clone(),
-            }),
+            slot => slot.valid().map(|at| at.with_value(at.value.0.clone())),
         };
         let kind = raw.kind.value();
         let node = raw.node.optional()?;

@@ -5,7 +5,6 @@ use toml::de::DeValue;
 
 use crate::format::form::leaf::Name;
 use crate::format::form::{FromToml, Located, Node, Reader};
-use crate::format::validation::Origin;
 use crate::setup::population::PopulationIndex;
 
 /// A table with the additional key `population`.
@@ -24,24 +23,12 @@ impl<T: FromToml> FromToml for Scoped<T> {
         };
         let rest = Node {
             value: &rest,
-            span: node.span.clone(),
-            path: node.path.clone(),
+            ..node.clone()
         };
         let value = T::read(&rest, reader);
         let population = match &population {
             None => None,
-            Some(name) => {
-                let node = Node {
-                    value: name.get_ref(),
-                    span: name.span(),
-                    path: format!("{}.population", node.path),
-                };
-                Some(Located {
-                    value: Name::read(&node, reader)?,
-                    path: node.path,
-                    origin: Origin::File(node.span),
-                })
-            }
+            Some(name) => Some(Located::read(&node.field("population", name), reader)?),
         };
         Some(Self {
             value: value?,

@@ -389,17 +389,12 @@ impl<V: FromToml> FromToml for ByName<V> {
             reader.report_type_error(node, "a table");
             return None;
         };
-        let mut map = Some(BTreeMap::new());
+        let mut entries = Vec::new();
         for (key, (_, value)) in table_fields(table) {
-            match (V::read(&node.field(key, value), reader), &mut map) {
-                (Some(value), Some(map)) => {
-                    map.insert(key.to_owned(), value);
-                }
-                (None, _) => map = None,
-                (Some(_), None) => {}
-            }
+            let value = V::read(&node.field(key, value), reader);
+            entries.push(value.map(|value| (key.to_owned(), value)));
         }
-        map.map(ByName)
+        entries.into_iter().collect::<Option<_>>().map(ByName)
     }
 
     fn schema() -> Value {

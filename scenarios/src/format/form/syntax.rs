@@ -24,12 +24,12 @@ pub(crate) fn with_tree<T>(
             "is {} bytes long; a scenario has at most {bytes_max}",
             text.len()
         );
-        reader.errors.push(file_error(message));
+        reader.errors.push(PendingError::of_file(message));
         return None;
     }
     if is_blank(text) {
-        reader.errors.push(file_error(
-            "is empty: a scenario needs `name`, `duration`, `population` and `expect`".to_owned(),
+        reader.errors.push(PendingError::of_file(
+            "is empty: a scenario needs `name`, `duration`, `population` and `expect`",
         ));
         return None;
     }
@@ -85,13 +85,4 @@ pub(crate) fn is_duplicate_key(error: &Error) -> bool {
 pub(crate) fn is_blank(text: &str) -> bool {
     let mut lines = text.trim_start_matches('\u{feff}').lines().map(str::trim);
     lines.all(|line| line.is_empty() || line.starts_with('#'))
-}
-
-fn file_error(message: String) -> PendingError {
-    PendingError {
-        origin: Origin::File(0..0),
-        key: String::new(),
-        message,
-        suggestion: None,
-    }
 }

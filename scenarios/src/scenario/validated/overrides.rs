@@ -171,7 +171,7 @@ fn apply_agents(raw: &mut raw::Scenario, agents: u64, reader: &mut Reader) {
     }
 }
 
-fn from_option<T>(option: &'static str, value: T) -> Slot<T> {
+pub(crate) fn from_option<T>(option: &'static str, value: T) -> Slot<T> {
     Slot::Valid(Located {
         value,
         path: String::new(),
@@ -180,10 +180,6 @@ fn from_option<T>(option: &'static str, value: T) -> Slot<T> {
 }
 
 pub(crate) fn report_option(reader: &mut Reader, option: &'static str, message: String) {
-    reader.errors.push(PendingError {
-        origin: Origin::Option(option),
-        key: String::new(),
-        message,
-        suggestion: None,
-    });
+    let error = PendingError::new(Origin::Option(option), message);
+    reader.errors.push(error);
 }

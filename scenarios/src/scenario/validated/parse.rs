@@ -195,13 +195,8 @@ impl Scenario {
             }
             _ => {
                 if reader.errors.is_empty() {
-                    reader.errors.push(PendingError {
-                        origin: Origin::File(0..0),
-                        key: String::new(),
-                        message: "is invalid for an unknown reason; please report this as a bug"
-                            .to_owned(),
-                        suggestion: None,
-                    });
+                    let message = "is invalid for an unknown reason; please report this as a bug";
+                    reader.errors.push(PendingError::of_file(message));
                 }
                 Err(long.errors(file, reader.errors))
             }
@@ -211,11 +206,7 @@ impl Scenario {
     /// Validates a parsed scenario. `counts` has the population sizes before `--agents` was
     /// applied.
     fn from_raw(raw: raw::Scenario, counts: &AgentCounts, reader: &mut Reader) -> Option<Self> {
-        let duration = raw.duration.valid().map(|at| Located {
-            value: at.value.0,
-            path: at.path.clone(),
-            origin: at.origin.clone(),
-        });
+        let duration = raw.duration.valid().map(|at| at.with_value(at.value.0));
         check_keys(&raw, reader);
         let clients = ClientSettings::of(&raw);
         let schedule = Schedule::new(&raw.timeline, duration.as_ref(), reader);
@@ -454,19 +445,15 @@ fn parse_expectations(
         reader.report_at(&raw.location(), message, None);
         return None;
     }
-    let mut expectations = Some(Vec::new());
+    let mut expectations = Vec::new();
     for (index, at) in raw.value.into_iter().enumerate() {
         let location = at.location();
         let expectation = deferring_overruns(index, reader, |reader| {
             Expectation::from_raw(at.value, &location, schedule, counts, reader)
         });
-        match (expectation, &mut expectations) {
-            (Some(expectation), Some(expectations)) => expectations.push(expectation),
-            (None, _) => expectations = None,
-            (Some(_), None) => {}
-        }
+        expectations.push(expectation);
     }
-    expectations
+    expectations.into_iter().collect()
 }
 
 fn parse_generator(raw: raw::Generator) -> Option<GeneratorLimits> {

@@ -41,7 +41,7 @@ impl<K: Keyword + Ord, V: FromToml> FromToml for ByKeyword<K, V> {
             reader.report_type_error(node, &format!("a table keyed by {}", K::DESCRIPTION));
             return None;
         };
-        let mut map = Some(BTreeMap::new());
+        let mut entries = Vec::new();
         for (key, (span, value)) in table_fields(table) {
             let field = node.field(key, value);
             let Some((_, keyword)) = keywords.iter().find(|(keyword, _)| *keyword == key) else {
@@ -49,25 +49,18 @@ impl<K: Keyword + Ord, V: FromToml> FromToml for ByKeyword<K, V> {
                 let message = format!("unknown {}", K::DESCRIPTION);
                 let suggestion = reader.suggest(key, keywords.iter().map(|(keyword, _)| *keyword));
                 reader.report(&key_node, message, suggestion);
-                map = None;
+                entries.push(None);
                 continue;
             };
-            match (V::read(&field, reader), &mut map) {
-                (Some(value), Some(map)) => {
-                    map.insert(keyword.clone(), value);
-                }
-                (None, _) => map = None,
-                (Some(_), None) => {}
-            }
+            entries.push(V::read(&field, reader).map(|value| (keyword.clone(), value)));
         }
-        map.map(ByKeyword)
+        entries.into_iter().collect::<Option<_>>().map(ByKeyword)
     }
 
     fn schema() -> Value {
-        let keywords: Vec<&str> = K::keywords().iter().map(|(keyword, _)| *keyword).collect();
         json!({
             "type": "object",
-            "propertyNames": { "enum": keywords },
+            "propertyNames": keywords_schema::<K>(),
             "additionalProperties": V::schema(),
         })
     }
