@@ -554,13 +554,15 @@ pub(crate) fn table_schema(about: &str, fields: Vec<FieldSchema<'_>>) -> Value {
 }
 
 /// Declares a table as a struct of [`Slot`]s that implements [`FromToml`]. Each field is written as
-/// `/// help` followed by `key: Type, required;` or `key: Type, optional;`.
+/// `/// help` followed by `key: Type, required;` or `key: Type, optional;`. For a key that is a Rust keyword, write
+/// `field as "key": Type`. A trailing `with synonyms LIST` improves the suggestions for unknown keys.
 macro_rules! form {
     (
         $(#[doc = $about:literal])+
         $vis:vis struct $Name:ident {
-            $( $(#[doc = $help:literal])+ $key:ident: $Type:ty, $need:ident; )*
+            $( $(#[doc = $help:literal])+ $key:ident $(as $written:literal)?: $Type:ty, $need:ident; )*
         }
+        $(with synonyms $synonyms:ident)?
     ) => {
         $(#[doc = $about])+
         #[derive(Debug, Clone)]
@@ -570,16 +572,18 @@ macro_rules! form {
 
         impl $crate::format::form::FromToml for $Name {
             fn read(node: &$crate::format::form::Node<'_>, reader: &mut $crate::format::form::Reader) -> Option<Self> {
-                const KEYS: &[&str] = &[$(stringify!($key)),*];
-                let table = $crate::format::form::Table::open(node, KEYS, reader)?;
-                Some($Name { $( $key: table.$need(stringify!($key), reader) ),* })
+                const KEYS: &[&str] = &[$($crate::format::form::form!(@key $key $($written)?)),*];
+                let open = |reader: &mut $crate::format::form::Reader| $crate::format::form::Table::open(node, KEYS, reader);
+                $( let open = |reader: &mut $crate::format::form::Reader| $crate::format::form::synonyms::with_synonyms(node, $synonyms, reader, open); )?
+                let table = open(reader)?;
+                Some($Name { $( $key: table.$need($crate::format::form::form!(@key $key $($written)?), reader) ),* })
             }
 
             fn schema() -> serde_json::Value {
                 $crate::format::form::table_schema(
                     concat!($($about, "\n"),+).trim(),
                     vec![$($crate::format::form::FieldSchema {
-                        key: stringify!($key),
+                        key: $crate::format::form::form!(@key $key $($written)?),
                         schema: <$Type as $crate::format::form::FromToml>::schema(),
                         help: concat!($($help, "\n"),+).trim(),
                         is_required: stringify!($need) == "required",
@@ -588,6 +592,8 @@ macro_rules! form {
             }
         }
     };
+    (@key $key:ident) => { stringify!($key) };
+    (@key $key:ident $written:literal) => { $written };
 }
 
 /// Declares a table as a struct of plain values that implements [`FromToml`]. Each field is written

@@ -23,7 +23,10 @@ use crate::format::form::leaf::{
     ByKeyword, ByName, Count, JsonTable, Name, Percentile, Positive, Rate, Ratio, Span,
 };
 use crate::format::form::time::{EndTime, StartTime};
-use crate::format::form::{FieldSchema, Located, choice, form};
+use crate::format::form::{
+    FieldSchema, FromToml, Located, Node, Reader, Slot, Table, choice, form, size_of_value,
+    table_schema,
+};
 use crate::setup::node::{Cost, DriftSpread, OffsetSpread};
 use crate::setup::portal::ClearText;
 use crate::setup::share::Share;
@@ -277,15 +280,15 @@ form! {
     }
 }
 
-/// A time or condition, and the action that it triggers. It cannot use [`form!`], because its key
-/// `do` is a Rust keyword.
+/// A time or condition, and the action that it triggers. It cannot use [`form!`], because
+/// `at` is required only without `once`.
 #[derive(Debug, Clone)]
 pub(crate) struct Entry {
-    pub(crate) name: crate::format::form::Slot<Name>,
-    pub(crate) at: crate::format::form::Slot<StartTime>,
-    pub(crate) repeat: crate::format::form::Slot<Repeat>,
-    pub(crate) once: crate::format::form::Slot<Condition>,
-    pub(crate) action: crate::format::form::Slot<Action>,
+    pub(crate) name: Slot<Name>,
+    pub(crate) at: Slot<StartTime>,
+    pub(crate) repeat: Slot<Repeat>,
+    pub(crate) once: Slot<Condition>,
+    pub(crate) action: Slot<Action>,
     /// The approximate size of the action, which limits how often it can repeat.
     pub(crate) action_bytes: u64,
 }
@@ -741,20 +744,13 @@ expectation_form! {
     }
 }
 
-impl crate::format::form::FromToml for Entry {
-    fn read(
-        node: &crate::format::form::Node<'_>,
-        reader: &mut crate::format::form::Reader,
-    ) -> Option<Self> {
-        let table = crate::format::form::Table::open(
-            node,
-            &["name", "at", "repeat", "once", "do"],
-            reader,
-        )?;
+impl FromToml for Entry {
+    fn read(node: &Node<'_>, reader: &mut Reader) -> Option<Self> {
+        let table = Table::open(node, &["name", "at", "repeat", "once", "do"], reader)?;
         Some(Entry {
             name: table.optional("name", reader),
             repeat: table.optional("repeat", reader),
-            action_bytes: crate::format::form::size_of_value(node.value),
+            action_bytes: size_of_value(node.value),
             at: if table.has("once") {
                 table.optional("at", reader)
             } else {
@@ -766,7 +762,7 @@ impl crate::format::form::FromToml for Entry {
     }
 
     fn schema() -> serde_json::Value {
-        crate::format::form::table_schema(
+        table_schema(
             "A time or condition, and the action that it triggers.",
             vec![
                 FieldSchema::optional(

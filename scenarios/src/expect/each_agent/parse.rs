@@ -67,23 +67,37 @@ const PATTERN_SYNONYMS: &[(&str, &[&str])] = &[
     ("document", &["result"]),
 ];
 
-/// An `each_agent` table.
-#[derive(Debug, Clone)]
-pub(crate) struct EachAgentForm {
-    after: Slot<TriggerForm>,
-    then: Slot<ReactionForm>,
-    within: Slot<Positive>,
-    never: Slot<ReactionForm>,
-    not_for: Slot<Positive>,
-    share: Slot<Share>,
-    from: Slot<StartTime>,
-    to: Slot<EndTime>,
-    pub(crate) allow_empty: Slot<bool>,
-    pub(crate) population: Slot<Name>,
+form! {
+    /// What each agent does after a trigger.
+    pub(crate) struct EachAgentForm {
+        #[doc = "The trigger: a request, a step or a fault. In place of a table, you can write an outcome, a status such as \
+                 426, the name of a step or a fault, or a time such as \"outage.end\"."]
+        after: TriggerForm, required;
+        #[doc = "The request that must follow the trigger. In place of a table, you can write an endpoint, an outcome, or \
+                 \"request\" for any request."]
+        then: ReactionForm, optional;
+        /// With `then`, the time limit after the trigger.
+        within: Positive, optional;
+        /// The request that must not follow the trigger. Use either `then` or `never`.
+        never: ReactionForm, optional;
+        /// With `never`, how long after the trigger the request is forbidden. Default: the rest of the run.
+        not_for as "for": Positive, optional;
+        /// The share of the triggered agents that must comply. Default 1.
+        share: Share, optional;
+        /// Triggers before this time are ignored. Default: the start of the run.
+        from: StartTime, optional;
+        /// Triggers after this time are ignored. Reactions after this time still count. Default: the end of the run.
+        to: EndTime, optional;
+        /// Whether the expectation passes if no agent meets the trigger. Default false.
+        allow_empty: bool, optional;
+        /// Evaluates only the agents of this population. Default: the whole fleet.
+        population: Name, optional;
+    }
+    with synonyms SYNONYMS
 }
 
 #[derive(Debug, Clone)]
-struct TriggerForm {
+pub(crate) struct TriggerForm {
     source: Source,
     nth: Option<u64>,
 }
@@ -99,95 +113,9 @@ enum Source {
 }
 
 #[derive(Debug, Clone)]
-struct ReactionForm {
+pub(crate) struct ReactionForm {
     pattern: RequestPattern,
     count: u64,
-}
-
-impl FromToml for EachAgentForm {
-    fn read(node: &Node<'_>, reader: &mut Reader) -> Option<Self> {
-        const KEYS: &[&str] = &[
-            "after",
-            "then",
-            "within",
-            "never",
-            "for",
-            "share",
-            "from",
-            "to",
-            "allow_empty",
-            "population",
-        ];
-        let table = with_synonyms(node, SYNONYMS, reader, |it| Table::open(node, KEYS, it))?;
-        Some(Self {
-            after: table.required("after", reader),
-            then: table.optional("then", reader),
-            within: table.optional("within", reader),
-            never: table.optional("never", reader),
-            not_for: table.optional("for", reader),
-            share: table.optional("share", reader),
-            from: table.optional("from", reader),
-            to: table.optional("to", reader),
-            allow_empty: table.optional("allow_empty", reader),
-            population: table.optional("population", reader),
-        })
-    }
-
-    fn schema() -> Value {
-        let after = "The trigger: a request, a step or a fault. In place of a table, you can write an outcome, a status such as \
-                     426, the name of a step or a fault, or a time such as \"outage.end\".";
-        let mut fields = vec![FieldSchema::required("after", TriggerForm::schema(), after)];
-        let optional = [
-            (
-                "then",
-                ReactionForm::schema(),
-                "The request that must follow the trigger. In place of a table, you can write an endpoint, an outcome, or \
-                 \"request\" for any request.",
-            ),
-            (
-                "within",
-                Positive::schema(),
-                "With `then`, the time limit after the trigger.",
-            ),
-            (
-                "never",
-                ReactionForm::schema(),
-                "The request that must not follow the trigger. Use either `then` or `never`.",
-            ),
-            (
-                "for",
-                Positive::schema(),
-                "With `never`, how long after the trigger the request is forbidden. Default: the rest of the run.",
-            ),
-            (
-                "share",
-                Share::schema(),
-                "The share of the triggered agents that must comply. Default 1.",
-            ),
-            (
-                "from",
-                StartTime::schema(),
-                "Triggers before this time are ignored. Default: the start of the run.",
-            ),
-            (
-                "to",
-                EndTime::schema(),
-                "Triggers after this time are ignored. Reactions after this time still count. Default: the end of the run.",
-            ),
-            (
-                "allow_empty",
-                bool::schema(),
-                "Whether the expectation passes if no agent meets the trigger. Default false.",
-            ),
-            (
-                "population",
-                Name::schema(),
-                "Evaluates only the agents of this population. Default: the whole fleet.",
-            ),
-        ];
-        fields.extend(optional.map(|(key, schema, help)| FieldSchema::optional(key, schema, help)));
-        table_schema("What each agent does after a trigger.", fields)
-    }
 }
 
 impl FromToml for TriggerForm {
