@@ -235,6 +235,11 @@ impl<T> Slot<T> {
     }
 }
 
+/// The elements of an array without their locations.
+pub(crate) fn values<T>(list: Vec<Located<T>>) -> Vec<T> {
+    list.into_iter().map(|at| at.value).collect()
+}
+
 /// The span of a key, and its value.
 type Field<'a> = (Range<usize>, &'a Spanned<DeValue<'a>>);
 

@@ -27,14 +27,15 @@ use crate::format::form::{
     FieldSchema, FromToml, Located, Node, Reader, Slot, Table, choice, form, size_of_value,
     table_schema,
 };
+use crate::scenario::validated::GeneratorLimits;
 use crate::setup::node::{Cost, DriftSpread, OffsetSpread};
-use crate::setup::portal::ClearText;
+use crate::setup::portal::{AddonSpec, SecretsSpec};
 use crate::setup::share::Share;
 use crate::setup::version::VersionRange;
 use crate::timeline::entry::Condition;
 use crate::timeline::inject::Inject;
 use crate::timeline::scope::Scoped;
-use crate::timeline::{Defect, ServerSelector};
+use crate::timeline::{ConsentSpec, Defect, ServerSelector};
 
 /// A non-negative count.
 pub(crate) type Number = Count<0, { i64::MAX }>;
@@ -74,7 +75,7 @@ form! {
         /// Your own checks on the status, headers and body of responses. They count in the verdict too.
         check: Vec<Located<crate::checks::response_checks::RawCheck>>, optional;
         /// Limits on how far `loadgen` itself may fall behind its schedule. Exceeding a limit makes the verdict OVERLOADED.
-        generator: Generator, optional;
+        generator: GeneratorLimits, optional;
     }
 }
 
@@ -206,9 +207,9 @@ form! {
         maintenance_window: MaintenanceWindow, optional;
         /// The cluster's secrets, as plain text. Default: generated values that differ for each cluster and document, so that a leak into
         /// any output can be detected.
-        secrets: Secrets, optional;
+        secrets: SecretsSpec, optional;
         /// Add-ons. Default none.
-        addons: Vec<Located<Addon>>, optional;
+        addons: Vec<Located<AddonSpec>>, optional;
     }
 }
 
@@ -235,48 +236,6 @@ form! {
         duration_minutes: Count<1, 1_440>, required;
         /// The IANA time zone of `start`, such as "Europe/Berlin".
         time_zone: String, required;
-    }
-}
-
-form! {
-    /// Secrets of the cluster.
-    pub(crate) struct Secrets {
-        /// The API token for Hetzner Cloud.
-        hcloud_token: ClearText, required;
-        /// The bucket for snapshots.
-        s3: S3, required;
-    }
-}
-
-form! {
-    /// A bucket and its keys.
-    pub(crate) struct S3 {
-        /// The endpoint URL.
-        endpoint: String, required;
-        /// The bucket's region.
-        region: String, required;
-        /// The bucket's name.
-        bucket: String, required;
-        /// The key prefix within the bucket.
-        folder: String, required;
-        /// The access key.
-        access_key: ClearText, required;
-        /// The secret key.
-        secret_key: ClearText, required;
-    }
-}
-
-form! {
-    /// An add-on.
-    pub(crate) struct Addon {
-        /// The add-on's name in the release.
-        name: AddonName, required;
-        /// Whether the add-on is enabled. Default true.
-        enabled: bool, optional;
-        /// The options for the add-on's template.
-        options: JsonTable, optional;
-        /// The options that the add-on's Helm chart reads from a Kubernetes Secret.
-        secret_options: ByName<ClearText>, optional;
     }
 }
 
@@ -355,17 +314,7 @@ form! {
         /// The server of each cluster that the operation's `node` parameter names, as in `node.drain`.
         node: ServerSelector, optional;
         /// The user's consent, required for `diag.collect`.
-        consent: Consent, optional;
-    }
-}
-
-form! {
-    /// A user's consent to an operation.
-    pub(crate) struct Consent {
-        /// The consenting user.
-        by: String, required;
-        /// The statement that the user agreed to.
-        text: String, required;
+        consent: ConsentSpec, optional;
     }
 }
 
@@ -413,16 +362,6 @@ form! {
         addons: Vec<Located<AddonName>>, optional;
         /// A defect in the release's agent binary. Default none.
         defect: Defect, optional;
-    }
-}
-
-form! {
-    /// Limits on how far `loadgen` itself may fall behind its schedule. Exceeding a limit makes the verdict OVERLOADED.
-    pub(crate) struct Generator {
-        /// 99 % of the requests must start within this time of their scheduled start. Default 100ms.
-        lateness_p99_at_most: Positive, optional;
-        /// The share of the scheduled requests that `loadgen` may leave unsent. Default 0.001.
-        dropped_share_at_most: Share, optional;
     }
 }
 

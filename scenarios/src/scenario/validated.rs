@@ -26,8 +26,9 @@ use crate::coverage::skip::overruns::Overrun;
 use crate::coverage::skip::processes::Processes;
 use crate::expect::expectation::{Expectation, Expected};
 use crate::fault::rule::Injection;
-use crate::format::form::FromToml as _;
+use crate::format::form::leaf::Positive;
 use crate::format::form::time::Relative;
+use crate::format::form::{FromToml as _, table};
 use crate::format::raw;
 use crate::format::short_forms::schema::with_short_forms;
 use crate::setup::population::Population;
@@ -92,13 +93,15 @@ pub struct Scenario {
     pub(crate) added_faults: Vec<String>,
 }
 
-/// Limits on the generator's own performance. Exceeding one makes the verdict OVERLOADED.
-#[derive(Debug, Clone, Copy, PartialEq)]
-pub struct GeneratorLimits {
-    /// The limit on the 99th percentile of request start delays in the measurement window.
-    pub lateness_p99_at_most: Duration,
-    /// The share of the whole run's scheduled requests that may be dropped.
-    pub dropped_share_at_most: Share,
+table! {
+    /// Limits on how far `loadgen` itself may fall behind its schedule. Exceeding a limit makes the verdict OVERLOADED.
+    #[derive(Debug, Clone, Copy, PartialEq)]
+    pub struct GeneratorLimits {
+        /// 99 % of the requests must start within this time of their scheduled start. Default 100ms.
+        lateness_p99_at_most: Duration as Positive, or(Self::default().lateness_p99_at_most);
+        /// The share of the scheduled requests that `loadgen` may leave unsent. Default 0.001.
+        dropped_share_at_most: Share as Share, or(Self::default().dropped_share_at_most);
+    }
 }
 
 /// The named scenario gives a capacity search nothing to evaluate.

@@ -13,8 +13,8 @@ use protocol::id::{AddonName, AgentVersion, ReleaseVersion};
 use protocol::pbx::sync::{HostConfig, IngressMode, MaintenanceWindow, Weekday};
 
 use crate::fault::Profile;
-use crate::format::form::leaf::Count;
-use crate::format::form::{Located, Slot};
+use crate::format::form::leaf::{ByName, Count, JsonTable};
+use crate::format::form::{table, values};
 use crate::format::raw;
 
 /// Settings of the embedded portal.
@@ -135,36 +135,49 @@ impl DocumentSpec {
     }
 }
 
-/// The plaintext secrets of a cluster.
-#[derive(Debug, Clone, PartialEq, Serialize)]
-pub struct SecretsSpec {
-    pub hcloud_token: ClearText,
-    /// The bucket for snapshots.
-    pub s3: S3Spec,
+table! {
+    /// Secrets of the cluster.
+    #[derive(Debug, Clone, PartialEq, Serialize)]
+    pub struct SecretsSpec {
+        /// The API token for Hetzner Cloud.
+        hcloud_token: ClearText as ClearText, required;
+        /// The bucket for snapshots.
+        s3: S3Spec as S3Spec, required;
+    }
 }
 
-/// A bucket with its plaintext credentials.
-#[derive(Debug, Clone, PartialEq, Serialize)]
-pub struct S3Spec {
-    pub endpoint: String,
-    pub region: String,
-    pub bucket: String,
-    /// The key prefix within the bucket.
-    pub folder: String,
-    pub access_key: ClearText,
-    pub secret_key: ClearText,
+table! {
+    /// A bucket and its keys.
+    #[derive(Debug, Clone, PartialEq, Serialize)]
+    pub struct S3Spec {
+        /// The endpoint URL.
+        endpoint: String as String, required;
+        /// The bucket's region.
+        region: String as String, required;
+        /// The bucket's name.
+        bucket: String as String, required;
+        /// The key prefix within the bucket.
+        folder: String as String, required;
+        /// The access key.
+        access_key: ClearText as ClearText, required;
+        /// The secret key.
+        secret_key: ClearText as ClearText, required;
+    }
 }
 
-/// An add-on with its plaintext secrets.
-#[derive(Debug, Clone, PartialEq, Serialize)]
-pub struct AddonSpec {
-    /// The add-on's name in the release.
-    pub name: AddonName,
-    pub enabled: bool,
-    /// Options for the add-on's template.
-    pub options: Map<String, Value>,
-    /// Plaintext options that the add-on's chart reads from a Secret.
-    pub secret_options: BTreeMap<String, ClearText>,
+table! {
+    /// An add-on.
+    #[derive(Debug, Clone, PartialEq, Serialize)]
+    pub struct AddonSpec {
+        /// The add-on's name in the release.
+        name: AddonName as AddonName, required;
+        /// Whether the add-on is enabled. Default true.
+        enabled: bool as bool, or(true);
+        /// The options for the add-on's template.
+        options: Map<String, Value> as JsonTable, or(Map::new());
+        /// The options that the add-on's Helm chart reads from a Kubernetes Secret.
+        secret_options: BTreeMap<String, ClearText> as ByName<ClearText>, or(BTreeMap::new());
+    }
 }
 
 /// A plaintext secret from a scenario. It is sent to the portal's control API and never printed.
@@ -217,10 +230,9 @@ impl Default for PortalSpec {
 
 impl PortalSpec {
     pub(crate) fn from_raw(raw: raw::Portal) -> Option<Self> {
-        let document = match raw.document {
-            Slot::Absent => None,
-            Slot::Invalid => return None,
-            Slot::Valid(at) => Some(DocumentSpec::from_raw(at.value)?),
+        let document = match raw.document.optional()? {
+            None => None,
+            Some(document) => Some(DocumentSpec::from_raw(document)?),
         };
         Some(PortalSpec {
             profile: raw.profile.or(Profile::default())?,
@@ -256,35 +268,13 @@ impl DocumentSpec {
             },
         };
 
-        let secrets = match raw.secrets.optional()? {
-            None => SecretsSpec::placeholders(),
-            Some(secrets) => {
-                let s3 = secrets.s3.value()?;
-                SecretsSpec {
-                    hcloud_token: secrets.hcloud_token.value()?,
-                    s3: S3Spec {
-                        endpoint: s3.endpoint.value()?,
-                        region: s3.region.value()?,
-                        bucket: s3.bucket.value()?,
-                        folder: s3.folder.value()?,
-                        access_key: s3.access_key.value()?,
-                        secret_key: s3.secret_key.value()?,
-                    },
-                }
-            }
-        };
-
-        let addons = raw.addons.optional()?.unwrap_or_default();
         Some(DocumentSpec {
             release: raw.release.value()?,
             agent_version: raw.agent_version.value()?,
             host,
             maintenance_window,
-            secrets,
-            addons: addons
-                .into_iter()
-                .map(|addon| AddonSpec::from_raw(addon.value))
-                .collect::<Option<Vec<_>>>()?,
+            secrets: raw.secrets.or(SecretsSpec::placeholders())?,
+            addons: values(raw.addons.or(Vec::new())?),
         })
     }
 }
@@ -327,25 +317,4 @@ impl SecretsSpec {
             },
         }
     }
-}
-
-impl AddonSpec {
-    fn from_raw(raw: raw::Addon) -> Option<Self> {
-        Some(AddonSpec {
-            name: raw.name.value()?,
-            enabled: raw.enabled.or(true)?,
-            options: raw
-                .options
-                .optional()?
-                .map_or_else(Map::new, |table| table.0),
-            secret_options: raw
-                .secret_options
-                .optional()?
-                .map_or_else(BTreeMap::new, |m| m.0),
-        })
-    }
-}
-
-fn values(list: Vec<Located<Weekday>>) -> Vec<Weekday> {
-    list.into_iter().map(|at| at.value).collect()
 }

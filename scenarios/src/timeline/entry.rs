@@ -16,7 +16,7 @@ pub use self::condition::{AgentsCondition, Condition, RequestsCondition};
 use self::params::check_params;
 use crate::fault::rule::Injection;
 use crate::format::form::leaf::{Count, Name, Span, impl_keyword};
-use crate::format::form::{Located, Reader, Slot};
+use crate::format::form::{Located, Reader, Slot, table, values};
 use crate::format::raw;
 use crate::format::validation::describe_invisible;
 use crate::setup::population::{Population, PopulationIndex};
@@ -114,13 +114,15 @@ impl ServerSelector {
         [("first", Self::First), ("last", Self::Last)];
 }
 
-/// A user's consent to an operation.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ConsentSpec {
-    /// The consenting user.
-    pub by: String,
-    /// The statement that the user agreed to.
-    pub text: String,
+table! {
+    /// A user's consent to an operation.
+    #[derive(Debug, Clone, PartialEq, Eq)]
+    pub struct ConsentSpec {
+        /// The consenting user.
+        by: String as String, required;
+        /// The statement that the user agreed to.
+        text: String as String, required;
+    }
 }
 
 /// A release to publish. Its artifacts are generated for the run.
@@ -456,13 +458,6 @@ impl OperationSpec {
             }
             check_params(kind, &params, reader);
         }
-        let consent = match raw.consent.optional()? {
-            None => None,
-            Some(consent) => Some(ConsentSpec {
-                by: consent.by.value()?,
-                text: consent.text.value()?,
-            }),
-        };
         Some(OperationSpec {
             kind: kind?,
             params: params?.value,
@@ -470,7 +465,7 @@ impl OperationSpec {
             population: raw.population.optional()?.map(|name| name.0),
             target: raw.target.optional()?,
             node,
-            consent,
+            consent: raw.consent.optional()?,
         })
     }
 }
@@ -481,13 +476,7 @@ impl ReleaseSpec {
             version: raw.version.value()?,
             agent_version: raw.agent_version.value()?,
             floor: raw.floor.optional()?.map(Count::get),
-            addons: raw
-                .addons
-                .optional()?
-                .unwrap_or_default()
-                .into_iter()
-                .map(|at| at.value)
-                .collect(),
+            addons: values(raw.addons.or(Vec::new())?),
             defect: raw.defect.optional()?,
         })
     }

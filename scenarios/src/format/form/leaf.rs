@@ -377,6 +377,12 @@ impl FromToml for JsonTable {
     }
 }
 
+impl From<JsonTable> for Map<String, Value> {
+    fn from(table: JsonTable) -> Self {
+        table.0
+    }
+}
+
 impl<V> From<ByName<V>> for BTreeMap<String, V> {
     fn from(named: ByName<V>) -> Self {
         named.0

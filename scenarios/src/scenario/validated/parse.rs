@@ -18,8 +18,8 @@ use crate::coverage::skip::processes::Processes;
 use crate::expect::expectation::Expectation;
 use crate::expect::written::WrittenExpectation;
 use crate::fault::rule::Injection;
-use crate::format::form::leaf::{Count, Positive, Span, duration_text};
-use crate::format::form::{FromToml as _, Located, Reader, Slot, syntax};
+use crate::format::form::leaf::{Count, Span, duration_text};
+use crate::format::form::{FromToml as _, Located, Reader, Slot, syntax, values};
 use crate::format::raw;
 use crate::format::short_forms::LongForm;
 use crate::format::validation::{Origin, PendingError, Suggestion, ValidationErrors};
@@ -268,11 +268,6 @@ impl Scenario {
             )),
             None => None,
         };
-        let generator = match raw.generator.optional() {
-            Some(None) => Some(GeneratorLimits::default()),
-            Some(Some(limits)) => parse_generator(limits),
-            None => None,
-        };
 
         Some(Scenario {
             name: raw.name.value()?.0,
@@ -289,13 +284,8 @@ impl Scenario {
             referees: invariants?,
             processes: Processes::default(),
             resolved_times: std::mem::take(&mut reader.resolved_times),
-            optional: raw
-                .optional
-                .or(Vec::new())?
-                .into_iter()
-                .map(|at| at.value)
-                .collect(),
-            generator: generator?,
+            optional: BTreeSet::from_iter(values(raw.optional.or(Vec::new())?)),
+            generator: raw.generator.or(GeneratorLimits::default())?,
             text: String::new(),
             overrides: Overrides::default(),
             tempo_override: None,
@@ -454,19 +444,6 @@ fn parse_expectations(
         expectations.push(expectation);
     }
     expectations.into_iter().collect()
-}
-
-fn parse_generator(raw: raw::Generator) -> Option<GeneratorLimits> {
-    let defaults = GeneratorLimits::default();
-    Some(GeneratorLimits {
-        lateness_p99_at_most: raw
-            .lateness_p99_at_most
-            .or(Positive(defaults.lateness_p99_at_most))?
-            .0,
-        dropped_share_at_most: raw
-            .dropped_share_at_most
-            .or(defaults.dropped_share_at_most)?,
-    })
 }
 
 /// Replaces every secret with a placeholder string, so that the text still parses.
