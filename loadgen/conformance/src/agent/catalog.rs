@@ -41,37 +41,6 @@ pub(super) struct Sample {
     rule: &'static str,
 }
 
-/// One way to write a fault, before it is parsed into a [`Sample`].
-struct Form {
-    name: String,
-    written: Value,
-    is_boundary: bool,
-}
-
-impl Form {
-    /// `None` for a fault that a portal cannot inject.
-    fn into_sample(self, key: &str) -> Option<Sample> {
-        let Self {
-            name,
-            written,
-            is_boundary,
-        } = self;
-        let fault = parse(&written, None).filter(|it| !it.site().is_at_node())?;
-        let (demand, basis, rule) = requirement(&fault);
-        Some(Sample {
-            name: format!("{key}-{name}")
-                .trim_end_matches('-')
-                .replace('_', "-"),
-            written,
-            fault,
-            demand,
-            is_boundary,
-            basis: if is_boundary { Project } else { basis },
-            rule,
-        })
-    }
-}
-
 /// The parameters of a fault whose schema has no keywords for them, each with a name.
 fn parameters(key: &str) -> Option<Vec<(String, Value)>> {
     let named = |name: &str, value: Value| (name.to_owned(), value);
@@ -187,9 +156,7 @@ fn entries() -> Vec<(String, Vec<Sample>)> {
         let key = schema["const"]
             .as_str()
             .or(schema["required"][0].as_str())?;
-        let forms = forms(key, schema).into_iter();
-        let samples = forms.filter_map(|form| form.into_sample(key)).collect();
-        Some((key.replace('_', "-"), samples))
+        Some((key.replace('_', "-"), samples(key, schema)))
     };
     alternatives
         .into_iter()
@@ -198,26 +165,21 @@ fn entries() -> Vec<(String, Vec<Sample>)> {
         .collect()
 }
 
-/// The usual forms of the catalogue entry `key`, and those at its boundaries.
-fn forms(key: &str, entry: &Value) -> Vec<Form> {
+/// The usual samples of the catalogue entry `key`, and those at its boundaries.
+fn samples(key: &str, entry: &Value) -> Vec<Sample> {
     if entry["const"].is_string() {
-        return vec![Form {
-            name: String::new(),
-            written: json!(key),
-            is_boundary: false,
-        }];
+        return Sample::new(key, json!(key), false).into_iter().collect();
     }
 
     let schema = &entry["properties"][key];
     let usual = parameters(key).unwrap_or_else(|| keywords(schema));
     let mut edges = boundaries(key, schema);
     edges.retain(|it| !usual.contains(it));
-    let form = |parameter @ (name, value): &(String, Value)| Form {
-        name: name.clone(),
-        written: json!({key: value}),
-        is_boundary: edges.contains(parameter),
+    let sample = |parameter @ (name, value): &(String, Value)| {
+        let is_boundary = edges.contains(parameter);
+        Sample::new(&format!("{key}-{name}"), json!({key: value}), is_boundary)
     };
-    usual.iter().chain(&edges).map(form).collect()
+    usual.iter().chain(&edges).filter_map(sample).collect()
 }
 
 /// A fault that is not listed has to be tolerated, as a choice of this project.
@@ -259,6 +221,21 @@ fn requirement(fault: &Fault) -> (Demand, Basis, &'static str) {
 }
 
 impl Sample {
+    /// `None` for a fault that a portal cannot inject.
+    fn new(name: &str, written: Value, is_boundary: bool) -> Option<Self> {
+        let fault = parse(&written, None).filter(|it| !it.site().is_at_node())?;
+        let (demand, basis, rule) = requirement(&fault);
+        Some(Self {
+            name: name.trim_end_matches('-').replace('_', "-"),
+            written,
+            fault,
+            demand,
+            is_boundary,
+            basis: if is_boundary { Project } else { basis },
+            rule,
+        })
+    }
+
     /// Whether only a timeout or a size limit of the agent ends the request.
     pub(super) fn stalls(&self) -> bool {
         matches!(
