@@ -264,6 +264,15 @@ impl Bench {
         Ok(())
     }
 
+    /// Moves the portal's clock. An offset of 0 clears the fault.
+    pub(super) fn shift_clock(&self, offset_ms: i64) -> Check {
+        match offset_ms {
+            0 => self.clear(),
+            _ => self.add_rule(json!({"fault": {"clock": {"offset_ms": offset_ms}}}))?,
+        }
+        Ok(())
+    }
+
     pub(super) fn mark_faulted(&self) {
         self.was_disturbed.store(true, Relaxed);
         self.was_faulted.store(true, Relaxed);

@@ -56,6 +56,13 @@ impl Bench {
         self.set_document(&self.agent.node.spec.cluster, manifest, false)
     }
 
+    /// Publishes a release, and responds to each sync with a 426 that names it.
+    pub(super) fn demand(&self, manifest: &Manifest) -> Check {
+        self.publish(manifest)?;
+        let fault = json!({"problem": {"code": "protocol_too_old", "release": manifest.version}});
+        self.inject(Sync, fault)
+    }
+
     pub(super) fn set_document(
         &self,
         cluster: &ClusterId,
@@ -97,6 +104,13 @@ impl Bench {
         };
         self.reported(&format!("a result for generation {generation}"), is_decided)
             .await
+    }
+
+    pub(super) async fn reports_stale_document(&mut self) -> Check {
+        let is_stale = |report: &SyncReport| report.document.result == StaleDocument;
+        self.reported("the result `stale_document`", is_stale)
+            .await?;
+        Ok(())
     }
 
     pub(super) fn ensure_result(&self, report: &SyncReport, expected: DocumentResult) -> Check {
@@ -241,22 +255,13 @@ async fn stale(bench: &mut Bench) -> Check {
     let version = bench.with_document().await?.agent_version;
     precondition("applying a second document", bench.apply(&version).await)?;
     bench.inject(Sync, json!({"document": "stale"}))?;
-    bench
-        .reported("the result `stale_document`", |it| {
-            it.document.result == StaleDocument
-        })
-        .await
-        .map(drop)
+    bench.reports_stale_document().await
 }
 
 async fn too_old(bench: &mut Bench) -> Check {
     bench.with_document().await?;
     let manifest = bench.new_release(&"999.0.0".parse().map_err(untested)?)?;
-    bench.publish(&manifest)?;
-    bench.inject(
-        Sync,
-        json!({"problem": {"code": "protocol_too_old", "release": manifest.version}}),
-    )?;
+    bench.demand(&manifest)?;
     bench.downloaded(&manifest).await?;
     // The download does not match its hash, so the running version has to continue.
     bench.clear();
@@ -267,11 +272,7 @@ async fn too_old_rejected(bench: &mut Bench) -> Check {
     let version = bench.with_document().await?.agent_version;
     // A release with the running version is of no use.
     let manifest = bench.new_release(&version)?;
-    bench.publish(&manifest)?;
-    bench.inject(
-        Sync,
-        json!({"problem": {"code": "protocol_too_old", "release": manifest.version}}),
-    )?;
+    bench.demand(&manifest)?;
     let mut fetches = 0;
     for _ in 0..4 {
         bench

@@ -4,13 +4,13 @@ use protocol::endpoint::Endpoint::Sync;
 use protocol::id::{AgentVersion, Generation};
 use protocol::pbx::release::Manifest;
 use protocol::pbx::sync::DocumentResult::Applied;
-use protocol::problem::ProblemCode;
 use serde_json::json;
 use tokio::time::Instant;
 
 use super::bench::Bench;
 use super::documents::updates;
 use super::operations::{UNKNOWN, rotates};
+use super::responses::follows_clock;
 use crate::{Check, ensure, precondition, untested};
 
 super::cases! {
@@ -144,13 +144,7 @@ async fn many_clock_jumps(bench: &mut Bench) -> Check {
     bench.running().await?;
     for number in 0..REPETITIONS as u32 {
         let offset_ms = 200_000 * (-3_i64).pow(number);
-        bench.add_rule(json!({"fault": {"clock": {"offset_ms": offset_ms}}}))?;
-        bench
-            .expect("a request with the previous time", |_, exchange| {
-                exchange.code() == Some(ProblemCode::ClockSkew)
-            })
-            .await?;
-        bench.synced().await?;
+        follows_clock(bench, offset_ms).await?;
     }
     Ok(())
 }
@@ -168,11 +162,7 @@ async fn version_digits(bench: &mut Bench, is_demanded: bool) -> Check {
         .ok_or_else(|| untested(format!("version {running} has no second number")))?;
     let manifest = bench.new_release(&later)?;
     if is_demanded {
-        bench.publish(&manifest)?;
-        bench.inject(
-            Sync,
-            json!({"problem": {"code": "protocol_too_old", "release": manifest.version}}),
-        )?;
+        bench.demand(&manifest)?;
     } else {
         bench.roll_out(&manifest)?;
     }

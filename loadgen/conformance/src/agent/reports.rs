@@ -122,10 +122,7 @@ async fn clock(bench: &mut Bench) -> Check {
     ensure_near("clock_offset_ms", first, own_offset, error_max)?;
     // An offset of days makes an error in the unit larger than any delay.
     for offset_ms in [864_000_000, -600_000, 0] {
-        match offset_ms {
-            0 => bench.clear(),
-            _ => bench.add_rule(json!({"fault": {"clock": {"offset_ms": offset_ms}}}))?,
-        }
+        bench.shift_clock(offset_ms)?;
         bench
             .expect("a request with the previous time", |_, it| {
                 it.error().is_some()

@@ -67,19 +67,21 @@ async fn replayed(bench: &mut Bench) -> Check {
     )
 }
 
+/// Moves the portal's clock, and waits until the agent has corrected its own.
+pub(super) async fn follows_clock(bench: &mut Bench, offset_ms: i64) -> Check {
+    bench.shift_clock(offset_ms)?;
+    bench
+        .expect("a request with the previous time", |_, it| {
+            it.code() == Some(ProblemCode::ClockSkew)
+        })
+        .await?;
+    bench.synced().await.map(drop)
+}
+
 async fn clock_skew(bench: &mut Bench) -> Check {
     bench.running().await?;
     for offset_ms in [600_000, -600_000, 0] {
-        match offset_ms {
-            0 => bench.clear(),
-            _ => bench.add_rule(json!({"fault": {"clock": {"offset_ms": offset_ms}}}))?,
-        }
-        bench
-            .expect("a request with the previous time", |_, it| {
-                it.code() == Some(ProblemCode::ClockSkew)
-            })
-            .await?;
-        bench.synced().await?;
+        follows_clock(bench, offset_ms).await?;
         let next = bench.expect("another sync", |_, it| it.is(Sync)).await?;
         ensure(
             next.outcome.is_success(),

@@ -70,16 +70,20 @@ impl Runner {
     pub(super) async fn bench(&self, only_case: Option<&AgentCase>) -> Result<Bench, NotStarted> {
         let name = only_case.map(|it| it.id);
         let may_update = only_case.is_none_or(|it| it.may_update);
-        let build = Arc::clone(&self.build);
-        let mut bench =
-            Bench::new(name, may_update, build, &self.options, self.events.clone()).await?;
-        self.share_delays(&mut bench);
-        Ok(bench)
+        self.new_bench(name, may_update, &self.options).await
     }
 
-    fn share_delays(&self, bench: &mut Bench) {
+    async fn new_bench(
+        &self,
+        name: Option<&str>,
+        may_update: bool,
+        options: &SuiteOptions,
+    ) -> Result<Bench, NotStarted> {
+        let build = Arc::clone(&self.build);
+        let mut bench = Bench::new(name, may_update, build, options, self.events.clone()).await?;
         bench.stalls = self.stalls.clone();
         bench.disk_stalls = self.disk_stalls.clone();
+        Ok(bench)
     }
 
     /// The routine of an agent that meets no fault. It is measured once, and only if a case asks for it, since many faults come
@@ -89,16 +93,8 @@ impl Runner {
             self.build.command.as_ref()?;
             let mut options = self.options.clone();
             options.listen.set_port(0);
-            let build = Arc::clone(&self.build);
-            let bench = Bench::new(
-                Some("no-fault"),
-                false,
-                build,
-                &options,
-                self.events.clone(),
-            );
-            let mut bench = bench.await.ok()?;
-            self.share_delays(&mut bench);
+            let bench = self.new_bench(Some("no-fault"), false, &options).await;
+            let mut bench = bench.ok()?;
             let routine = bench.undisturbed_routine().await;
             discard(bench);
             routine.ok()

@@ -6,7 +6,7 @@ use protocol::id::AgentVersion;
 use protocol::pbx::call::Request;
 use protocol::pbx::operation::OperationEvent;
 use protocol::pbx::release::Manifest;
-use protocol::pbx::sync::DocumentResult::{ManifestRejected, StaleDocument};
+use protocol::pbx::sync::DocumentResult::ManifestRejected;
 use serde_json::json;
 use tokio::time::Instant;
 
@@ -152,12 +152,7 @@ async fn generation(bench: &mut Bench, interruption: Interruption) -> Check {
             bench.roll_out(&bench.new_release(target)?)?;
         }
     }
-    bench
-        .reported("the result `stale_document`", |it| {
-            it.document.result == StaleDocument
-        })
-        .await
-        .map(drop)
+    bench.reports_stale_document().await
 }
 
 async fn floor(bench: &mut Bench, interruption: Interruption) -> Check {
