@@ -94,27 +94,19 @@ pub(super) struct Results {
     /// Why steps were left out that no topic depends on alone.
     pub(super) omissions: Vec<String>,
     /// Set if the sequence ended early.
-    pub(super) incomplete: Option<Incomplete>,
+    pub(super) incomplete: Option<Stop>,
 }
 
-/// Why a sequence ended before its last step or goal.
+/// Why a step ended early. Only a skipped step lets its sequence go on.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Incomplete {
-    /// The portal's clusters may differ from the model's.
-    #[error("{reason}")]
-    Diverged { reason: String },
-    /// The portal did not respond, or the search is over.
-    #[error("{reason}")]
-    Untested { reason: String },
-}
-
-/// Why a step ended early.
-enum Stop {
-    /// The step does not apply in this state.
+pub(super) enum Stop {
+    #[error("the step does not apply in this state")]
     Skipped,
     /// The portal's clusters may now differ from the model's, for this reason.
+    #[error("{0}")]
     Diverged(String),
     /// The portal did not respond, or the search is over.
+    #[error("{0}")]
     Untested(String),
 }
 
@@ -153,13 +145,10 @@ pub(super) async fn run(context: &Context<'_>, steps: &[Step], limits: Limits<'_
     let mut trial = Trial::new(context, &log, limits);
     trial.running = Some(context.restarts.read().await);
     for step in steps {
-        let incomplete = match trial.perform(*step).await {
-            Ok(()) | Err(Stop::Skipped) => continue,
-            Err(Stop::Diverged(reason)) => Incomplete::Diverged { reason },
-            Err(Stop::Untested(reason)) => Incomplete::Untested { reason },
-        };
-        trial.results.incomplete = Some(incomplete);
-        break;
+        if let Err(stop) = was_performed(trial.perform(*step).await) {
+            trial.results.incomplete = Some(stop);
+            break;
+        }
     }
     trial.results
 }

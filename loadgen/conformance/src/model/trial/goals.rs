@@ -2,7 +2,7 @@
 
 use agent_core::seed::{Seed, SeededRng};
 
-use super::{Context, Flow, Incomplete, Limits, Results, Stop, Trial, was_performed};
+use super::{Context, Flow, Limits, Results, Stop, Trial, was_performed};
 use crate::exchanges::ExchangeLog;
 use crate::model::plan::{Goal, Item, SPARE, UNENROLLED, random_step};
 use crate::model::state::Fact;
@@ -31,7 +31,7 @@ pub(in crate::model) async fn cover_goals(
 }
 
 impl Trial<'_> {
-    async fn cover_all(&mut self, goals: &[Goal]) -> Result<(), Incomplete> {
+    async fn cover_all(&mut self, goals: &[Goal]) -> Flow {
         let mut failures = 0;
         let can_create_tokens = self.context.token_groups.is_none();
         for goal in goals {
@@ -59,12 +59,8 @@ impl Trial<'_> {
                         break;
                     }
                     Err(Stop::Skipped) if is_retry || !may_start_over => break,
-                    Err(Stop::Untested(reason)) if is_retry || !may_start_over => {
-                        return Err(Incomplete::Untested { reason });
-                    }
-                    Err(Stop::Diverged(reason)) if !may_start_over => {
-                        return Err(Incomplete::Diverged { reason });
-                    }
+                    Err(stop @ Stop::Untested(_)) if is_retry => return Err(stop),
+                    Err(stop) if !may_start_over => return Err(stop),
                     Err(_) => {
                         failures += 1;
                         self.start_over();
@@ -129,7 +125,7 @@ impl Trial<'_> {
     }
 
     /// Compares all records and nodes before their clusters are left.
-    async fn review(&mut self) -> Result<(), Incomplete> {
+    async fn review(&mut self) -> Flow {
         let slots: Vec<_> = self.world.slots.keys().copied().collect();
         let audit = slots.first().map(|it| (Action::Audit, *it));
         let requests = slots
@@ -143,7 +139,7 @@ impl Trial<'_> {
                 alteration: None,
             };
             match self.perform(step).await {
-                Err(Stop::Untested(reason)) => return Err(Incomplete::Untested { reason }),
+                Err(stop @ Stop::Untested(_)) => return Err(stop),
                 Err(Stop::Diverged(_)) => break,
                 _ => {}
             }
