@@ -138,8 +138,11 @@ fn find_string(path: &str, value: &Value, is_wrong: &dyn Fn(&str) -> bool) -> Op
 
 pub(super) fn secret_in_clear(response: &Value) -> Option<Difference> {
     let path = find_string("", response, &|text| text.contains(SECRET_PREFIX))?;
-    let received = format!("{path} has a secret in clear text");
-    Some(Topic::Sealed.differs(Effect::None, "every secret in a sealed box", received))
+    Some(unsealed(format!("{path} has a secret in clear text")))
+}
+
+fn unsealed(received: impl ToString) -> Difference {
+    Topic::Sealed.differs(Effect::None, "every secret in a sealed box", received)
 }
 
 /// A generated value in `actual` that is not among those of `own`.
@@ -206,13 +209,7 @@ pub(super) fn document(
     };
     match DesiredState::read(&RawJson::of(received)) {
         Ok(_) => {}
-        Err(error @ DocumentError::UnsealedSecret { .. }) => {
-            return vec![Topic::Sealed.differs(
-                Effect::None,
-                "every secret in a sealed box",
-                error,
-            )];
-        }
+        Err(error @ DocumentError::UnsealedSecret { .. }) => return vec![unsealed(error)],
         Err(error) => return differs(vec![error.to_string()]),
     }
     let mut actual = received.clone();

@@ -59,19 +59,13 @@ impl Found {
                 "its steps did not show it alone; it depends on other clusters, load or chance",
             ),
         };
-        let is_confirmed = self.is_confirmed();
-        let Counterexample {
-            difference,
-            steps,
-            descriptions,
-            log,
-        } = self.example;
-        let steps = is_confirmed.then_some(Steps(steps));
+        let steps = self.is_confirmed().then_some(Steps(self.example.steps));
+        let difference = self.example.difference;
         ModelFailure {
             finding: failed(difference.expected, difference.received),
-            log,
+            log: self.example.log,
             reproduction: Reproduction {
-                descriptions,
+                descriptions: self.example.descriptions,
                 steps,
                 note,
             },

@@ -277,6 +277,11 @@ impl<'a> Trial<'a> {
         self.descriptions.push(description.trim_end().to_owned());
     }
 
+    /// Describes an action of a node, such as `enrolls again`.
+    fn describe_node(&mut self, node: usize, action: &str) {
+        self.describe(format!("{} {action}", self.world.label(node)));
+    }
+
     fn count(&mut self, topic: Topic) {
         *self.results.comparisons.entry(topic).or_default() += 1;
     }

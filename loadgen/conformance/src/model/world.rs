@@ -141,6 +141,12 @@ impl World {
             .filter(|(_, it)| !it.is_finished())
     }
 
+    /// Whether an operation has a target other than `node` and the servers that it replaced or that replaced it.
+    pub(super) fn is_for_other(&self, operation: &Operation, node: usize) -> bool {
+        let slot = |node: usize| self.nodes[node].slot;
+        operation.target.is_some_and(|it| slot(it) != slot(node))
+    }
+
     /// The current keys of an enrolled agent other than `node`.
     pub(super) fn other_keys(&self, node: usize) -> Option<Keys> {
         let mut others = self.nodes.iter().enumerate();

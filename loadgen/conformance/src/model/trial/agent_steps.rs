@@ -105,11 +105,7 @@ impl Trial<'_> {
         let specific = self.enrollment_alterations(node, &body, values);
         let again = if sender.agent.is_some() { " again" } else { "" };
         let alteration = self.alteration(node, &request.portal, alteration, values, specific)?;
-        self.describe(format!(
-            "{} enrolls{again} {}",
-            self.world.label(node),
-            alteration.description
-        ));
+        self.describe_node(node, &format!("enrolls{again} {}", alteration.description));
         match self
             .request(node, keys, request, &alteration, Topic::Enrollment)
             .await?
@@ -334,7 +330,7 @@ impl Trial<'_> {
                 _ => ("registers new keys", current, current, values.keys()),
             };
 
-        let request = rotation(new, new, [old, new]);
+        let request = Both::same(rotation(new, new, [old, new]));
         let replaced = |description, request: Request| {
             Some(Alteration::of(description, move |it| {
                 it.body.clone_from(&request.body);
@@ -354,21 +350,11 @@ impl Trial<'_> {
                 .and_then(|it| replaced("that are another agent's", rotation(it, it, [old, it]))),
         ];
 
-        let alteration = self.alteration(node, &request, alteration, values, specific)?;
-        self.describe(format!(
-            "{} {action} {}",
-            self.world.label(node),
-            alteration.description
-        ));
+        let alteration = self.alteration(node, &request.portal, alteration, values, specific)?;
+        self.describe_node(node, &format!("{action} {}", alteration.description));
 
         let Some(accepted) = self
-            .request(
-                node,
-                signer,
-                Both::same(request),
-                &alteration,
-                Topic::Rotation,
-            )
+            .request(node, signer, request, &alteration, Topic::Rotation)
             .await?
         else {
             return Ok(());
@@ -404,23 +390,14 @@ impl Trial<'_> {
             .cloned();
         let release = release.as_ref();
         let version = release.map_or("1999.1.1", |it| it.version.as_str());
-        let request = Request::get(&format!("/releases/{version}/manifest"));
+        let request = Both::same(Request::get(&format!("/releases/{version}/manifest")));
 
-        let alteration = self.alteration(node, &request, alteration, values, Vec::new())?;
-        self.describe(format!(
-            "{} fetches release {version}{signer} {}",
-            self.world.label(node),
-            alteration.description
-        ));
+        let alteration = self.alteration(node, &request.portal, alteration, values, Vec::new())?;
+        let manner = &alteration.description;
+        self.describe_node(node, &format!("fetches release {version}{signer} {manner}"));
 
         let accepted = self
-            .request(
-                node,
-                keys,
-                Both::same(request),
-                &alteration,
-                Topic::Releases,
-            )
+            .request(node, keys, request, &alteration, Topic::Releases)
             .await?;
         let (Some(accepted), Some(release), Ok(())) = (
             accepted,
@@ -476,19 +453,10 @@ impl Trial<'_> {
         let SignedRequest { signed_at, request } =
             valid.or(accepted.last()).cloned().ok_or(Stop::Skipped)?;
         let endpoint = request.portal.path.rsplit('/').next().unwrap_or_default();
-        self.describe(format!(
-            "{} replays an accepted `{endpoint}` request",
-            self.world.label(node)
-        ));
+        self.describe_node(node, &format!("replays an accepted `{endpoint}` request"));
         let topic = self.topic(node, true, Topic::Requests);
         self.oracle.now = self.session.now();
-        let delivered = self
-            .session
-            .deliver(&mut self.channel, || request.portal.clone())
-            .await;
-        let response = delivered
-            .map_err(|finding| self.end(topic, finding))?
-            .response;
+        let response = self.deliver(topic, || request.portal.clone()).await?;
         let mut alteration = Alteration::none();
         if signed_at.elapsed() > REPLAY_AGE_MAX {
             alteration.tolerance = Tolerance::AnyRejection;

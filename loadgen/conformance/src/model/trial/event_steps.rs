@@ -15,29 +15,6 @@ use crate::model::topic::Topic;
 use crate::model::values::{LARGE, Values};
 use crate::model::world::Both;
 
-/// Which of a cluster's operations with events gets some of them again.
-#[derive(Clone, Copy)]
-enum Resent {
-    Last,
-    Previous,
-    First,
-}
-
-impl Resent {
-    /// The two latest operations are each chosen twice as often as the first.
-    const WEIGHTED: [Self; 5] = [
-        Self::Last,
-        Self::Previous,
-        Self::Last,
-        Self::Previous,
-        Self::First,
-    ];
-
-    fn of_variant(variant: u32) -> Self {
-        Self::WEIGHTED[variant as usize % Self::WEIGHTED.len()]
-    }
-}
-
 impl Trial<'_> {
     /// The first unfinished operation of the node's cluster, after its target has received it.
     async fn running_operation(&mut self, node: usize) -> Flow<usize> {
@@ -141,10 +118,11 @@ impl Trial<'_> {
             .operations_of(self.world.nodes[node].cluster)
             .collect();
         reported.retain(|(_, it)| !it.events.is_empty());
-        let position = match Resent::of_variant(values.variant) {
-            Resent::Last => reported.len().saturating_sub(1),
-            Resent::Previous => reported.len().saturating_sub(2),
-            Resent::First => 0,
+        // The two latest operations are each chosen twice as often as the first.
+        let position = match values.variant % 5 {
+            0 | 2 => reported.len().saturating_sub(1),
+            1 | 3 => reported.len().saturating_sub(2),
+            _ => 0,
         };
         let &(index, operation) = reported.get(position).ok_or(Stop::Skipped)?;
 
@@ -230,14 +208,11 @@ impl Trial<'_> {
             Some(state) => format!(", ending in `{state}`"),
             None => String::new(),
         };
-        let sender = self.world.label(node);
         let subject = self.world.operation_label(index);
         let manner = format!("{subject}{signer}{ending} {}", alteration.description);
-        self.describe(format!(
-            "{sender} {verb} {numbers} of {}{}",
-            manner.trim_end(),
-            values.note()
-        ));
+        let note = values.note();
+        let description = format!("{verb} {numbers} of {}{note}", manner.trim_end());
+        self.describe_node(node, &description);
 
         let Some(accepted) = self
             .request(node, keys, request, &alteration, Topic::Events)
@@ -263,12 +238,9 @@ impl Trial<'_> {
         let operations = self.world.operations.iter().enumerate();
         // The protocol does not say whether the target may report before it has received the operation, or whether a server may
         // report for the one that it replaced. Neither case is tested.
-        let slot = |node: usize| self.world.nodes[node].slot;
-        let is_for_other = |target: Option<usize>| target.is_some_and(|it| slot(it) != slot(node));
         let foreign: Vec<_> = operations
-            .filter(|(_, it)| {
-                is_for_other(it.target) && !self.world.clusters[it.cluster].is_deleted
-            })
+            .filter(|(_, it)| self.world.is_for_other(it, node))
+            .filter(|(_, it)| !self.world.clusters[it.cluster].is_deleted)
             .collect();
         let running = foreign
             .iter()
@@ -311,10 +283,7 @@ impl Trial<'_> {
             ),
         };
         let event = [values.final_event(&Value::Null, "failed", sequence, self.session.now())];
-        self.describe(format!(
-            "{} sends a final event for {subject}",
-            self.world.label(node)
-        ));
+        self.describe_node(node, &format!("sends a final event for {subject}"));
         let keys = self.world.nodes[node].keys;
         let request = id.map(|id| events_request(id, &event));
         self.request(node, keys, request, &Alteration::none(), Topic::Events)

@@ -210,11 +210,8 @@ impl Trial<'_> {
             let token = self.token(slot, Some(seconds)).await?;
             let used = self.add_node(slot, token, None)?;
             let request = Request::post("/enroll", self.world.nodes[used].origin.enrollment());
-            let delivered = self
-                .session
-                .deliver(&mut self.channel, || request.clone())
-                .await;
-            if self.or_end(Topic::Enrollment, delivered)?.response.code == "token_expired" {
+            let response = self.deliver(Topic::Enrollment, || request.clone()).await?;
+            if response.code == "token_expired" {
                 continue;
             }
             self.enroll(used, values, None).await?;
@@ -310,8 +307,7 @@ impl Trial<'_> {
                         ),
                         None => Request::post("/enroll", origin.enrollment()),
                     };
-                    let delivered = session.deliver(&mut trial.channel, build).await;
-                    let response = trial.or_end(Topic::Enrollment, delivered)?.response;
+                    let response = trial.deliver(Topic::Enrollment, build).await?;
                     if response.rejected().is_err() {
                         found.push(Topic::Enrollment.differs(
                             Effect::Late,

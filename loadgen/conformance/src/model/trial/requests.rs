@@ -111,7 +111,7 @@ impl Trial<'_> {
             0 => session.deliver_on_time(&mut self.channel, sign).await,
             _ => session.deliver(&mut self.channel, sign).await,
         };
-        let delivered = delivered.map_err(|finding| self.end(topic, finding))?;
+        let delivered = self.or_end(topic, delivered)?;
 
         let is_ignored =
             alteration.tolerance == Tolerance::Ignorable && delivered.response.raw.status == 200;
@@ -158,6 +158,16 @@ impl Trial<'_> {
             response: delivered.response,
             expected: expected.json,
         }))
+    }
+
+    /// Sends a request to the portal alone.
+    pub(super) async fn deliver(
+        &mut self,
+        topic: Topic,
+        build: impl Fn() -> Request,
+    ) -> Flow<Response> {
+        let delivered = self.session.deliver(&mut self.channel, build).await;
+        Ok(self.or_end(topic, delivered)?.response)
     }
 
     /// Returns whether both accepted the request.

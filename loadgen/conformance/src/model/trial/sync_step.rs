@@ -61,7 +61,7 @@ impl Trial<'_> {
         report["document"]["seen_generation"] = json!(applied);
         if action == Action::Reboot {
             self.world.nodes[node].report_sequence = 0;
-            self.describe(format!("{} restarts", self.world.label(node)));
+            self.describe_node(node, "restarts");
         }
         let alteration = self.alteration(
             node,
@@ -72,12 +72,8 @@ impl Trial<'_> {
         )?;
         let role = if leads { " as leader" } else { "" };
         let manner = format!("{signer} {}", alteration.description);
-        self.describe(format!(
-            "{} syncs{role}{}{}",
-            self.world.label(node),
-            manner.trim_end(),
-            values.note()
-        ));
+        let description = format!("syncs{role}{}{}", manner.trim_end(), values.note());
+        self.describe_node(node, &description);
 
         let mut is_first = true;
         self.allowing_lag(async |trial| {
@@ -243,12 +239,8 @@ impl Trial<'_> {
     /// The only wrong offer while a queue is undefined. The portal may wait, or drop the revoked node's operations. It may not
     /// give them to another node.
     fn foreign_offer(&self, node: usize, offered: Option<usize>) -> Option<Difference> {
-        let slot = |node: usize| self.world.nodes[node].slot;
-        let foreign = offered.filter(|index| {
-            self.world.operations[*index]
-                .target
-                .is_some_and(|target| slot(target) != slot(node))
-        })?;
+        let is_foreign = |it: &usize| self.world.is_for_other(&self.world.operations[*it], node);
+        let foreign = offered.filter(is_foreign)?;
         let received = format!(
             "{}, which is for another node",
             self.world.operation_label(foreign)
