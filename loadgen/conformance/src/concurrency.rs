@@ -81,11 +81,7 @@ pub(super) const CASES: &[Case] = &[
         rule: "OP-9",
         summary: "syncs during a rotation neither undo it nor get secrets for the wrong key",
         check: |portal| {
-            let mut agent = portal.new_agent()?;
-            precondition(
-                "receiving a document",
-                super::state::document(portal, &agent),
-            )?;
+            let mut agent = super::state::agent_with_document(portal)?;
             // A sync that starts after the rotation can write it back, and so hide that an earlier one undid it.
             for position in [AT_ONCE - 1, AT_ONCE / 2, 1] {
                 let new = agent.with_other_keys();

@@ -24,8 +24,13 @@ impl ExchangeLog {
         self.0.lock().clear();
     }
 
-    pub(super) fn redacted(&self, redactor: &Redactor) -> Vec<RecordedExchange> {
+    /// The exchanges without secrets. The last one is marked with the `problem`.
+    pub(super) fn redacted(&self, redactor: &Redactor, problem: String) -> Vec<RecordedExchange> {
         let record = |(sender, capture): &(String, Capture)| redactor.record(capture, sender);
-        self.0.lock().iter().map(record).collect()
+        let mut exchanges: Vec<_> = self.0.lock().iter().map(record).collect();
+        if let Some(last) = exchanges.last_mut() {
+            last.problem = Some(problem);
+        }
+        exchanges
     }
 }

@@ -38,12 +38,7 @@ pub(super) const CASES: &[Case] = &[
         check: |portal| {
             let response = send_altered_sync(portal, |it| it.body = "{".to_owned())?;
             response.error(400, "invalid_request")?;
-            let kind = response
-                .raw
-                .headers
-                .get("content-type")
-                .and_then(|it| it.to_str().ok())
-                .unwrap_or("no Content-Type");
+            let kind = response.content_type();
             let expected = portal.dialect.error_content_type();
             ensure(
                 kind.to_ascii_lowercase().starts_with(expected),

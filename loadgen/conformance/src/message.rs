@@ -11,10 +11,10 @@ use protocol::hash::Sha256Hex;
 use protocol::internal::{HeaderField, SignatureExtras};
 use protocol::pbx::call::{Reply, read_reply};
 use protocol::seal::{Sealed, SealingSecretKey};
-use protocol::sign::SigningKey;
+use protocol::sign::{SigningKey, rotation_proof_bytes};
 use protocol::time::Timestamp;
 use serde::Deserialize as _;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::{Check, ensure, failed};
 
@@ -158,6 +158,23 @@ impl Request {
         }
     }
 
+    /// A request to register `new`, with a proof by `prover` over the two signing keys.
+    pub(super) fn rotation(new: Keys, prover: Keys, proven: [Keys; 2]) -> Self {
+        let [first, second] = proven.map(|it| it.signing().public());
+        let proof = prover
+            .signing()
+            .sign(&rotation_proof_bytes(&first, &second));
+        Self::post(
+            "/rotate-key",
+            json!({"signing_key": new.signing().public(), "sealing_key": new.sealing().public(), "proof": proof}),
+        )
+    }
+
+    pub(super) fn events(operation: &str, events: &[Value]) -> Self {
+        let path = format!("/operations/{operation}/events");
+        Self::post(&path, json!({"events": events}))
+    }
+
     pub(super) fn sent_by(self, token: &TokenLine) -> Self {
         Self {
             sender: Sender::of_token(token),
@@ -210,6 +227,13 @@ impl Response {
             .unwrap_or_default();
         let status = format!("HTTP {} {}", self.raw.status, self.code);
         format!("{}{detail}", status.trim_end())
+    }
+
+    pub(super) fn content_type(&self) -> &str {
+        let header = self.raw.headers.get("content-type");
+        header
+            .and_then(|it| it.to_str().ok())
+            .unwrap_or("no Content-Type")
     }
 
     pub(super) fn accepted(&self) -> Check {

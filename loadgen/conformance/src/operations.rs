@@ -82,8 +82,5 @@ pub(super) fn event(portal: &Session, id: &OperationId, sequence: u64, state: &s
         "state": state,
         "message": "conformance check",
     });
-    Request::post(
-        &format!("/operations/{id}/events"),
-        json!({"events": [event]}),
-    )
+    Request::events(id.as_str(), &[event])
 }

@@ -1,6 +1,5 @@
 //! Cases for key rotation.
 
-use protocol::sign::rotation_proof_bytes;
 use serde_json::json;
 
 use super::Basis::{Project, Public};
@@ -43,11 +42,7 @@ pub(super) const CASES: &[Case] = &[
         rule: "SEAL-1",
         summary: "secrets are sealed to the new key after a rotation",
         check: |portal| {
-            let agent = portal.new_agent()?;
-            precondition(
-                "receiving a document",
-                super::state::document(portal, &agent),
-            )?;
+            let agent = super::state::agent_with_document(portal)?;
             let new = rotate(portal, &agent)?;
             let response = portal.allowing_lag(
                 |it| it.sync(&new),
@@ -134,15 +129,8 @@ pub(super) const CASES: &[Case] = &[
 ];
 
 pub(super) fn rotation(old: &Agent, new: &Agent) -> Request {
-    let key = new.node.keys.signing();
-    let proof = key.sign(&rotation_proof_bytes(
-        &old.node.keys.signing().public(),
-        &key.public(),
-    ));
-    Request::post(
-        "/rotate-key",
-        json!({"signing_key": key.public(), "sealing_key": new.node.keys.sealing().public(), "proof": proof}),
-    )
+    let new = new.node.keys;
+    Request::rotation(new, new, [old.node.keys, new])
 }
 
 /// Registers new keys without using them.

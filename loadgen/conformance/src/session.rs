@@ -361,10 +361,8 @@ impl Session {
         }
         if let Err(Finding::Failed { expected, received }) = &outcome.check {
             let redactor = Redactor::new(&self.transport, &self.dialect);
-            outcome.exchanges = log.redacted(&redactor);
-            if let Some(last) = outcome.exchanges.last_mut() {
-                last.problem = Some(format!("expected {expected}; received {received}"));
-            }
+            let problem = format!("expected {expected}; received {received}");
+            outcome.exchanges = log.redacted(&redactor, problem);
         }
         outcome
     }
@@ -421,10 +419,6 @@ impl Session {
             self.wait(1);
         }
         read(self)
-    }
-
-    pub(super) fn has_control(&self) -> bool {
-        self.control.is_some()
     }
 
     pub(super) fn needs(&self, capability: Capability) -> Check {

@@ -142,18 +142,20 @@ pub(super) const CASES: &[Case] = &[
 ];
 
 /// The agent's document: a new one if the adapter can set it, otherwise the one that its cluster has.
-pub(super) fn document(portal: &mut Session, agent: &Agent) -> Check<Value> {
+fn document(portal: &mut Session, agent: &Agent) -> Check<Value> {
     if portal.needs(Capability::Document).is_ok() {
-        return set_document(portal, agent, 7);
+        let sent = put_document(portal, agent, 7)?;
+        return received_document(portal, agent, &sent);
     }
     Some(portal.sync(agent)?.json["desired"].clone())
         .filter(Value::is_object)
         .ok_or_else(|| untested("needs --control, or tokens for clusters that have a document"))
 }
 
-fn set_document(portal: &mut Session, agent: &Agent, retention: u32) -> Check<Value> {
-    let sent = put_document(portal, agent, retention)?;
-    received_document(portal, agent, &sent)
+pub(super) fn agent_with_document(portal: &mut Session) -> Check<Agent> {
+    let agent = portal.new_agent()?;
+    precondition("receiving a document", document(portal, &agent))?;
+    Ok(agent)
 }
 
 /// Sets the document of the agent's cluster. Returns it with its generation, and with its secrets as plain text.
@@ -199,7 +201,7 @@ pub(super) fn sync_until(portal: &mut Session, agent: &Agent, sent: &Value) -> C
     })
 }
 
-pub(super) fn received_document(portal: &mut Session, agent: &Agent, sent: &Value) -> Check<Value> {
+fn received_document(portal: &mut Session, agent: &Agent, sent: &Value) -> Check<Value> {
     Some(sync_until(portal, agent, sent)?["desired"].take())
         .filter(Value::is_object)
         .ok_or_else(|| failed("the document in `desired`", "no document"))

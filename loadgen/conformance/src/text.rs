@@ -33,7 +33,7 @@ fn report_text(portal: &mut Session) -> Check {
     portal
         .call(&agent, Request::post("/sync", &report))?
         .accepted()?;
-    if !portal.has_control() {
+    if portal.adapter().is_err() {
         return Ok(());
     }
     let report = report_as_sent(&portal.dialect, &report);

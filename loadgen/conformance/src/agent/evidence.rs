@@ -68,13 +68,11 @@ impl Evidence {
     /// Returns the exchanges since the last call if there is a `problem`, with which the last one is marked.
     pub(super) fn take(&mut self, problem: Option<String>) -> Vec<RecordedExchange> {
         let log = std::mem::take(&mut self.log);
-        let Some(transport) = problem.as_ref().and_then(|_| self.address.transport().ok()) else {
-            return Vec::new();
-        };
-        let mut exchanges = log.redacted(&Redactor::new(&transport, &self.dialect));
-        if let Some(last) = exchanges.last_mut() {
-            last.problem = problem;
+        if let Some(problem) = problem
+            && let Ok(transport) = self.address.transport()
+        {
+            return log.redacted(&Redactor::new(&transport, &self.dialect), problem);
         }
-        exchanges
+        Vec::new()
     }
 }

@@ -5,7 +5,6 @@ use std::time::Duration;
 use fleet_base::content::{difference, join_tokens};
 use protocol::hash::Sha256Hex;
 use protocol::id::AgentId;
-use protocol::sign::rotation_proof_bytes;
 use protocol::verified::SignedManifest;
 use record::timeline::Capability;
 use serde::Deserialize as _;
@@ -330,7 +329,7 @@ impl Trial<'_> {
                 _ => ("registers new keys", current, current, values.keys()),
             };
 
-        let request = Both::same(rotation(new, new, [old, new]));
+        let request = Both::same(Request::rotation(new, new, [old, new]));
         let replaced = |description, request: Request| {
             Some(Alteration::of(description, move |it| {
                 it.body.clone_from(&request.body);
@@ -339,15 +338,18 @@ impl Trial<'_> {
         let specific = vec![
             replaced(
                 "with a proof by the old key",
-                rotation(new, old, [old, new]),
+                Request::rotation(new, old, [old, new]),
             ),
             replaced(
                 "with a proof over the keys in reverse order",
-                rotation(new, new, [new, old]),
+                Request::rotation(new, new, [new, old]),
             ),
-            self.world
-                .other_keys(node)
-                .and_then(|it| replaced("that are another agent's", rotation(it, it, [old, it]))),
+            self.world.other_keys(node).and_then(|it| {
+                replaced(
+                    "that are another agent's",
+                    Request::rotation(it, it, [old, it]),
+                )
+            }),
         ];
 
         let alteration = self.alteration(node, &request.portal, alteration, values, specific)?;
@@ -471,16 +473,4 @@ fn enrollment_difference(effect: Effect, expected: &str, received: String) -> Di
     Topic::Enrollment
         .differs(effect, expected, received)
         .of_kind(expected)
-}
-
-/// A request to register `new`, with a proof by `prover` over the two signing keys.
-fn rotation(new: Keys, prover: Keys, proven: [Keys; 2]) -> Request {
-    let [first, second] = proven.map(|it| it.signing().public());
-    let proof = prover
-        .signing()
-        .sign(&rotation_proof_bytes(&first, &second));
-    Request::post(
-        "/rotate-key",
-        json!({"signing_key": new.signing().public(), "sealing_key": new.sealing().public(), "proof": proof}),
-    )
 }

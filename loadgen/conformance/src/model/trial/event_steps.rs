@@ -191,7 +191,7 @@ impl Trial<'_> {
     ) -> Flow {
         let operation = &self.world.operations[index];
         let node = operation.target.ok_or(Stop::Skipped)?;
-        let request = operation.id.map(|id| events_request(id.as_str(), events));
+        let request = operation.id.map(|id| Request::events(id.as_str(), events));
         let alteration = self.alteration(node, &request.portal, alteration, values, Vec::new())?;
         let (first, last) = events.first().zip(events.last()).ok_or(Stop::Skipped)?;
         let (keys, signer) = self.signer(node, action, values)?;
@@ -285,16 +285,9 @@ impl Trial<'_> {
         let event = [values.final_event(&Value::Null, "failed", sequence, self.session.now())];
         self.describe_node(node, &format!("sends a final event for {subject}"));
         let keys = self.world.nodes[node].keys;
-        let request = id.map(|id| events_request(id, &event));
+        let request = id.map(|id| Request::events(id, &event));
         self.request(node, keys, request, &Alteration::none(), Topic::Events)
             .await
             .map(drop)
     }
-}
-
-fn events_request(operation: &str, events: &[Value]) -> Request {
-    Request::post(
-        &format!("/operations/{operation}/events"),
-        json!({"events": events}),
-    )
 }

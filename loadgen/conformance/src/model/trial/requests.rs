@@ -224,10 +224,7 @@ impl Trial<'_> {
     }
 
     fn envelope(&self, expected: &Expected, response: &Response) -> Check {
-        let header = response.raw.headers.get("content-type");
-        let kind = header
-            .and_then(|it| it.to_str().ok())
-            .unwrap_or("no Content-Type");
+        let kind = response.content_type();
         let media_type = kind
             .split(';')
             .next()
