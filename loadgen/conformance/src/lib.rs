@@ -149,6 +149,15 @@ fn ensure(condition: bool, expected: impl ToString, received: impl ToString) -> 
     }
 }
 
+/// Leaves the case untested unless `condition` is true.
+fn require(condition: bool, reason: impl ToString) -> Check {
+    if condition {
+        Ok(())
+    } else {
+        Err(untested(reason))
+    }
+}
+
 fn ensure_none(expected: &str, violation: Option<String>) -> Check {
     violation.map_or(Ok(()), |it| Err(failed(expected, it)))
 }

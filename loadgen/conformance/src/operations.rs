@@ -9,7 +9,7 @@ use serde_json::json;
 use super::Basis::Public;
 use super::message::{Request, Response};
 use super::session::Agent;
-use super::{Case, Check, Session, precondition, untested};
+use super::{Case, Check, Session, precondition, require};
 
 pub(super) const CASES: &[Case] = &[Case {
     id: "events-signature",
@@ -64,11 +64,10 @@ pub(super) fn start_operation(portal: &mut Session) -> Check<(Agent, OperationId
 
 pub(super) fn sibling(portal: &mut Session, agent: &Agent) -> Check<Agent> {
     let node = portal.sibling()?;
-    if node.token.cluster_id != agent.node.token.cluster_id {
-        return Err(untested(
-            "needs two nodes in one cluster; omit --tokens so that --control creates them",
-        ));
-    }
+    require(
+        node.token.cluster_id == agent.node.token.cluster_id,
+        "needs two nodes in one cluster; omit --tokens so that --control creates them",
+    )?;
     precondition("enrollment", portal.enroll(node))
 }
 

@@ -11,7 +11,7 @@ use super::Basis::Project;
 use super::operations::sibling;
 use super::session::Agent;
 use super::state::{put_edited_document, sync_until};
-use super::{Case, Check, Session, ensure, ensure_none, precondition, untested};
+use super::{Case, Check, Session, ensure, ensure_none, precondition, require, untested};
 
 pub(super) const CASES: &[Case] = &[
     Case {
@@ -47,11 +47,10 @@ fn secret_owners(portal: &mut Session) -> Check {
     portal.needs(Capability::Document)?;
     let first = portal.new_agent()?;
     let second = portal.node_with_same_name()?;
-    if second.token.cluster_id == first.node.token.cluster_id {
-        return Err(untested(
-            "needs nodes in two clusters; omit --tokens so that --control creates them",
-        ));
-    }
+    require(
+        second.token.cluster_id != first.node.token.cluster_id,
+        "needs nodes in two clusters; omit --tokens so that --control creates them",
+    )?;
     let second = precondition("enrollment", portal.enroll(second))?;
 
     let secret = ClearText::new(format!("canary-acme-key-of-{}", first.id));

@@ -39,7 +39,7 @@ use super::exchanges::ExchangeLog;
 use super::locked::Locked;
 use super::message::{Keys, Request, Response, Sender};
 use super::model::{Coverage, ModelOptions, ModelState};
-use super::{Case, CaseOutcome, Check, Finding, failed, precondition, untested};
+use super::{Case, CaseOutcome, Check, Finding, failed, precondition, require, untested};
 use crate::outcome::ModelFailure;
 use crate::signatures::AcceptedSync;
 
@@ -330,11 +330,7 @@ impl Session {
     }
 
     pub(super) fn ensure_running(&self) -> Check {
-        if *self.interrupt.borrow() {
-            Err(untested("interrupted"))
-        } else {
-            Ok(())
-        }
+        require(!*self.interrupt.borrow(), "interrupted")
     }
 
     async fn unless_interrupted<T>(&self, work: impl Future<Output = T>) -> Check<T> {
@@ -429,10 +425,8 @@ impl Session {
 
     /// A case that changes a field has no effect if the field is not sent.
     pub(super) fn needs_field(&self, message: Message, field: &str) -> Check {
-        if self.dialect.omits(message, field) {
-            return Err(untested(format!("needs {field}, which the dialect omits")));
-        }
-        Ok(())
+        let reason = format!("needs {field}, which the dialect omits");
+        require(!self.dialect.omits(message, field), reason)
     }
 
     /// Makes one call to the control adapter.

@@ -32,7 +32,7 @@ use super::evidence::Evidence;
 use super::routine::Connections;
 use super::statistics::INTERVAL_SECONDS_MAX;
 use super::{SuiteEvent, SuiteOptions};
-use crate::{Check, Finding, failed, precondition, untested};
+use crate::{Check, Finding, failed, precondition, require, untested};
 
 /// How long an agent has for a reaction, in its own seconds: the longest backoff and a few syncs.
 pub(super) const REACTION_SECONDS: f64 = 400.0;
@@ -225,23 +225,17 @@ impl Bench {
 
     /// Marks a case after which the agent is of no use to others.
     pub(super) fn needs_own_agent(&self) -> Check {
-        if self.is_shared {
-            Err(untested(
-                "it needs an agent of its own: pass --command, or select only this case",
-            ))
-        } else {
-            Ok(())
-        }
+        require(
+            !self.is_shared,
+            "it needs an agent of its own: pass --command, or select only this case",
+        )
     }
 
     pub(super) fn needs_command(&self) -> Check {
-        if self.agent.node.has_command() {
-            Ok(())
-        } else {
-            Err(untested(
-                "it has to restart the agent itself: pass --command",
-            ))
-        }
+        require(
+            self.agent.node.has_command(),
+            "it has to restart the agent itself: pass --command",
+        )
     }
 
     /// Replaces the active fault.

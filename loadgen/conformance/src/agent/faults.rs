@@ -20,7 +20,7 @@ use super::catalog::{Demand, Sample};
 use super::operations::{ROTATE, UNKNOWN, rotates};
 use super::signing_times::SigningTimes;
 use super::{connections, neighbour};
-use crate::{Check, Finding, ensure, failed, precondition, untested};
+use crate::{Check, Finding, ensure, failed, precondition, require, untested};
 
 /// Leaves room to see what follows the twentieth failure.
 pub(super) const OUTAGE_FAILURES: u32 = 26;
@@ -234,13 +234,9 @@ impl Bench {
 }
 
 fn not_met(endpoints: &[&str]) -> Check {
-    match endpoints {
-        [] => Ok(()),
-        _ => Err(untested(format!(
-            "the agent sent no {} request that met the fault",
-            endpoints.join(" or ")
-        ))),
-    }
+    let names = endpoints.join(" or ");
+    let reason = format!("the agent sent no {names} request that met the fault");
+    require(endpoints.is_empty(), reason)
 }
 
 /// Injects the fault once at each endpoint.
@@ -413,8 +409,5 @@ async fn works_under(bench: &mut Bench, sample: &Sample) -> Check {
         bench.apply(&version).await?;
         rotates(bench, None).await?;
     }
-    match bench.injections() {
-        0 => Err(untested("the fault changed no response")),
-        _ => Ok(()),
-    }
+    require(bench.injections() > 0, "the fault changed no response")
 }
