@@ -1,4 +1,6 @@
-//! Formats numbers as text.
+//! Formats numbers and shortens texts.
+
+use std::borrow::Cow;
 
 /// ASCII only, so that every terminal and log can show it.
 const SPARKLINE_LEVELS: [char; 8] = ['.', ':', '-', '=', '+', '*', '#', '@'];
@@ -36,6 +38,15 @@ pub(crate) fn format_rounded(value: f64) -> String {
         text.trim_end_matches('0').trim_end_matches('.').to_owned()
     } else {
         text
+    }
+}
+
+/// Cuts a longer text after `bytes_max` bytes, and marks that with an ellipsis.
+pub(crate) fn truncate(text: &str, bytes_max: usize) -> Cow<'_, str> {
+    if text.len() > bytes_max {
+        format!("{}…", &text[..text.floor_char_boundary(bytes_max)]).into()
+    } else {
+        text.into()
     }
 }
 

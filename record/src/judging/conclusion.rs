@@ -55,14 +55,13 @@ impl Conclusion {
     pub fn of_failures(exit: Exit, failures: &[Vec<String>], clauses: &[String]) -> Self {
         let mut conclusion = Self::new(exit, failures.first().map_or(&[], Vec::as_slice));
         let further = failures.get(1..).unwrap_or_default();
-        let shown = further.iter().take(FURTHER_MAX);
-        let mut remarks: Vec<_> = shown
-            .map(|wordings| format!("also: {}", fitting(FURTHER_CHARS_MAX, wordings)))
-            .collect();
-        if let more @ 1.. = further.len().saturating_sub(FURTHER_MAX) {
-            remarks.push(format!("also: {more} more"));
+        for wordings in further.iter().take(FURTHER_MAX) {
+            let wording = fitting(FURTHER_CHARS_MAX, wordings);
+            conclusion.remarks.push(format!("also: {wording}"));
         }
-        conclusion.remarks.extend(remarks);
+        if let more @ 1.. = further.len().saturating_sub(FURTHER_MAX) {
+            conclusion.remarks.push(format!("also: {more} more"));
+        }
         conclusion.remarks.extend_from_slice(clauses);
         conclusion
     }

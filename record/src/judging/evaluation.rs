@@ -384,7 +384,7 @@ impl Evaluation {
 
     /// Like [`Self::message`], with the cause even if it names neither a time nor an agent.
     pub(crate) fn message_with_cause(&self) -> String {
-        match self.broke.as_ref().and_then(|it| it.cause.as_ref()) {
+        match self.cause() {
             Some(cause) if self.violation().is_none() => format!("{}; {cause}", self.message()),
             _ => self.message(),
         }

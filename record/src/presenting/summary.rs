@@ -201,16 +201,20 @@ pub fn violations(result: &RunResult) -> Vec<String> {
 #[doc(hidden)]
 pub fn expectations(result: &complete::RunResult) -> Vec<String> {
     let line = |(index, evaluation): (usize, &Evaluation)| {
-        let verdict = match (evaluation.verdict, result.verdict) {
-            (Verdict::Fail, Verdict::Overloaded) => Verdict::Overloaded,
-            (verdict, _) => verdict,
-        };
+        let verdict = shown_verdict(result, evaluation);
         match result.details.sentence_of(index) {
             Some(sentence) => format!("{verdict:<7} {sentence}"),
             None => format!("{verdict:<7} {}", evaluation.message()),
         }
     };
     result.expectations.iter().enumerate().map(line).collect()
+}
+
+fn shown_verdict(result: &RunResult, evaluation: &Evaluation) -> Verdict {
+    match (evaluation.verdict, result.verdict) {
+        (Verdict::Fail, Verdict::Overloaded) => Verdict::Overloaded,
+        (verdict, _) => verdict,
+    }
 }
 
 /// One line for each invariant that was violated or lacked required data, and one for all that passed.

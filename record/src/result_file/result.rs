@@ -522,16 +522,13 @@ fn merge_invariants(
             }
             Some(existing) => {
                 if (&existing.name, existing.owed) != (&report.name, report.owed) {
+                    let describe = |it: &InvariantReport| {
+                        format!("{} {} (required: {})", it.number, it.name, it.owed)
+                    };
                     return Err(MergeError::Differs {
                         what: "an invariant",
-                        mine: format!(
-                            "{} {} (required: {})",
-                            existing.number, existing.name, existing.owed
-                        ),
-                        theirs: format!(
-                            "{} {} (required: {})",
-                            report.number, report.name, report.owed
-                        ),
+                        mine: describe(existing),
+                        theirs: describe(report),
                     });
                 }
                 existing.judged += report.judged;

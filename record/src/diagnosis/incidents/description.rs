@@ -12,7 +12,6 @@ use protocol::time::Timestamp;
 use super::aftermath::{Aftermath, Later};
 use super::agents::{self, AGENTS_NAMED_MAX, AffectedAgents, EXAMPLES_MAX, REPEATS_MIN};
 use super::episodes::Episode;
-
 use super::requests::{Buckets, LONG_WAIT, is_periodic, sum};
 use super::{Incident, Measured, Peak, Recovery, Row, origin, periods};
 use crate::base::micros::{Micros, Window};

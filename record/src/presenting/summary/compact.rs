@@ -1,7 +1,7 @@
 //! The default summary, which fits one screen if nothing is wrong. Its most important lines come last.
 
 pub use super::injected::lines as injected_lines;
-use super::{BRIEF_EVENTS, error_list, history_lines, invariant_problems, table};
+use super::{BRIEF_EVENTS, error_list, history_lines, invariant_problems, shown_verdict, table};
 use crate::base::label::Label as _;
 use crate::judging::evaluation::Evaluation;
 use crate::judging::titles::Titles;
@@ -105,10 +105,7 @@ fn history(result: &RunResult, titles: &Titles) -> Option<Vec<String>> {
 }
 
 fn expectations(result: &RunResult, titles: &Titles) -> Vec<Line> {
-    let verdict = |evaluation: &Evaluation| match (evaluation.verdict, result.verdict) {
-        (Verdict::Fail, Verdict::Overloaded) => Verdict::Overloaded,
-        (verdict, _) => verdict,
-    };
+    let verdict = |evaluation: &Evaluation| shown_verdict(result, evaluation);
     let labels = result
         .expectations
         .iter()

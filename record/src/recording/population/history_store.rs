@@ -15,6 +15,7 @@ use protocol::id::AgentVersion;
 use crate::base::label::Label as _;
 use crate::base::micros::Micros;
 use crate::base::outcome::Outcome;
+use crate::base::text::truncate;
 use crate::recording::population::history::{HistoryEvent, HistoryEventKind};
 
 /// The size of one agent's entries. The rest of its 1 KiB is left for fixed fields.
@@ -153,12 +154,7 @@ impl Histories {
     }
 
     pub fn event(&mut self, index: usize, event: Event<'_>) {
-        let shortened;
-        let mut text = event.text;
-        if text.len() > TEXT_BYTES_MAX {
-            shortened = format!("{}…", &text[..text.floor_char_boundary(TEXT_BYTES_MAX)]);
-            text = &shortened;
-        }
+        let text: &str = &truncate(event.text, TEXT_BYTES_MAX);
         let text = match self.text_numbers.get(text) {
             Some(number) => Text::Shared(*number),
             None if event.is_common && self.texts.len() < SHARED_TEXTS_MAX => {

@@ -158,13 +158,12 @@ impl StepStatus {
 
 /// Merges the outcomes of the same steps from another shard.
 pub(crate) fn add(ours: &mut Vec<Step>, theirs: Vec<Step>) {
-    let more = theirs.len().saturating_sub(ours.len());
     let mut theirs = theirs.into_iter();
     for (ours, theirs) in ours.iter_mut().zip(&mut theirs) {
         ours.became.add(theirs.became);
     }
     // An older result has no timeline, so `ours` may be shorter.
-    ours.extend(theirs.take(more));
+    ours.extend(theirs);
 }
 
 impl fmt::Display for StepOutcome {

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::base::micros::Micros;
+use crate::base::text::truncate;
 use crate::recording::traffic::clients::HttpVersion;
 
 /// The number of exchanges in a file.
@@ -70,13 +71,13 @@ impl RecordedMessage {
                 .min(spare_bytes);
             spare_bytes -= extra_bytes;
             (
-                truncate(&name, HEADER_BYTES_MAX),
-                truncate(&value, HEADER_BYTES_MAX + extra_bytes),
+                truncate(&name, HEADER_BYTES_MAX).into_owned(),
+                truncate(&value, HEADER_BYTES_MAX + extra_bytes).into_owned(),
             )
         });
         Self {
             headers: headers.collect(),
-            body: truncate(body, RECORDED_BODY_BYTES_MAX),
+            body: truncate(body, RECORDED_BODY_BYTES_MAX).into_owned(),
             bytes: bytes as u64,
         }
     }
@@ -166,14 +167,6 @@ impl HarEntry<'_> {
 fn header<'a>(headers: &'a [(String, String)], name: &str) -> &'a str {
     let header = headers.iter().find(|(key, _)| key == name);
     header.map_or("", |(_, value)| value)
-}
-
-fn truncate(text: &str, bytes_max: usize) -> String {
-    if text.len() > bytes_max {
-        format!("{}…", &text[..text.floor_char_boundary(bytes_max)])
-    } else {
-        text.to_owned()
-    }
 }
 
 impl RecordedExchange {
