@@ -29,7 +29,7 @@ use fleet_base::setup::options::Options;
 use fleet_base::timeline::agenda::Agenda;
 use fleet_base::timeline::interpreter::{StepResult, initial_actions};
 use fleet_base::usage;
-use fleet_base::worker::WorkerLost;
+use fleet_base::worker::{Command, WorkerLost};
 use futures_util::FutureExt as _;
 use futures_util::future::{LocalBoxFuture, join_all};
 use protocol::time::Timestamp;
@@ -45,7 +45,7 @@ use self::abort::Interim;
 use self::progress::CpuSample;
 use self::steps::StepQueue;
 use super::distributed::{Membership, ReportSum, unevaluated};
-use super::shard::{Begin, SharedInstant};
+use super::shard::{Begin, Shard, ShardCommand, SharedInstant};
 use super::shard_handle::ShardHandle;
 use super::user_requests::{DashboardRequest, FaultRequest, Interrupt};
 
@@ -268,10 +268,18 @@ impl Coordinator {
         let at = SharedInstant::after(ahead);
         self.clock = SystemClock::starting_at(at.instant());
         self.started_clock.send_replace(Some(self.clock));
-        self.broadcast(async |shard| shard.agents.send(Begin { at }).await)
-            .await;
+        self.send_to_all(Begin { at }).await;
         self.start_cpu_samples().await;
         start_time(self.clock)
+    }
+
+    /// Sends a command to the agents of every shard, and returns the responses of those that are not lost.
+    async fn send_to_all<C: Command<Shard> + Clone>(&mut self, command: C) -> Vec<C::Response>
+    where
+        ShardCommand: From<C>,
+    {
+        self.broadcast(async |shard| shard.agents.send(command.clone()).await)
+            .await
     }
 
     /// Sends a request to all shards concurrently, and removes the shards that are lost.

@@ -144,13 +144,8 @@ impl Coordinator {
 
     /// A violation or a panic in any part of the fleet decides the verdict.
     async fn has_violations(&mut self, totals: &ShardTotals) -> bool {
-        let violated = self
-            .broadcast(async |shard| shard.agents.send(Violations).await)
-            .await;
-        let failed = self
-            .broadcast(async |shard| shard.agents.send(FailedChecks).await)
-            .await
-            .concat();
+        let violated = self.send_to_all(Violations).await;
+        let failed = self.send_to_all(FailedChecks).await.concat();
         let checks = self
             .scenario
             .checks

@@ -75,8 +75,7 @@ impl Coordinator {
         let paused = StartPaused {
             with_outages: plan.outage.is_some(),
         };
-        self.broadcast(async |shard| shard.agents.send(paused).await)
-            .await;
+        self.send_to_all(paused).await;
         let started_at = self.begin().await;
 
         let notify = {
@@ -267,9 +266,7 @@ impl Searcher<'_> {
             at,
             ramp,
         ));
-        self.run
-            .broadcast(async |shard| shard.agents.send(resize.clone()).await)
-            .await;
+        self.run.send_to_all(resize).await;
         self.running = agents;
         self.enrolled = self.enrolled.max(agents);
         self.wait_until(self.second + ramp_seconds).await
@@ -334,18 +331,13 @@ impl Searcher<'_> {
         };
         let until = Micros::from_seconds(end);
         self.run.window.until = until;
-        self.run
-            .broadcast(async |shard| shard.agents.send(CloseWindow(until)).await)
-            .await;
+        self.run.send_to_all(CloseWindow(until)).await;
         is_on_time &= end == from + longest || !has_passed(self.run, end);
         self.wait_until(end - 1).await?;
         // Slow responses are the evidence of an overload, so all requests of the window must finish first.
         for _ in 0..DRAIN_SECONDS {
             self.tick().await?;
-            let unfinished = self
-                .run
-                .broadcast(async |shard| shard.agents.send(UnfinishedRequests).await)
-                .await;
+            let unfinished = self.run.send_to_all(UnfinishedRequests).await;
             if unfinished.iter().all(|count| *count == 0) {
                 break;
             }
@@ -359,9 +351,7 @@ impl Searcher<'_> {
             window,
             after_outage: self.plan.outage.is_some(),
         };
-        self.run
-            .broadcast(async |shard| shard.agents.send(open).await)
-            .await;
+        self.run.send_to_all(open).await;
     }
 
     async fn wait_until(&mut self, second: u64) -> Option<()> {

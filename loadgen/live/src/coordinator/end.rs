@@ -21,8 +21,7 @@ impl Coordinator {
         while self.drain().await > 0 && self.now() < deadline && !self.must_end_at_once() {
             self.wait_poll_interval().await;
         }
-        self.broadcast(async |shard| shard.agents.send(End).await)
-            .await;
+        self.send_to_all(End).await;
         let stopping_since = self.now();
         loop {
             let running = self.running_agents().await;
@@ -43,21 +42,17 @@ impl Coordinator {
             }
             self.wait_poll_interval().await;
         }
-        self.broadcast(async |shard| shard.agents.send(Stop).await)
-            .await;
+        self.send_to_all(Stop).await;
     }
 
     /// Keeps agents from starting requests, and returns the number in flight.
     async fn drain(&mut self) -> u64 {
-        let counts = self.broadcast(async |shard| shard.agents.send(Drain).await);
-        counts.await.into_iter().sum()
+        self.send_to_all(Drain).await.into_iter().sum()
     }
 
     /// Counts the agents that have not stopped.
     async fn running_agents(&mut self) -> u64 {
-        let statuses = self
-            .broadcast(async |shard| shard.agents.send(Living).await)
-            .await;
+        let statuses = self.send_to_all(Living).await;
         let running = statuses.iter().map(|(running, _)| running).sum();
         // The log misses panics if the calling program has replaced the panic hook.
         if let Some(message) = statuses.into_iter().flat_map(|(_, panics)| panics).next()

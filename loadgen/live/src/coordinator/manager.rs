@@ -11,9 +11,7 @@ use crate::shard::{CountSites, UseHostAddresses};
 impl Coordinator {
     /// Tells the shards how their hosts reach the Manager.
     pub(crate) async fn use_manager(&mut self, access: ManagerAccess) {
-        let command = UseHostAddresses(access.addresses());
-        self.broadcast(async |shard| shard.agents.send(command.clone()).await)
-            .await;
+        self.send_to_all(UseHostAddresses(access.addresses())).await;
         self.manager = Some(access);
     }
 
@@ -23,10 +21,7 @@ impl Coordinator {
             return Vec::new();
         }
         let mut populations = vec![SiteCounts::default(); self.scenario.populations.len()];
-        let shards = self
-            .broadcast(async |shard| shard.agents.send(CountSites).await)
-            .await;
-        for shard in shards {
+        for shard in self.send_to_all(CountSites).await {
             for (sum, counts) in populations.iter_mut().zip(&shard) {
                 sum.add(counts);
             }

@@ -64,9 +64,7 @@ impl Coordinator {
 
     /// Publishes the sum of the shards' Prometheus metrics.
     async fn publish_metrics(&mut self) {
-        let mut parts = self
-            .broadcast(async |shard| shard.agents.send(Scrape).await)
-            .await;
+        let mut parts = self.send_to_all(Scrape).await;
         // Adding is costly, and most runs have one shard.
         let mut total = parts.pop().unwrap_or_default();
         for part in &parts {
@@ -78,10 +76,7 @@ impl Coordinator {
     async fn sample(&mut self, second: u64, snapshot: &watch::Sender<Snapshot>) {
         let at = self.now();
         let mut sample = ShardSample::default();
-        for part in self
-            .broadcast(async |shard| shard.agents.send(Look { at }).await)
-            .await
-        {
+        for part in self.send_to_all(Look { at }).await {
             sample.add(&part);
         }
         if self.metrics.receiver_count() > 0 {
@@ -172,8 +167,7 @@ impl Coordinator {
                 are_held: paused,
                 at,
             };
-            self.broadcast(async |shard| shard.agents.send(command).await)
-                .await;
+            self.send_to_all(command).await;
             self.record_pause(at);
             self.paused_since = paused.then_some(at);
         }
@@ -315,8 +309,7 @@ impl Coordinator {
     pub(super) async fn details(&mut self, wanted: bool) -> Details {
         let mut details = Details::default();
         if wanted || self.scenario.expect.iter().any(Expectation::needs_cohort) {
-            let parts = self.broadcast(async |shard| shard.agents.send(CollectDetails).await);
-            for part in parts.await {
+            for part in self.send_to_all(CollectDetails).await {
                 details.add(part);
             }
         }
@@ -326,8 +319,7 @@ impl Coordinator {
                 at: self.now(),
                 is_final: false,
             };
-            let parts = self.broadcast(async |shard| shard.agents.send(command).await);
-            for reactions in parts.await.into_iter().flatten() {
+            for reactions in self.send_to_all(command).await.into_iter().flatten() {
                 reactions.add_to(&mut details.reactions);
             }
         }

@@ -114,8 +114,7 @@ impl Coordinator {
         snapshot: &watch::Sender<Snapshot>,
     ) -> Result<Arc<Scenario>, InvalidChange> {
         let scenario = Arc::new(self.scenario.changed_by(change, self.now().into())?);
-        self.broadcast(async |shard| shard.agents.send(ExpectFaults(Arc::clone(&scenario))).await)
-            .await;
+        self.send_to_all(ExpectFaults(Arc::clone(&scenario))).await;
 
         let mut steps = timeline(&scenario, &self.unavailable);
         steps[..agenda.reached()].clone_from_slice(&self.timeline[..agenda.reached()]);

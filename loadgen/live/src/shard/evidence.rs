@@ -89,7 +89,7 @@ impl Command<Shard> for CollectExchanges {
 }
 
 /// Returns the names of the scenario's own checks that have failed at least once.
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct FailedChecks;
 
 impl Command<Shard> for FailedChecks {

@@ -88,7 +88,7 @@ impl Command<Shard> for Hold {
 }
 
 /// Keeps agents from starting requests, without stopping them yet. Returns the number of requests in flight.
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Drain;
 
 impl Command<Shard> for Drain {

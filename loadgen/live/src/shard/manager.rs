@@ -26,7 +26,7 @@ impl Command<Shard> for UseHostAddresses {
 }
 
 /// Counts the hosts of each population by the status of their site.
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct CountSites;
 
 impl Command<Shard> for CountSites {

@@ -133,7 +133,7 @@ impl Command<Shard> for CountInjections {
 }
 
 /// Returns the shard's part of the result's details.
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct CollectDetails;
 
 impl Command<Shard> for CollectDetails {

@@ -119,7 +119,7 @@ impl Command<Shard> for AnnounceStep {
 }
 
 /// Replaces the shard's scenario with one that has further faults.
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct ExpectFaults(#[serde(with = "as_text")] pub(crate) Arc<Scenario>);
 
 impl Command<Shard> for ExpectFaults {
