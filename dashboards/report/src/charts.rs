@@ -126,20 +126,14 @@ impl<'a> TimeCharts<'a> {
             let started = |bucket| series.started_in(bucket, *endpoint);
             self.rate(endpoint.label(), &points, started)
         });
+        let title = format!("Requests per second{means}");
+        let rates = self.time_plot(title, &points, Unit::Number, rates.collect(), &self.marks);
+        let title = format!("Errors per second{means}");
+        let errors = self.errors(&points);
+        let errors = self.time_plot(title, &points, Unit::Number, errors, &self.marks);
         let mut charts = vec![
-            self.plot(
-                format!("Requests per second{means}"),
-                &points,
-                Unit::Number,
-                rates.collect(),
-                &self.marks,
-            ),
-            self.plot_outcomes(
-                format!("Errors per second{means}"),
-                &points,
-                self.errors(&points),
-                &self.marks,
-            ),
+            rates.lay_out(),
+            errors.colored_by_outcome().lay_out(),
             self.states(&steps),
         ];
 
@@ -152,13 +146,9 @@ impl<'a> TimeCharts<'a> {
                     .map(|size| Some(size as f64))
                     .collect(),
             });
-            charts.push(self.plot(
-                title.to_owned(),
-                &steps,
-                Unit::Number,
-                lines.collect(),
-                &self.marks,
-            ));
+            let title = title.to_owned();
+            let plot = self.time_plot(title, &steps, Unit::Number, lines.collect(), &self.marks);
+            charts.push(plot.lay_out());
         }
 
         if !is_virtual(self.result) {
@@ -182,7 +172,8 @@ impl<'a> TimeCharts<'a> {
             let values = times.map(|it| it.map(micros)).collect();
             Line { name, values }
         });
-        self.plot(title.to_owned(), &points, Unit::Micros, lines.into(), marks)
+        self.time_plot(title.to_owned(), &points, Unit::Micros, lines.into(), marks)
+            .lay_out()
     }
 
     /// `count` gives the events in a bucket of the series.
@@ -246,34 +237,6 @@ impl<'a> TimeCharts<'a> {
     }
 
     /// A chart whose lines are neither good nor bad.
-    fn plot(
-        &self,
-        title: String,
-        points: &[Window],
-        unit: Unit,
-        lines: Vec<Line<'_>>,
-        marks: &[Mark],
-    ) -> Value {
-        self.time_plot(title, points, unit, lines, marks).lay_out()
-    }
-
-    /// A chart of request rates, whose lines are named after how the requests ended.
-    fn plot_outcomes(
-        &self,
-        title: String,
-        points: &[Window],
-        lines: Vec<Line<'_>>,
-        marks: &[Mark],
-    ) -> Value {
-        let meanings = lines
-            .iter()
-            .map(|it| Meaning::of_outcome(it.name))
-            .collect();
-        let mut plot = self.time_plot(title, points, Unit::Number, lines, marks);
-        plot.meanings = meanings;
-        plot.lay_out()
-    }
-
     fn time_plot<'p>(
         &self,
         title: String,

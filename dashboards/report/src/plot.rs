@@ -86,6 +86,13 @@ struct Paths {
 }
 
 impl Plot<'_> {
+    /// For a chart of request rates, whose lines are named after how the requests ended.
+    pub(crate) fn colored_by_outcome(mut self) -> Self {
+        let names = self.lines.iter().map(|it| it.name);
+        self.meanings = names.map(Meaning::of_outcome).collect();
+        self
+    }
+
     /// The values for the template's `figure` macro. Lines without values are left out.
     pub(crate) fn lay_out(&self) -> Value {
         let is_drawn = |line: &Line<'_>| match self.zeros {

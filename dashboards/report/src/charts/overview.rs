@@ -61,19 +61,13 @@ impl TimeCharts<'_> {
                 .collect(),
         });
 
-        let mut rates = self.plot_outcomes(
-            "Requests sent per second, by outcome".to_owned(),
-            &points,
-            rates,
-            &marks,
-        );
-        let mut times = self.plot(
-            "Time until their response, failure or timeout".to_owned(),
-            &points,
-            Unit::Micros,
-            times.into(),
-            &marks,
-        );
+        let title = "Requests sent per second, by outcome".to_owned();
+        let plot = self.time_plot(title, &points, Unit::Number, rates, &marks);
+        let mut rates = plot.colored_by_outcome().lay_out();
+
+        let title = "Time until their response, failure or timeout".to_owned();
+        let plot = self.time_plot(title, &points, Unit::Micros, times.into(), &marks);
+        let mut times = plot.lay_out();
 
         // One set of labels serves both.
         rates["lanes"] = marks::wide_lanes(&marks, self.run.until.as_seconds(), LANES_MAX);
