@@ -50,12 +50,7 @@ pub fn csv_report(result: &RunResult) -> String {
         row("check", &check.name, "measured", &check.detail);
     }
 
-    for (endpoint, statistics) in result
-        .figures
-        .endpoints
-        .iter()
-        .filter(|(_, it)| it.ended > 0)
-    {
+    for (endpoint, statistics) in tables::active_endpoints(result) {
         let name = endpoint.label();
         row("endpoint", name, "requests", &statistics.ended);
         row("endpoint", name, "successes", &statistics.successes);

@@ -6,10 +6,12 @@ use record::capacity::Measurement;
 use record::evaluation::grouped;
 use record::fleet::OperationEnd;
 use record::internal::{Details, LoggedRequest, RunResult, VIRTUAL_START, pluralize};
-use record::responses::ErrorKind;
+use record::responses::{ErrorCount, ErrorKind};
+use record::statistics::EndpointStatistics;
 use record::timeline::StepStatus;
 use record::{
-    Evaluation, Label as _, Micros, Outcome, Quantity, Verdict, invariant, requests, summary,
+    Endpoint, Evaluation, Label as _, Micros, Outcome, Quantity, Verdict, invariant, requests,
+    summary,
 };
 use serde::Serialize;
 
@@ -155,21 +157,16 @@ pub(crate) fn checks(result: &RunResult, details: &Details) -> Vec<Check> {
 
 /// The measured value and its period, with the duty and the details of a violation.
 fn describe_evaluation(expectation: &Evaluation) -> String {
-    format!(
-        "{}{} ({}){}",
-        expectation
-            .violated_duty()
-            .map(|duty| format!("{duty}: "))
-            .unwrap_or_default(),
-        expectation
-            .formatted_value()
-            .unwrap_or_else(|| "no data".to_owned()),
-        expectation.place,
-        expectation
-            .violation()
-            .map(|violation| format!(", violated {violation}"))
-            .unwrap_or_default()
-    )
+    let value = expectation.formatted_value();
+    let value = value.as_deref().unwrap_or("no data");
+    let mut text = format!("{value} ({})", expectation.place);
+    if let Some(duty) = expectation.violated_duty() {
+        text = format!("{duty}: {text}");
+    }
+    if let Some(violation) = expectation.violation() {
+        text += &format!(", violated {violation}");
+    }
+    text
 }
 
 fn check_table(title: &'static str, result: &RunResult, passed: bool) -> Table {
@@ -274,32 +271,25 @@ pub(crate) fn details(result: &RunResult) -> Vec<Table> {
 
 fn request_log(title: &'static str, requests: &[LoggedRequest], details: &Details) -> Table {
     let rows = requests.iter().map(|request| {
-        let status = request
-            .trace
-            .status
-            .map(|status| format!("HTTP {status} "))
-            .unwrap_or_default();
-        let id = request
-            .agent_id
-            .as_ref()
-            .map(|id| format!(" {id}"))
-            .unwrap_or_default();
-        let cluster = request
-            .cluster
-            .as_ref()
-            .map(|cluster| format!(" in {cluster}"));
-        let check = evidence::failed_check(details, &request.trace.request_id)
-            .map(|check| format!("; failed the check: {check}"));
+        let mut agent = request.node.to_string();
+        if let Some(cluster) = &request.cluster {
+            agent += &format!(" in {cluster}");
+        }
+        if let Some(id) = &request.agent_id {
+            agent += &format!(" {id}");
+        }
 
+        let mut outcome = match request.trace.status {
+            Some(status) => format!("{}: HTTP {status} {}", request.endpoint, request.outcome),
+            None => format!("{}: {}", request.endpoint, request.outcome),
+        };
+        if let Some(check) = evidence::failed_check(details, &request.trace.request_id) {
+            outcome += &format!("; failed the check: {check}");
+        }
         [
             request.trace.at.to_string(),
-            format!("{}{}{id}", request.node, cluster.unwrap_or_default()),
-            format!(
-                "{}: {status}{}{}",
-                request.endpoint,
-                request.outcome,
-                check.unwrap_or_default()
-            ),
+            agent,
+            outcome,
             request.duration_us.to_string(),
             request.trace.request_id.clone(),
             or_dash(request.trace.portal_request_id.as_ref()),
@@ -383,14 +373,16 @@ pub(crate) fn or_dash(value: Option<impl ToString>) -> String {
     value.map_or_else(|| "-".to_owned(), |it| it.to_string())
 }
 
+/// The endpoints with requests that ended in the measurement window.
+pub(crate) fn active_endpoints(
+    result: &RunResult,
+) -> impl Iterator<Item = (Endpoint, &EndpointStatistics)> {
+    let endpoints = result.figures.endpoints.iter();
+    endpoints.filter(|(_, it)| it.ended > 0)
+}
+
 fn endpoints(result: &RunResult) -> Table {
-    let active = || {
-        result
-            .figures
-            .endpoints
-            .iter()
-            .filter(|(_, it)| it.ended > 0)
-    };
+    let active = || active_endpoints(result);
     let has_errors: Vec<bool> = active().map(|(_, it)| it.error_share > Some(0.0)).collect();
     let rows = active().map(|(endpoint, statistics)| {
         let response = statistics.response;
@@ -499,25 +491,16 @@ pub(crate) fn errors(result: &RunResult) -> Vec<ErrorRow> {
         )
     };
 
-    let mut errors: Vec<_> = result
-        .fleet
-        .responses
-        .errors
-        .iter()
-        .map(|error| ErrorRow {
-            key: name(
-                &error.kind,
-                error
-                    .kind
-                    .code
-                    .as_deref()
-                    .or(Some(error.kind.outcome.label())),
-            ),
-            name: name(&error.kind, error.kind.code.as_deref()),
-            count: error.occurrences.count,
-            example: error.occurrences.example.clone().unwrap_or_default(),
-        })
-        .collect();
+    let mut errors = Vec::new();
+    for ErrorCount { kind, occurrences } in &result.fleet.responses.errors {
+        let code = kind.code.as_deref();
+        errors.push(ErrorRow {
+            key: name(kind, code.or(Some(kind.outcome.label()))),
+            name: name(kind, code),
+            count: occurrences.count,
+            example: occurrences.example.clone().unwrap_or_default(),
+        });
+    }
 
     // Results of version 0.1.0 have only counts.
     if errors.is_empty() {
