@@ -9,10 +9,12 @@ use ratatui::layout::Rect;
 use ratatui::symbols::Marker;
 use ratatui::text::Span;
 use ratatui::widgets::{Axis, Chart, Dataset, GraphType, Widget as _};
+use record::snapshot::Percentiles;
 
 use super::Scene;
 use super::time_axis::TimeAxis;
-use crate::text::{Aggregation, draw_lines, flow, rule, span};
+use crate::history::{Point, Quantile};
+use crate::text::{Aggregation, draw_lines, flow, or_none, rule, span};
 use crate::theme::{Theme, Tone};
 
 /// The width of the value labels and the vertical axis.
@@ -48,7 +50,50 @@ const fn uses_symbols(theme: Theme) -> bool {
     theme.ascii || !theme.color
 }
 
+impl Series {
+    /// A series with one value for each second of the history.
+    pub(super) fn of_history(
+        scene: &Scene<'_>,
+        legend: String,
+        (tone, symbol): (Tone, char),
+        value: impl Fn(&Point) -> Option<f64>,
+    ) -> Self {
+        let points = scene
+            .history
+            .curve(|point| Some((point.at.as_seconds(), value(point))));
+        Self {
+            legend,
+            tone,
+            symbol,
+            points: points.into_iter().flatten().collect(),
+        }
+    }
+}
+
 impl TimeChart {
+    /// A line for each percentile of a duration. The legend shows the `latest` values.
+    pub(super) fn of_percentiles(
+        scene: &Scene<'_>,
+        title: String,
+        latest: Option<Percentiles>,
+        percentiles: impl Fn(&Point) -> Option<Percentiles>,
+    ) -> Self {
+        let series = |quantile: Quantile, style| {
+            let latest = or_none(latest.map(|it| quantile.of(&it)));
+            let value = |point: &Point| Some(quantile.of(&percentiles(point)?).0 as f64);
+            Series::of_history(scene, format!("{} {latest}", quantile.name()), style, value)
+        };
+        Self {
+            title,
+            unit: Unit::Latency,
+            series: vec![
+                series(Quantile::P50, (Tone::Accent, '.')),
+                series(Quantile::P95, (Tone::Info, '+')),
+                series(Quantile::P99, (Tone::Pending, '*')),
+            ],
+        }
+    }
+
     /// The title, which says if the scale is logarithmic.
     pub(super) fn heading(&self) -> String {
         match self.unit {

@@ -8,8 +8,8 @@ use record::series::Gauge;
 
 use super::Scene;
 use super::chart::{Series, TimeChart, Unit};
-use crate::history::{Point, Quantile};
-use crate::text::{draw_lines, format_bytes, format_limit, line, or_none, rule, wrapped};
+use crate::history::Point;
+use crate::text::{draw_lines, format_bytes, format_limit, line, rule, wrapped};
 use crate::theme::Tone;
 
 pub(super) fn draw(scene: &Scene<'_>, buffer: &mut Buffer, body: Rect) {
@@ -66,28 +66,11 @@ fn notes(scene: &Scene<'_>, width: u16) -> Vec<Line<'static>> {
         .collect()
 }
 
-fn series(
-    scene: &Scene<'_>,
-    legend: String,
-    (tone, symbol): (Tone, char),
-    value: impl Fn(&Point) -> Option<f64>,
-) -> Series {
-    let points = scene
-        .history
-        .curve(|point| Some((point.at.as_seconds(), value(point))));
-    Series {
-        legend,
-        tone,
-        symbol,
-        points: points.into_iter().flatten().collect(),
-    }
-}
-
 fn charts(scene: &Scene<'_>) -> [TimeChart; 4] {
     let chart = |title: &str, legend: Option<String>, value: fn(&Point) -> Option<f64>| TimeChart {
         title: title.to_owned(),
         unit: Unit::Count,
-        series: vec![series(
+        series: vec![Series::of_history(
             scene,
             legend.unwrap_or_else(|| "-".to_owned()),
             (Tone::Accent, '*'),
@@ -123,23 +106,6 @@ fn charts(scene: &Scene<'_>) -> [TimeChart; 4] {
 }
 
 fn lateness(scene: &Scene<'_>) -> TimeChart {
-    let styles = [(Tone::Accent, '.'), (Tone::Info, '+'), (Tone::Pending, '*')];
-    let series = Quantile::ALL
-        .into_iter()
-        .zip(styles)
-        .map(|(quantile, style)| {
-            let legend = format!(
-                "{} {}",
-                quantile.name(),
-                or_none(scene.now.lateness.map(|it| quantile.of(&it)))
-            );
-            series(scene, legend, style, |point| {
-                Some(quantile.of(&point.lateness?).0 as f64)
-            })
-        });
-    TimeChart {
-        title: "Lateness".to_owned(),
-        unit: Unit::Latency,
-        series: series.collect(),
-    }
+    let title = "Lateness".to_owned();
+    TimeChart::of_percentiles(scene, title, scene.now.lateness, |it| it.lateness)
 }

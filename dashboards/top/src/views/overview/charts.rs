@@ -3,8 +3,7 @@
 use record::Endpoint;
 use record::evaluation::grouped;
 
-use crate::history::Quantile;
-use crate::text::{format_rate, or_none};
+use crate::text::format_rate;
 use crate::theme::Tone;
 use crate::trend::Interval;
 use crate::views::Scene;
@@ -19,31 +18,9 @@ pub(super) fn latency(scene: &Scene<'_>) -> TimeChart {
         (syncs, check_ins) if check_ins > syncs => Endpoint::CheckIn,
         _ => Endpoint::Sync,
     };
-    let series = |(quantile, tone, symbol): (Quantile, Tone, char)| {
-        let latest = scene.now.last_second[endpoint].response;
-        let latest = or_none(latest.map(|it| quantile.of(&it)));
-        let points = scene.history.curve(|point| {
-            let value = point.times[endpoint].response;
-            let value = value.map(|it| quantile.of(&it).0 as f64);
-            Some((point.at.as_seconds(), value))
-        });
-        Series {
-            legend: format!("{} {latest}", quantile.name()),
-            tone,
-            symbol,
-            points: points.into_iter().flatten().collect(),
-        }
-    };
-    let styles = [
-        (Quantile::P50, Tone::Accent, '.'),
-        (Quantile::P95, Tone::Info, '+'),
-        (Quantile::P99, Tone::Pending, '*'),
-    ];
-    TimeChart {
-        title: format!("Latency: {}", endpoint.label()),
-        unit: Unit::Latency,
-        series: styles.map(series).into(),
-    }
+    let title = format!("Latency: {}", endpoint.label());
+    let latest = scene.now.last_second[endpoint].response;
+    TimeChart::of_percentiles(scene, title, latest, |it| it.times[endpoint].response)
 }
 
 /// Completed requests per second to all endpoints. The failed ones appear once there are any.
