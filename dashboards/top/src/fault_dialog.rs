@@ -6,7 +6,7 @@ use ratatui::text::Line;
 
 use crate::key::Key;
 use crate::screen::strip_controls;
-use crate::text::{line, wrapped};
+use crate::text::wrapped_lines;
 use crate::theme::{Theme, Tone};
 
 /// Longer than any fault, and short enough to leave room for an error.
@@ -119,11 +119,11 @@ impl FaultDialog {
     /// The rows within the border. The list gives way if they do not fit.
     pub(crate) fn lines(&self, theme: Theme, width: usize, height: usize) -> Vec<Line<'static>> {
         let rows = |tone, label: &str, text: &str| {
-            let rows = wrapped(&format!("{label:<LABEL_WIDTH$}{text}"), width, LABEL_WIDTH);
-            rows.into_iter().map(move |row| line(theme, tone, row))
+            let text = format!("{label:<LABEL_WIDTH$}{text}");
+            wrapped_lines(theme, tone, &text, width, LABEL_WIDTH)
         };
 
-        let mut form: Vec<_> = rows(Tone::Heading, "Fault", &format!("{}_", self.text)).collect();
+        let mut form = rows(Tone::Heading, "Fault", &format!("{}_", self.text));
         match &self.response {
             Some(Ok(preview)) => {
                 form.extend(rows(Tone::Fault, "Effect", &preview.effect));
@@ -159,8 +159,7 @@ impl FaultDialog {
                 &choice.text,
             ));
         }
-        let hint = wrapped(HINT, width, 0).into_iter();
-        lines.extend(hint.map(|row| line(theme, Tone::Muted, row)));
+        lines.extend(wrapped_lines(theme, Tone::Muted, HINT, width, 0));
         if lines.len() + form.len() > height {
             lines.clear();
         }

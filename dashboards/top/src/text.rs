@@ -156,6 +156,18 @@ pub(crate) fn wrapped(text: &str, width: usize, indent: usize) -> Vec<String> {
     rows
 }
 
+/// Like [`wrapped`], as lines with a single tone.
+pub(crate) fn wrapped_lines(
+    theme: Theme,
+    tone: Tone,
+    text: &str,
+    width: usize,
+    indent: usize,
+) -> Vec<Line<'static>> {
+    let rows = wrapped(text, width, indent).into_iter();
+    rows.map(|row| line(theme, tone, row)).collect()
+}
+
 /// A no-break space. Wrapping converts it to an ordinary one.
 pub(crate) const NO_BREAK_SPACE: char = '\u{a0}';
 

@@ -9,7 +9,7 @@ use record::series::Gauge;
 use super::Scene;
 use super::chart::{Series, TimeChart, Unit};
 use crate::history::Point;
-use crate::text::{draw_lines, format_bytes, format_limit, line, rule, wrapped};
+use crate::text::{draw_lines, format_bytes, format_limit, line, rule, wrapped_lines};
 use crate::theme::Tone;
 
 pub(super) fn draw(scene: &Scene<'_>, buffer: &mut Buffer, body: Rect) {
@@ -61,8 +61,7 @@ fn notes(scene: &Scene<'_>, width: u16) -> Vec<Line<'static>> {
     ];
     texts
         .iter()
-        .flat_map(|it| wrapped(it, usize::from(width), 1))
-        .map(|it| line(scene.theme, Tone::Muted, it))
+        .flat_map(|it| wrapped_lines(scene.theme, Tone::Muted, it, width.into(), 1))
         .collect()
 }
 

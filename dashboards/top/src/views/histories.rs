@@ -5,7 +5,7 @@ use record::Snapshot;
 use record::history::HistoryEventKind;
 
 use super::Scene;
-use crate::text::{line, rule, wrapped};
+use crate::text::{rule, wrapped_lines};
 use crate::theme::Tone;
 
 /// The width of the time and the marker before an event's description.
@@ -19,8 +19,7 @@ pub(crate) fn has_histories(now: &Snapshot) -> bool {
 pub(super) fn lines(scene: &Scene<'_>, width: u16) -> Vec<Line<'static>> {
     let theme = scene.theme;
     let rows = |tone: Tone, text: &str, indent: usize| {
-        let rows = wrapped(&theme.text(text), usize::from(width), indent);
-        rows.into_iter().map(move |row| line(theme, tone, row))
+        wrapped_lines(theme, tone, &theme.text(text), width.into(), indent)
     };
     let mut lines = Vec::new();
     for evaluation in &scene.now.judgements {

@@ -31,7 +31,7 @@ use crate::fault::Fault;
 use crate::fault_dialog::FaultDialog;
 use crate::history::History;
 use crate::outline::Outline;
-use crate::text::{Scroll, draw_lines, first_fitting, line, page, span, wrapped};
+use crate::text::{Scroll, draw_lines, first_fitting, line, page, span, wrapped, wrapped_lines};
 use crate::theme::{Theme, Tone};
 use crate::trend::Trend;
 
@@ -404,8 +404,7 @@ fn draw_help(scene: &Scene<'_>, buffer: &mut Buffer, body: Rect, scroll: &Scroll
         .key_hints
         .help
         .iter()
-        .flat_map(|text| wrapped(text, inside, HELP_KEY_WIDTH))
-        .map(|row| line(theme, Tone::Plain, row))
+        .flat_map(|text| wrapped_lines(theme, Tone::Plain, text, inside, HELP_KEY_WIDTH))
         .collect();
     let height = (rows.len() as u16 + 2).min(body.height);
     let area = Rect {

@@ -9,7 +9,7 @@ use record::timeline::{Step, StepOutcome, StepStatus};
 
 use super::{Scene, overview};
 use crate::fault::{Fault, countdown};
-use crate::text::{first_fitting, line, rule, wrapped};
+use crate::text::{first_fitting, line, rule, wrapped_lines};
 use crate::theme::Tone;
 
 /// From this width on, a step's times and its description share a row.
@@ -29,13 +29,9 @@ fn steps(scene: &Scene<'_>, width: u16) -> Vec<Line<'static>> {
     let steps = &scene.now.timeline;
     if steps.is_empty() {
         let text = " This scenario has no timeline.";
-        return std::iter::once(Line::default())
-            .chain(
-                wrapped(text, usize::from(width), 1)
-                    .into_iter()
-                    .map(|text| line(theme, Tone::Plain, text)),
-            )
-            .collect();
+        let mut lines = vec![Line::default()];
+        lines.extend(wrapped_lines(theme, Tone::Plain, text, width.into(), 1));
+        return lines;
     }
 
     let heading = progress_labels(scene).map(|label| format!("Timeline: {label}"));
@@ -62,15 +58,15 @@ fn steps(scene: &Scene<'_>, width: u16) -> Vec<Line<'static>> {
             description,
         } = describe_step(scene, step, faults.get(&index).copied());
         let due = step.due.format_elapsed();
-        let rows = if width >= WIDE {
+        if width >= WIDE {
             let text = format!(" {due:<DUE_WIDTH$}{time:<DONE_WIDTH$}{description}");
-            wrapped(&text, width, 1 + DUE_WIDTH + DONE_WIDTH)
+            let indent = 1 + DUE_WIDTH + DONE_WIDTH;
+            lines.extend(wrapped_lines(theme, tone, &text, width, indent));
         } else {
-            let mut rows = vec![format!(" {due}, {time}")];
-            rows.extend(wrapped(&format!("   {description}"), width, 3));
-            rows
-        };
-        lines.extend(rows.into_iter().map(|text| line(theme, tone, text)));
+            lines.push(line(theme, tone, format!(" {due}, {time}")));
+            let text = format!("   {description}");
+            lines.extend(wrapped_lines(theme, tone, &text, width, 3));
+        }
     }
     lines
 }

@@ -5,7 +5,7 @@ use record::evaluation::Bound;
 use record::{Evaluation, Quantity, Snapshot, Verdict};
 
 use super::panels::Panel;
-use crate::text::{display_width, fit_width, rule, span, wrapped};
+use crate::text::{display_width, fit_width, rule, span, wrapped, wrapped_lines};
 use crate::theme::{Theme, Tone};
 use crate::views::Scene;
 
@@ -196,10 +196,7 @@ fn labelled(theme: Theme, state: State, texts: Vec<String>) -> Vec<Line<'static>
 
 fn finding(scene: &Scene<'_>, text: &str, width: u16) -> Vec<Line<'static>> {
     let text = format!(" FINDING {}", scene.theme.text(text));
-    wrapped(&text, width.into(), 3)
-        .into_iter()
-        .map(|it| span(scene.theme, Tone::Pending, it).into())
-        .collect()
+    wrapped_lines(scene.theme, Tone::Pending, &text, width.into(), 3)
 }
 
 /// The final verdict, or a summary of the latest evaluation and its time.
