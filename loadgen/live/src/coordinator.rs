@@ -84,6 +84,7 @@ pub(super) struct Coordinator {
     /// The requests that no progress line has covered yet.
     pub(super) progress_period: watch::Sender<ProgressPeriod>,
     last_cpu_sample: CpuSample,
+    pub(super) snapshot: watch::Sender<Snapshot>,
     /// Updated every second while it has a subscriber.
     pub(super) metrics: watch::Sender<Exposition>,
     pub(super) dashboard: watch::Sender<Dashboard>,
@@ -118,6 +119,7 @@ impl Coordinator {
             is_split: shards.iter().any(|shard| shard.agents.is_process()),
             shards,
             lost_shards: 0,
+            snapshot: watch::Sender::default(),
             metrics: watch::Sender::default(),
             dashboard: watch::Sender::default(),
             started_clock: watch::Sender::default(),
@@ -164,14 +166,13 @@ impl Coordinator {
 
     pub(super) async fn run(
         mut self,
-        snapshot: &watch::Sender<Snapshot>,
         dashboard_requests: watch::Receiver<DashboardRequest>,
         fault_requests: UnboundedReceiver<FaultRequest>,
     ) -> (RunResult, Decision) {
         let started_at = self.begin().await;
-        snapshot.send_modify(|snapshot| snapshot.timeline = Arc::clone(&self.timeline));
+        self.publish_timeline();
 
-        let steps = self.follow_timeline(snapshot, dashboard_requests, fault_requests);
+        let steps = self.follow_timeline(dashboard_requests, fault_requests);
         let mut steps = steps.await;
         let scenario = Arc::clone(&self.scenario);
 
@@ -179,8 +180,7 @@ impl Coordinator {
         let ended_at = self.now();
         self.window = self.window_so_far(ended_at);
         steps.beside(self.end()).await;
-        self.end_steps(steps, ended_at + GRACE.into(), snapshot)
-            .await;
+        self.end_steps(steps, ended_at + GRACE.into()).await;
         let mut result = self.result(started_at).await;
         let decision = match &result.shard {
             None => scenario.evaluate(&mut result),
@@ -192,7 +192,6 @@ impl Coordinator {
     /// Samples the fleet and performs the steps until the run must end. Returns the steps that are due and unfinished.
     async fn follow_timeline(
         &mut self,
-        snapshot: &watch::Sender<Snapshot>,
         mut dashboard_requests: watch::Receiver<DashboardRequest>,
         mut fault_requests: UnboundedReceiver<FaultRequest>,
     ) -> StepQueue {
@@ -211,17 +210,17 @@ impl Coordinator {
                 biased;
                 _ = interrupted.wait_for(|interrupt| *interrupt != Interrupt::No) => break,
                 () = steps.finished() => {
-                    self.record_step(&mut steps, snapshot);
+                    self.record_step(&mut steps);
                     continue;
                 }
                 () = self.sleep_until(wake_at) => {}
                 Ok(()) = dashboard_requests.changed() => {
                     let request = dashboard_requests.borrow_and_update().clone();
-                    steps.beside(self.apply_dashboard_request(request, snapshot)).await;
+                    steps.beside(self.apply_dashboard_request(request)).await;
                     continue;
                 }
                 Some(FaultRequest { change, response }) = fault_requests.recv() => {
-                    let changed = steps.beside(self.change_faults(&change, &mut agenda, snapshot));
+                    let changed = steps.beside(self.change_faults(&change, &mut agenda));
                     // The change stays if the dashboard has gone.
                     let _ = response.send(changed.await);
                     continue;
@@ -236,11 +235,11 @@ impl Coordinator {
                 continue;
             }
 
-            steps.beside(self.publish_snapshot(second, snapshot)).await;
+            steps.beside(self.publish_snapshot(second)).await;
             second += 1;
             let satisfied = match self.membership.as_ref().and_then(Membership::peers) {
                 None => {
-                    let latest = snapshot.borrow();
+                    let latest = self.snapshot.borrow();
                     let unfinished = steps.first_unfinished();
                     agenda.take_satisfied_before(unfinished, &latest.gauges, &latest.account)
                 }
@@ -252,6 +251,11 @@ impl Coordinator {
             steps.push(satisfied, self.now());
         }
         steps
+    }
+
+    fn publish_timeline(&self) {
+        self.snapshot
+            .send_modify(|snapshot| snapshot.timeline = Arc::clone(&self.timeline));
     }
 
     fn is_interrupted(&self) -> bool {

@@ -359,7 +359,6 @@ impl PreparedRun {
     /// # Errors
     /// If the thread cannot be created.
     pub fn start(self) -> Result<Run, NotStarted> {
-        let (snapshot, snapshots) = watch::channel(Snapshot::default());
         let (dashboard_requests, request_receiver) = watch::channel(DashboardRequest::default());
         let Self {
             scenario,
@@ -381,6 +380,7 @@ impl PreparedRun {
             Err(FixedFaults::Processes)
         };
 
+        let snapshots = coordinator.snapshot.subscribe();
         let metrics = coordinator.metrics.clone();
         let dashboard = coordinator.dashboard.clone();
         let progress_period = coordinator.progress_period.clone();
@@ -392,15 +392,11 @@ impl PreparedRun {
             .spawn(move || {
                 coordinator.panics.attach();
                 let _directory_lock = directory_lock;
+                // A front end takes the closed channel for the end of the run, so it stays open during the evaluation.
+                let _snapshot = coordinator.snapshot.clone();
                 match search {
-                    None => runtime.block_on(coordinator.run(
-                        &snapshot,
-                        request_receiver,
-                        fault_requests,
-                    )),
-                    Some((plan, notify)) => {
-                        runtime.block_on(coordinator.search(&snapshot, &plan, notify))
-                    }
+                    None => runtime.block_on(coordinator.run(request_receiver, fault_requests)),
+                    Some((plan, notify)) => runtime.block_on(coordinator.search(&plan, notify)),
                 }
             })
             .map_err(preflight_failed)?;

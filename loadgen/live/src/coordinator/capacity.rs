@@ -12,13 +12,12 @@ use record::label::ByLabel;
 use record::micros::Window;
 use record::series::Gauge;
 use record::shard::ShardId;
-use record::{Decision, Evaluation, Micros, Snapshot, Verdict};
+use record::{Decision, Evaluation, Micros, Verdict};
 use scenario::capacity::Settling;
 use scenario::internal::{Action, Injection};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
-use tokio::sync::watch;
 
 use super::Coordinator;
 use crate::capacity::{Event, Plan, running_on};
@@ -51,7 +50,6 @@ impl Summable for WindowReport {
 /// A search in progress. Its methods return `None` once the run is interrupted or stopped, or loses a shard.
 struct Searcher<'a> {
     run: &'a mut Coordinator,
-    snapshot: &'a watch::Sender<Snapshot>,
     plan: &'a Plan,
     /// The latest second that was sampled.
     second: u64,
@@ -67,7 +65,6 @@ struct Searcher<'a> {
 impl Coordinator {
     pub(crate) async fn search(
         mut self,
-        snapshot: &watch::Sender<Snapshot>,
         plan: &Plan,
         notify: fn(Event<'_>),
     ) -> (RunResult, Decision) {
@@ -89,7 +86,6 @@ impl Coordinator {
             shard: self.membership.as_ref().map_or(ShardId::WHOLE, |it| it.id),
             round: 0,
             run: &mut self,
-            snapshot,
             plan,
             second: 0,
             running: 0,
@@ -370,10 +366,10 @@ impl Searcher<'_> {
             _ = interrupted.wait_for(|it| *it != Interrupt::No) => return None,
             () = self.run.sleep_until(Duration::from_secs(self.second)) => {}
         }
-        self.run.publish_snapshot(self.second, self.snapshot).await;
+        self.run.publish_snapshot(self.second).await;
         let peers = self.run.membership.as_ref().and_then(Membership::peers);
         self.run.stop_reason = self.run.stop_reason.take().or(peers.and_then(|it| it.stop));
         let is_running = self.run.lost_shards == 0 && self.run.stop_reason.is_none();
-        is_running.then(|| self.snapshot.borrow().gauges.clone())
+        is_running.then(|| self.run.snapshot.borrow().gauges.clone())
     }
 }

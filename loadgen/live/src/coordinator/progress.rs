@@ -14,7 +14,7 @@ use record::{Fleet, Micros, RequestMetrics, Snapshot};
 use scenario::Evidence;
 use scenario::internal::Expectation;
 use scenario::internal::each_agent::Stage;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::Semaphore;
 
 use super::Coordinator;
 use crate::shard::{
@@ -51,12 +51,8 @@ impl Coordinator {
     }
 
     /// Publishes one second's snapshot.
-    pub(super) async fn publish_snapshot(
-        &mut self,
-        second: u64,
-        snapshot: &watch::Sender<Snapshot>,
-    ) {
-        let sampling = AssertUnwindSafe(self.sample(second, snapshot));
+    pub(super) async fn publish_snapshot(&mut self, second: u64) {
+        let sampling = AssertUnwindSafe(self.sample(second));
         if sampling.catch_unwind().await.is_err() {
             self.stop_for_incomplete_sum("the fleet could not be sampled".to_owned());
         }
@@ -73,7 +69,7 @@ impl Coordinator {
         self.metrics.send_replace(total);
     }
 
-    async fn sample(&mut self, second: u64, snapshot: &watch::Sender<Snapshot>) {
+    async fn sample(&mut self, second: u64) {
         let at = self.now();
         let mut sample = ShardSample::default();
         for part in self.send_to_all(Look { at }).await {
@@ -107,7 +103,7 @@ impl Coordinator {
         let (evaluated_at, (evaluations, last_sync)) = match evaluated {
             Some(evaluated) => (Some(at), evaluated),
             None => {
-                let before = snapshot.borrow();
+                let before = self.snapshot.borrow();
                 let previous = (before.judgements.clone(), before.last_sync);
                 (before.judged_at, previous)
             }
@@ -134,7 +130,7 @@ impl Coordinator {
             dashboard.wrong_responses = sample.recent.wrong_responses;
             dashboard.error_statuses = sample.recent.error_statuses.clone();
         });
-        snapshot.send_replace(Snapshot {
+        self.snapshot.send_replace(Snapshot {
             at,
             duration: Micros::from(self.scenario.duration),
             agents: self.own_agents(),
@@ -154,11 +150,7 @@ impl Coordinator {
     }
 
     /// Applies a request from the dashboard, and shows its effect immediately.
-    pub(super) async fn apply_dashboard_request(
-        &mut self,
-        request: DashboardRequest,
-        snapshot: &watch::Sender<Snapshot>,
-    ) {
+    pub(super) async fn apply_dashboard_request(&mut self, request: DashboardRequest) {
         let at = self.now();
         // Arrivals cannot be paused once they are over.
         let paused = request.held && self.arrivals(at) != Arrivals::Over;
@@ -173,7 +165,7 @@ impl Coordinator {
         }
         self.dashboard_request = request;
         let agents_shown = self.agent_rows(at).await;
-        snapshot.send_modify(|snapshot| {
+        self.snapshot.send_modify(|snapshot| {
             snapshot.arrivals = self.arrivals(at);
             snapshot.agents_shown = agents_shown;
         });

@@ -20,11 +20,10 @@ use fleet_base::timeline::interpreter::StepResult;
 use fleet_base::worker::WorkerLost;
 use futures_util::FutureExt as _;
 use futures_util::future::{LocalBoxFuture, MaybeDone, join_all, maybe_done};
+use record::Micros;
 use record::internal::StepSpan;
 use record::timeline::{StepOutcome, StepStatus};
-use record::{Micros, Snapshot};
 use scenario::internal::{FaultChange, InvalidChange, Scenario};
-use tokio::sync::watch;
 
 use super::{Coordinator, INTERRUPT_TIMEOUT_MS, elapsed};
 use crate::shard::ExpectFaults;
@@ -111,7 +110,6 @@ impl Coordinator {
         &mut self,
         change: &FaultChange,
         agenda: &mut Agenda,
-        snapshot: &watch::Sender<Snapshot>,
     ) -> Result<Arc<Scenario>, InvalidChange> {
         let scenario = Arc::new(self.scenario.changed_by(change, self.now().into())?);
         self.send_to_all(ExpectFaults(Arc::clone(&scenario))).await;
@@ -119,7 +117,7 @@ impl Coordinator {
         let mut steps = timeline(&scenario, &self.unavailable);
         steps[..agenda.reached()].clone_from_slice(&self.timeline[..agenda.reached()]);
         self.timeline = steps.into();
-        snapshot.send_modify(|snapshot| snapshot.timeline = Arc::clone(&self.timeline));
+        self.publish_timeline();
         agenda.follow(&scenario);
         self.scenario = Arc::clone(&scenario);
         Ok(scenario)
@@ -190,11 +188,7 @@ impl Coordinator {
     }
 
     /// Removes the running step, and records and publishes its outcome. A step that has not finished counts as cancelled.
-    pub(super) fn record_step(
-        &mut self,
-        steps: &mut StepQueue,
-        snapshot: &watch::Sender<Snapshot>,
-    ) {
+    pub(super) fn record_step(&mut self, steps: &mut StepQueue) {
         let Some(mut step) = steps.running.take() else {
             return;
         };
@@ -220,17 +214,12 @@ impl Coordinator {
         if let Some(FinishedStep { outcome, .. }) = finished {
             self.record_rejection(&outcome);
             Arc::make_mut(&mut self.timeline)[step.number].became = StepStatus::Done(outcome);
-            snapshot.send_modify(|snapshot| snapshot.timeline = Arc::clone(&self.timeline));
+            self.publish_timeline();
         }
     }
 
     /// Lets the calls in flight of a cancelled queue finish until `deadline`, and records the steps that are left.
-    pub(super) async fn end_steps(
-        &mut self,
-        mut steps: StepQueue,
-        deadline: Micros,
-        snapshot: &watch::Sender<Snapshot>,
-    ) {
+    pub(super) async fn end_steps(&mut self, mut steps: StepQueue, deadline: Micros) {
         if steps.running.is_some() {
             let mut interrupted = self.interrupted.clone();
             let cancellation = steps.cancellation.clone();
@@ -249,7 +238,7 @@ impl Coordinator {
                 () = steps.finished() => {}
                 () = give_up => {}
             }
-            self.record_step(&mut steps, snapshot);
+            self.record_step(&mut steps);
         }
         let waiting = steps.waiting.iter().copied();
         self.cancelled_steps
