@@ -1,4 +1,4 @@
-//! The two live backends of the timeline interpreter: embedded and external.
+//! The live backend of the timeline interpreter, for an embedded portal or an external target.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -14,7 +14,7 @@ use fleet_base::targets::control::{
     SetClusterDocuments,
 };
 use fleet_base::targets::embedded::{
-    Clear, Count, EmbeddedPortal, Inject, InspectOperations, PostOperations, Reset, Restart, Revoke,
+    Clear, Count, Inject, InspectOperations, PostOperations, Reset, Restart, Revoke,
 };
 use fleet_base::targets::external::calls::ControlClient;
 use fleet_base::targets::external::cancellation::Cancellation;
@@ -33,12 +33,13 @@ use super::shard::{
     ExpectContent, ExpectRevocation, Identify, InjectAtNodes, Shard, SitesDescribed, SkipDocument,
     UpdateRelay,
 };
+use super::shard_handle::Target;
 use super::shared_worker::SharedWorker;
 
 /// A shard's agents and their portal.
-pub(super) struct Backend<'a, P> {
+pub(super) struct Backend<'a> {
     pub(super) agents: &'a SharedWorker<Shard>,
-    pub(super) portal: &'a P,
+    pub(super) target: &'a Target,
     pub(super) clock: SystemClock,
 }
 
@@ -147,7 +148,7 @@ impl External {
     }
 }
 
-impl<P> FleetControl for Backend<'_, P> {
+impl FleetControl for Backend<'_> {
     fn now(&self) -> (Micros, Timestamp) {
         let now = self.clock.now();
         (
@@ -186,9 +187,8 @@ impl<P> FleetControl for Backend<'_, P> {
         &mut self,
         agents: Vec<Vec<u64>>,
     ) -> Result<Vec<AgentId>, WorkerLost> {
-        self.agents
-            .send(ExpectRevocation(Identify { agents }))
-            .await
+        let command = ExpectRevocation(Identify { agents });
+        self.agents.send(command).await
     }
 
     async fn confirm_revocation(&mut self, identities: Vec<AgentId>) -> Result<(), WorkerLost> {
@@ -231,155 +231,120 @@ impl<P> FleetControl for Backend<'_, P> {
     }
 }
 
-impl PortalControl for Backend<'_, SharedWorker<EmbeddedPortal>> {
+impl PortalControl for Backend<'_> {
     async fn injection_count(&mut self, name: &str) -> Result<u64, WorkerLost> {
-        let at_portal = self
-            .portal
-            .send(Count)
-            .await?
-            .struck
-            .remove(name)
-            .unwrap_or(0);
-        Ok(at_portal + self.agents.send(CountInjections(name.to_owned())).await?)
+        let at_portal = match self.target {
+            Target::Embedded(portal) => portal.send(Count).await?.struck.remove(name),
+            Target::External(_) => None,
+        };
+        let at_agents = self.agents.send(CountInjections(name.to_owned())).await?;
+        Ok(at_portal.unwrap_or(0) + at_agents)
     }
 
     async fn set_documents(
         &mut self,
         request: SetClusterDocuments,
     ) -> Result<Vec<ControlResult<Generation>>, WorkerLost> {
-        self.portal.send(request).await
+        match self.target {
+            Target::Embedded(portal) => portal.send(request).await,
+            Target::External(portal) => Ok(portal.control().set_documents(request).await),
+        }
     }
 
     async fn describe_sites(
         &mut self,
         request: DescribeSites,
     ) -> Result<Vec<ControlResult<EntityTag>>, WorkerLost> {
-        self.portal.send(request).await
+        match self.target {
+            Target::Embedded(portal) => portal.send(request).await,
+            Target::External(portal) => Ok(portal.control().describe_sites(request).await),
+        }
     }
 
     async fn post_operations(
         &mut self,
         operations: Vec<NewOperation>,
     ) -> Result<Vec<ControlResult<OperationId>>, WorkerLost> {
-        self.portal.send(PostOperations(operations)).await
+        match self.target {
+            Target::Embedded(portal) => portal.send(PostOperations(operations)).await,
+            Target::External(portal) => Ok(portal.control().post_operations(operations).await),
+        }
     }
 
     async fn look_up_operations(
         &mut self,
         ids: Vec<OperationId>,
     ) -> Result<Vec<ControlResult<Lookup>>, WorkerLost> {
-        let lookups = self.portal.send(InspectOperations(ids)).await?;
-        Ok(lookups.into_iter().map(Ok).collect())
+        match self.target {
+            Target::Embedded(portal) => {
+                let lookups = portal.send(InspectOperations(ids)).await?;
+                Ok(lookups.into_iter().map(Ok).collect())
+            }
+            Target::External(portal) => Ok(portal.control().look_up_operations(ids).await),
+        }
     }
 
     async fn revoke(&mut self, agents: Vec<AgentId>) -> Result<Vec<ControlError>, WorkerLost> {
-        self.portal.send(Revoke(agents)).await
+        match self.target {
+            Target::Embedded(portal) => portal.send(Revoke(agents)).await,
+            Target::External(portal) => Ok(portal.control().revoke(agents).await),
+        }
     }
 
     async fn publish(&mut self, release: Publish) -> Result<ControlResult, WorkerLost> {
-        self.portal.send(release).await
-    }
-
-    async fn reset(&mut self) -> Result<ControlResult, WorkerLost> {
-        self.portal.send(Reset).await.map(Ok)
-    }
-
-    async fn restart(&mut self, with_data: bool) -> Result<ControlResult, WorkerLost> {
-        self.portal.send(Restart { with_data }).await
-    }
-
-    async fn inject(&mut self, injection: Injection) -> Result<ControlResult, WorkerLost> {
-        self.portal.send(Inject(injection.written)).await
-    }
-
-    async fn clear(&mut self, name: Option<&str>) -> Result<ControlResult, WorkerLost> {
-        self.portal.send(Clear(name.map(str::to_owned))).await
-    }
-}
-
-impl PortalControl for Backend<'_, External> {
-    async fn injection_count(&mut self, name: &str) -> Result<u64, WorkerLost> {
-        self.agents.send(CountInjections(name.to_owned())).await
-    }
-
-    async fn set_documents(
-        &mut self,
-        request: SetClusterDocuments,
-    ) -> Result<Vec<ControlResult<Generation>>, WorkerLost> {
-        Ok(self.portal.control().set_documents(request).await)
-    }
-
-    async fn describe_sites(
-        &mut self,
-        request: DescribeSites,
-    ) -> Result<Vec<ControlResult<EntityTag>>, WorkerLost> {
-        Ok(self.portal.control().describe_sites(request).await)
-    }
-
-    async fn post_operations(
-        &mut self,
-        operations: Vec<NewOperation>,
-    ) -> Result<Vec<ControlResult<OperationId>>, WorkerLost> {
-        Ok(self.portal.control().post_operations(operations).await)
-    }
-
-    async fn look_up_operations(
-        &mut self,
-        ids: Vec<OperationId>,
-    ) -> Result<Vec<ControlResult<Lookup>>, WorkerLost> {
-        Ok(self.portal.control().look_up_operations(ids).await)
-    }
-
-    async fn revoke(&mut self, agents: Vec<AgentId>) -> Result<Vec<ControlError>, WorkerLost> {
-        Ok(self.portal.control().revoke(agents).await)
-    }
-
-    async fn publish(&mut self, release: Publish) -> Result<ControlResult, WorkerLost> {
+        let portal = match self.target {
+            Target::Embedded(portal) => return portal.send(release).await,
+            Target::External(portal) => portal,
+        };
         let mut manifest = release.manifest.clone();
-        let floor = self.portal.releases().floor;
+        let floor = portal.releases().floor;
         if release.keeps_floor {
             manifest.floor = floor;
         }
-        self.portal.releases().floor = floor.max(manifest.floor);
-        let at_relay = self
-            .agents
-            .send(UpdateRelay::Publish(Box::new(release)))
-            .await?;
-        Ok(if self.portal.is_first {
-            let is_new = self.portal.control().publish(&manifest).await;
-            is_new.map(|is_new| {
-                if !is_new {
-                    self.portal.releases().not_replaced.push(manifest);
-                }
-            })
-        } else {
-            at_relay
-        })
+        portal.releases().floor = floor.max(manifest.floor);
+        let update = UpdateRelay::Publish(Box::new(release));
+        let at_relay = self.agents.send(update).await?;
+        if !portal.is_first {
+            return Ok(at_relay);
+        }
+
+        let is_new = portal.control().publish(&manifest).await;
+        if is_new == Ok(false) {
+            portal.releases().not_replaced.push(manifest);
+        }
+        Ok(is_new.map(drop))
     }
 
     async fn reset(&mut self) -> Result<ControlResult, WorkerLost> {
-        Ok(Err(ControlError::external(
-            "an external target cannot be reset",
-        )))
+        match self.target {
+            Target::Embedded(portal) => portal.send(Reset).await.map(Ok),
+            Target::External(_) => Ok(Err(ControlError::external(
+                "an external target cannot be reset",
+            ))),
+        }
     }
 
-    async fn restart(&mut self, _: bool) -> Result<ControlResult, WorkerLost> {
-        Ok(if self.portal.is_first {
-            self.portal.control().restart().await
-        } else {
-            Ok(())
-        })
+    async fn restart(&mut self, with_data: bool) -> Result<ControlResult, WorkerLost> {
+        match self.target {
+            Target::Embedded(portal) => portal.send(Restart { with_data }).await,
+            Target::External(portal) if portal.is_first => Ok(portal.control().restart().await),
+            Target::External(_) => Ok(Ok(())),
+        }
     }
 
     async fn inject(&mut self, injection: Injection) -> Result<ControlResult, WorkerLost> {
-        self.agents
-            .send(UpdateRelay::Inject(Inject(injection.written)))
-            .await
+        let inject = Inject(injection.written);
+        match self.target {
+            Target::Embedded(portal) => portal.send(inject).await,
+            Target::External(_) => self.agents.send(UpdateRelay::Inject(inject)).await,
+        }
     }
 
     async fn clear(&mut self, name: Option<&str>) -> Result<ControlResult, WorkerLost> {
-        self.agents
-            .send(UpdateRelay::Clear(Clear(name.map(str::to_owned))))
-            .await
+        let clear = Clear(name.map(str::to_owned));
+        match self.target {
+            Target::Embedded(portal) => portal.send(clear).await,
+            Target::External(_) => self.agents.send(UpdateRelay::Clear(clear)).await,
+        }
     }
 }

@@ -73,29 +73,17 @@ impl ShardHandle {
         number: Option<usize>,
         clock: SystemClock,
     ) -> Result<StepResult, WorkerLost> {
-        let agents = &self.agents;
         let mut interpreter = self.interpreter.lock().await;
-        match &self.target {
-            Target::Embedded(portal) => {
-                let mut backend = Backend {
-                    agents,
-                    portal,
-                    clock,
-                };
-                interpreter
-                    .perform(scenario, action, number, &mut backend)
-                    .await
-            }
-            Target::External(portal) => {
-                let mut backend = Backend {
-                    agents,
-                    portal,
-                    clock,
-                };
-                interpreter
-                    .perform(scenario, action, number, &mut backend)
-                    .await
-            }
+        interpreter
+            .perform(scenario, action, number, &mut self.backend(clock))
+            .await
+    }
+
+    fn backend(&self, clock: SystemClock) -> Backend<'_> {
+        Backend {
+            agents: &self.agents,
+            target: &self.target,
+            clock,
         }
     }
 
@@ -137,9 +125,11 @@ impl ShardHandle {
             content: agents.send(CollectContent).await?,
         };
 
+        let is_external = matches!(target, Target::External(_));
         let wait_for_replicas = async |deadline: Micros| {
             let now = clock.now().monotonic;
-            let has_time = !is_interrupted && Micros::from_ms(now.as_ms()) < deadline;
+            let has_time =
+                is_external && !is_interrupted && Micros::from_ms(now.as_ms()) < deadline;
             if has_time {
                 clock.sleep_until(now.plus_ms(REPLICA_POLL_MS)).await;
             }
@@ -153,12 +143,8 @@ impl ShardHandle {
                     wait_for_replicas(at + REPLICA_LAG).await
                 })
                 .await;
-            late_errors.extend(
-                portal
-                    .release_conflicts(&view.content)
-                    .into_iter()
-                    .map(|it| (Capability::Release, it)),
-            );
+            let conflicts = portal.release_conflicts(&view.content);
+            late_errors.extend(conflicts.into_iter().map(|it| (Capability::Release, it)));
         }
 
         let OperationSummary {
@@ -167,30 +153,11 @@ impl ShardHandle {
             errors,
             stalled,
             mut content,
-        } = match target {
-            Target::Embedded(portal) => {
-                let mut backend = Backend {
-                    agents,
-                    portal,
-                    clock,
-                };
-                interpreter
-                    .settle(scenario, view, &mut backend, async |_| false)
-                    .await?
-            }
-            Target::External(portal) => {
-                let mut backend = Backend {
-                    agents,
-                    portal,
-                    clock,
-                };
-                interpreter
-                    .settle(scenario, view, &mut backend, wait_for_replicas)
-                    .await?
-            }
-        };
+        } = interpreter
+            .settle(scenario, view, &mut self.backend(clock), wait_for_replicas)
+            .await?;
         // The user may have queued operations by other means.
-        if matches!(target, Target::External(_)) && !interpreter.has_queued_operations() {
+        if is_external && !interpreter.has_queued_operations() {
             operations = agents.send(CountOperations(at)).await?;
         }
 
@@ -266,6 +233,9 @@ fn add_content_findings(report: &mut PartReport, content: &Findings) {
 /// The first agents of each ranking, among which a failed expectation chooses those that it names.
 fn named_agents(report: &mut PartReport) -> Vec<AgentName> {
     let mut ranked = Vec::new();
+    let mut add_first = |names: Vec<AgentName>| {
+        ranked.extend(names.into_iter().take(NAMED_PER_RANKING).enumerate());
+    };
     let cohorts = report
         .details
         .cohorts
@@ -275,25 +245,10 @@ fn named_agents(report: &mut PartReport) -> Vec<AgentName> {
         .into_iter()
         .chain(cohorts)
     {
-        visit_rankings(fleet, &mut [], &mut |ranking| {
-            ranked.extend(
-                ranking
-                    .names()
-                    .into_iter()
-                    .take(NAMED_PER_RANKING)
-                    .enumerate(),
-            );
-        });
+        visit_rankings(fleet, &mut [], &mut |ranking| add_first(ranking.names()));
     }
     for reactions in &report.details.reactions {
-        ranked.extend(
-            reactions
-                .failed
-                .names()
-                .into_iter()
-                .take(NAMED_PER_RANKING)
-                .enumerate(),
-        );
+        add_first(reactions.failed.names());
     }
     ranked.sort_by_key(|(position, _)| *position);
     let mut agents = Vec::new();
