@@ -3,7 +3,7 @@
 //! Snapshots do not describe faults, so the caller derives them from its scenario and passes them
 //! to [`Screen::set_faults`](crate::Screen::set_faults).
 
-use record::evaluation::grouped;
+use record::internal::pluralize;
 use record::micros::Window;
 use record::{Micros, Snapshot};
 
@@ -65,10 +65,7 @@ impl Fault {
     /// Such as `~300 agents`.
     pub(crate) fn agent_count(&self) -> Option<String> {
         let sign = if self.is_estimate { "~" } else { "" };
-        Some(match self.agents? {
-            1 => format!("{sign}1 agent"),
-            count => format!("{sign}{} agents", grouped(count)),
-        })
+        Some(format!("{sign}{}", pluralize(self.agents?, "agent")))
     }
 }
 

@@ -29,14 +29,8 @@ const BRAILLE_BLANK: u32 = 0x2800;
 
 /// Renders `screen` at this size.
 pub fn svg(screen: &Screen, columns: u16, rows: u16) -> String {
-    let mut terminal = match Terminal::new(TestBackend::new(columns, rows)) {
-        Ok(terminal) => terminal,
-        Err(never) => match never {},
-    };
-    match terminal.draw(|frame| screen.draw(frame)) {
-        Ok(_) => {}
-        Err(never) => match never {},
-    }
+    let Ok(mut terminal) = Terminal::new(TestBackend::new(columns, rows));
+    let Ok(_) = terminal.draw(|frame| screen.draw(frame));
     render_buffer(terminal.backend().buffer())
 }
 

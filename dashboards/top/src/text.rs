@@ -371,16 +371,6 @@ fn downsample(values: &[Option<f64>], aggregation: Aggregation, width: usize) ->
     values.chunks(chunk_size).map(aggregate).collect()
 }
 
-/// The maximum value in all `series`.
-pub(crate) fn max_value<'a>(series: impl IntoIterator<Item = &'a Vec<Option<f64>>>) -> f64 {
-    series
-        .into_iter()
-        .flatten()
-        .flatten()
-        .copied()
-        .fold(0.0, f64::max)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

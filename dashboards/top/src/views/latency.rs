@@ -5,11 +5,10 @@
 
 use ratatui::text::Line;
 use record::Endpoint;
-use record::snapshot::Percentiles;
 
 use super::Scene;
-use crate::history::{Quantile, Time};
-use crate::text::{Aggregation, bar_chart, line, max_value, or_none, rule, span};
+use crate::history::Quantile;
+use crate::text::{Aggregation, bar_chart, line, or_none, rule, span};
 use crate::theme::Tone;
 
 /// The width of the table, without its chart.
@@ -39,21 +38,13 @@ fn responses(scene: &Scene<'_>, endpoints: &[Endpoint], width: usize) -> Vec<Lin
         line(theme, Tone::Heading, names),
     ];
     for endpoint in endpoints {
-        let response = last_second(scene, *endpoint, Time::Response);
+        let response = scene.now.last_second[*endpoint].response;
         let text = row(endpoint.label(), &|quantile| {
             or_none(response.as_ref().map(|latest| quantile.of(latest)))
         });
         lines.push(line(theme, Tone::Plain, text));
     }
     lines
-}
-
-fn last_second(scene: &Scene<'_>, endpoint: Endpoint, time: Time) -> Option<Percentiles> {
-    let rate = &scene.now.last_second[endpoint];
-    match time {
-        Time::Response => rate.response,
-        Time::Service => rate.service,
-    }
 }
 
 /// One line per endpoint, with all six percentiles and a chart of the response p99.
@@ -81,10 +72,9 @@ pub(super) fn table(scene: &Scene<'_>, endpoints: &[Endpoint], width: usize) -> 
     let mut lines = vec![rule(theme, width as u16, &heading)];
 
     for endpoint in endpoints {
-        let response = last_second(scene, *endpoint, Time::Response);
-        let service = last_second(scene, *endpoint, Time::Service);
+        let rate = &scene.now.last_second[*endpoint];
         let mut text = format!(" {:<11}", endpoint.label());
-        for (percentiles, first) in [(response, 13), (service, 11)] {
+        for (percentiles, first) in [(rate.response, 13), (rate.service, 11)] {
             for (quantile, width) in Quantile::ALL.iter().zip([first, 7, 7]) {
                 let value = or_none(percentiles.as_ref().map(|it| quantile.of(it)));
                 // The leading space separates values that overflow their column.
@@ -95,13 +85,8 @@ pub(super) fn table(scene: &Scene<'_>, endpoints: &[Endpoint], width: usize) -> 
         let values = scene
             .history
             .curve(|point| Some(point.times[*endpoint].response?.p99.0 as f64));
-        let bars = bar_chart(
-            &values,
-            max_value([&values]),
-            Aggregation::Max,
-            chart_width,
-            1,
-        );
+        let max = values.iter().flatten().copied().fold(0.0, f64::max);
+        let bars = bar_chart(&values, max, Aggregation::Max, chart_width, 1);
         let mut line = line(theme, Tone::Plain, text + " ");
         line.push_span(span(theme, Tone::Pending, bars.concat()));
         lines.push(line);

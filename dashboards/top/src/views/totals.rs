@@ -7,7 +7,7 @@ use record::evaluation::grouped;
 use record::histogram::Histogram;
 
 use super::Scene;
-use crate::text::{format_bytes, line, or_none, rule, span};
+use crate::text::{format_bytes, line, rule, span};
 use crate::theme::Tone;
 
 const QUANTILES: [(&str, f64); 6] = [
@@ -53,7 +53,7 @@ pub(super) fn lines(scene: &Scene<'_>, endpoints: &[Endpoint], width: u16) -> Ve
                 row(
                     Tone::Plain,
                     endpoint.label(),
-                    &percentiles.map(|time| or_none(Some(time))),
+                    &percentiles.map(|time| time.to_string()),
                 )
             }));
         }
