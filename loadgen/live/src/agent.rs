@@ -118,12 +118,12 @@ impl Outage {
 }
 
 /// Sleeps until `offset` after the start of the run.
-async fn sleep_until_offset(clock: SystemClock, offset: Duration) {
+pub(super) async fn sleep_until_offset(clock: SystemClock, offset: Duration) {
     clock.sleep_until(monotonic(offset)).await;
 }
 
 fn monotonic(offset: Duration) -> Monotonic {
-    Monotonic::from_ms(u64::try_from(offset.as_millis()).unwrap_or(u64::MAX))
+    Monotonic::default() + offset
 }
 
 /// The state that the live agents of a population share.
@@ -327,7 +327,12 @@ pub(super) fn run_agent(
     draining: Draining,
 ) -> impl Future<Output = ()> {
     async move {
-        let presence = Presence::new(&context, spec.index, size.as_ref(), &draining);
+        let presence = Presence {
+            context: &context,
+            spec: &spec,
+            size: size.as_ref(),
+            draining: &draining,
+        };
         let mut server = None;
         // Each phase is boxed, so that an agent needs memory only for its current one.
         while let Some(at) = presence.run(&recorder, Box::pin(presence.start())).await {
@@ -337,14 +342,13 @@ pub(super) fn run_agent(
                 Role::Server(cluster) => {
                     let (node, boots) =
                         server.get_or_insert_with(|| (context.node(&spec, Arc::clone(cluster)), 0));
-                    let phase = Box::pin(run_boots(
-                        &presence, &spec, node, boots, &recorder, at, external,
-                    ));
+                    let phase =
+                        Box::pin(run_boots(&presence, node, boots, &recorder, at, external));
                     presence.run(&recorder, phase).await;
                 }
                 Role::Host(site) => {
                     let phase = Box::pin(host::run_check_ins(
-                        &presence, &spec, *site, &recorder, at, external,
+                        &presence, *site, &recorder, at, external,
                     ));
                     presence.run(&recorder, phase).await;
                 }
@@ -374,14 +378,13 @@ enum Interruption {
 /// pauses.
 async fn run_boots(
     presence: &Presence<'_>,
-    spec: &Arc<AgentSpec>,
     node: &Node,
     boots: &mut u32,
     recorder: &AgentRecorder,
     arrived_at: Duration,
     external: Option<&Arc<Interception>>,
 ) {
-    let context = presence.context;
+    let Presence { context, spec, .. } = *presence;
     let mut down_at = arrived_at;
     let mut crash_at = context.kind.crash_time(spec).filter(|_| *boots == 0);
     // Set if only the agent process exited and the node stayed up.
@@ -392,16 +395,8 @@ async fn run_boots(
         let mut outages = context.outages.clone();
         outages.mark_unchanged();
         let boot_time = context.kind.boot_time(&spec.lineage, boot);
-        let up_at = wait_until_up(
-            presence,
-            spec,
-            node,
-            &mut outages,
-            down_at,
-            boot_time,
-            is_restart,
-        )
-        .await;
+        let up_at =
+            wait_until_up(presence, node, &mut outages, down_at, boot_time, is_restart).await;
         let Some(up_at) = up_at else {
             return;
         };
@@ -487,13 +482,13 @@ async fn run_boots(
 /// `None` if the agent is stopped first.
 async fn wait_until_up(
     presence: &Presence<'_>,
-    spec: &AgentSpec,
     node: &Node,
     outages: &mut watch::Receiver<Outage>,
     mut down_at: Duration,
     boot_time: Duration,
     is_restart: bool,
 ) -> Option<Duration> {
+    let spec = presence.spec;
     // A `boot_delay` rule applies if it is active when the boot would complete, as in virtual time.
     let mut is_booting = !is_restart;
     let mut up_at = if is_booting {

@@ -16,7 +16,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use agent_core::port::Clock as _;
-use agent_core::time::Monotonic;
 use agent_drive::SystemClock;
 use fleet_base::metrics::GRACE;
 use fleet_base::metrics::headroom::Headroom;
@@ -44,6 +43,7 @@ use tokio::sync::watch;
 use self::abort::Interim;
 use self::progress::CpuSample;
 use self::steps::StepQueue;
+use super::agent::sleep_until_offset;
 use super::distributed::{Membership, ReportSum, unevaluated};
 use super::shard::{Begin, Shard, ShardCommand, SharedInstant};
 use super::shard_handle::ShardHandle;
@@ -343,8 +343,7 @@ impl Coordinator {
     }
 
     async fn sleep_until(&self, offset: Duration) {
-        let ms = u64::try_from(offset.as_millis()).unwrap_or(u64::MAX);
-        self.clock.sleep_until(Monotonic::from_ms(ms)).await;
+        sleep_until_offset(self.clock, offset).await;
     }
 
     fn now(&self) -> Micros {

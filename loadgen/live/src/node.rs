@@ -142,8 +142,7 @@ impl Node {
     pub fn crash(&self, remnants: CrashRemnants, downtime: Duration) {
         lock(&self.0.disk).crash(remnants.write);
         let interrupted = lock(&self.0.running).take();
-        let downtime_ms = u64::try_from(downtime.as_millis()).unwrap_or(u64::MAX);
-        let now = self.now().plus_ms(downtime_ms);
+        let now = self.now() + downtime;
         match interrupted.map(|boxed| *boxed) {
             Some((record, task)) => {
                 self.host()
@@ -223,7 +222,7 @@ impl Node {
 }
 
 /// Ignores poisoning: a panic under the lock would end the agent's task, which is the only reader.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 

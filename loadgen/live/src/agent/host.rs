@@ -5,7 +5,7 @@
 //! exceeds the interval delays the next one.
 
 use std::convert::Infallible;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use agent_core::checkin::durable::{Durable, Work};
@@ -21,7 +21,7 @@ use agent_core::seed::Seed;
 use agent_drive::{Driver, ExitReason, HttpManager, SystemClock, World};
 use fleet_base::metrics::collector::AgentRecorder;
 use fleet_base::plan::check_in::host_facts;
-use fleet_base::plan::population::{AgentSpec, Purpose};
+use fleet_base::plan::population::Purpose;
 use fleet_sim::site::SimSite;
 use futures_util::FutureExt as _;
 use protocol::checkin::SiteId;
@@ -30,6 +30,7 @@ use record::series::Gauge;
 use tracing::Instrument as _;
 
 use super::{Interception, Outage, Presence};
+use crate::node::lock;
 
 /// A simulated host and its disk. Clones share the same state.
 #[derive(Debug, Clone)]
@@ -43,21 +44,15 @@ struct HostState {
     tempo: f64,
 }
 
-/// Ignores poisoning: a panic under the lock would end the agent's task, which is the only reader.
-fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// Runs the agent's check-ins from its arrival until it is paused or the run ends.
 pub(super) async fn run_check_ins(
     presence: &Presence<'_>,
-    spec: &Arc<AgentSpec>,
     site: SiteId,
     recorder: &AgentRecorder,
     arrived_at: Duration,
     external: Option<&Arc<Interception>>,
 ) {
-    let context = presence.context;
+    let Presence { context, spec, .. } = *presence;
     let tempo = context.kind.population.tempo;
     let host = Host(Arc::new(HostState {
         site: Mutex::new(SimSite::new(spec.node.to_string())),

@@ -9,6 +9,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use fleet_base::metrics::collector::AgentRecorder;
+use fleet_base::plan::population::AgentSpec;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
@@ -50,35 +51,21 @@ impl Draining {
 /// Starts and stops one agent.
 pub(super) struct Presence<'a> {
     pub(super) context: &'a PopulationContext,
-    index: u64,
-    size: Option<&'a watch::Receiver<Size>>,
-    draining: &'a Draining,
+    pub(super) spec: &'a Arc<AgentSpec>,
+    pub(super) size: Option<&'a watch::Receiver<Size>>,
+    pub(super) draining: &'a Draining,
 }
 
-impl<'a> Presence<'a> {
-    pub(super) fn new(
-        context: &'a PopulationContext,
-        index: u64,
-        size: Option<&'a watch::Receiver<Size>>,
-        draining: &'a Draining,
-    ) -> Self {
-        Self {
-            context,
-            index,
-            size,
-            draining,
-        }
-    }
-
+impl Presence<'_> {
     /// Waits until the agent is to start, and returns the time at which that was due; none if the run has ended.
     pub(super) async fn start(&self) -> Option<Duration> {
         let Some(size) = self.size else {
-            let planned = self.context.kind.start_of(self.index);
+            let planned = self.context.kind.start_of(self.spec.index);
             return self.context.wait_for_arrival(planned).await;
         };
         let mut size = size.clone();
         loop {
-            let due = size.borrow_and_update().start_of(self.index);
+            let due = size.borrow_and_update().start_of(self.spec.index);
             tokio::select! {
                 biased;
                 () = self.context.wait_for_end() => return None,
@@ -94,7 +81,7 @@ impl<'a> Presence<'a> {
             match self.size.cloned() {
                 None => pending().await,
                 Some(mut size) => {
-                    let _closed = Box::pin(size.wait_for(|it| self.index >= it.agents))
+                    let _closed = Box::pin(size.wait_for(|it| self.spec.index >= it.agents))
                         .await
                         .is_err();
                 }
