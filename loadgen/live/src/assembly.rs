@@ -272,21 +272,19 @@ impl Assembly<'_> {
         setup: W::Setup,
         start_here: impl AsyncFnOnce(W::Setup) -> Result<(W, W::Ready), W::Error>,
     ) -> Result<(SharedWorker<W>, W::Ready), NotStarted> {
-        match (self.resources.shards, self.program) {
+        let (worker, ready) = match (self.resources.shards, self.program) {
             (1.., Some(program)) => {
                 let shard = (number, self.resources.parts());
                 let launched = WorkerProcess::launch::<W>(program, shard, &setup).await;
                 let (process, ready) = launched.map_err(preflight_failed)?;
-                Ok((
-                    SharedWorker::new(WorkerHandle::There(process), number),
-                    ready,
-                ))
+                (WorkerHandle::There(process), ready)
             }
             (0, _) | (_, None) => {
                 let (worker, ready) = start_here(setup).await.map_err(preflight_failed)?;
-                Ok((SharedWorker::new(WorkerHandle::Here(worker), number), ready))
+                (WorkerHandle::Here(worker), ready)
             }
-        }
+        };
+        Ok((SharedWorker::new(worker, number), ready))
     }
 }
 

@@ -8,14 +8,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use agent_drive::SystemClock;
-use fleet_base::panics;
 use fleet_base::plan::NotStarted;
 use fleet_base::plan::forecast::syncs_per_second;
 use fleet_base::plan::preflight::{
     HostResources, Requirements, ResourcePlan, available_resources, fit_scenario,
 };
 use fleet_base::timeline::interpreter::initial_actions;
-use fleet_base::usage::{self, ThreadGroup, check_thread_capacity, runtime_threads};
+use fleet_base::usage::{self, ThreadGroup};
 use fleet_base::worker::WorkerLost;
 use protocol::dialect::Dialect;
 use protocol::endpoint::Endpoint;
@@ -32,6 +31,7 @@ use tokio::time::{Instant, sleep};
 
 use super::assembly::Assembly;
 use super::cpu_demand::{self, Costs, Machine};
+use super::run::agents_runtime;
 use super::shard::{Begin, Look, SharedInstant, Stop};
 use super::shard_handle::ShardHandle;
 
@@ -148,12 +148,7 @@ fn trial_scenario(scenario: &Scenario, protocol: Protocol) -> Option<Scenario> {
 
 /// An external portal runs elsewhere, so the trial's portal counts only `with_portal`.
 fn run_trial(scenario: Scenario, with_portal: bool) -> Result<Costs, TrialError> {
-    check_thread_capacity(runtime_threads())?;
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .thread_name(ThreadGroup::Agents.thread_name())
-        .on_thread_start(panics::inherit())
-        .enable_all()
-        .build()?;
+    let runtime = agents_runtime()?;
     let scenario = Arc::new(scenario);
     let assembly = Assembly {
         part: ShardId::WHOLE,

@@ -209,7 +209,7 @@ impl Observer {
 
     /// Reads every URL until the run ends. `warn` receives the problems of each first read, so that a mistake shows at once.
     pub fn start(self, run: &Run, warn: fn(&str)) {
-        let link = run.observer_link();
+        let link = &run.observer_link;
         for (index, url) in self.urls.into_iter().enumerate() {
             let recorder = Recorder::new(url.to_string(), self.selectors.clone(), INTERVAL.into());
             link.targets.send_modify(|it| it.push(recorder.target()));

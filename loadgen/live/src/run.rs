@@ -77,6 +77,16 @@ pub fn prepare_run(
     prepare_part(scenario, options, target, &dialect, ShardId::WHOLE, None)
 }
 
+/// Starts the threads on which agents run. They inherit the calling thread's panic log.
+pub(super) fn agents_runtime() -> std::io::Result<Runtime> {
+    check_thread_capacity(runtime_threads())?;
+    tokio::runtime::Builder::new_multi_thread()
+        .thread_name(ThreadGroup::Agents.thread_name())
+        .on_thread_start(panics::inherit())
+        .enable_all()
+        .build()
+}
+
 /// What the agents in `ranges` need from this machine.
 fn requirements(
     scenario: &Scenario,
@@ -116,15 +126,9 @@ pub(super) fn prepare_part(
     let cpu_forecast = forecast_cpu(&scenario, requirements, available);
     resources.told.extend_from_slice(&cpu_forecast);
 
-    check_thread_capacity(runtime_threads()).map_err(preflight_failed)?;
     let panics = PanicLog::default();
     let _attachment = panics.attach_temporarily();
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .thread_name(ThreadGroup::Agents.thread_name())
-        .on_thread_start(panics::inherit())
-        .enable_all()
-        .build()
-        .map_err(preflight_failed)?;
+    let runtime = agents_runtime().map_err(preflight_failed)?;
 
     let mut messages = resources.told.clone();
     // A run against a Manager has its own message about addresses.
@@ -229,7 +233,7 @@ pub struct Run {
     dashboard_requests: watch::Sender<DashboardRequest>,
     fault_control: Result<FaultControl, FixedFaults>,
     interrupt: watch::Sender<Interrupt>,
-    observer_link: ObserverLink,
+    pub(crate) observer_link: ObserverLink,
     thread: JoinHandle<(RunResult, Decision)>,
 }
 
@@ -263,10 +267,6 @@ impl Run {
     #[doc(hidden)]
     pub fn panic_log(&self) -> PanicLog {
         self.panics.clone()
-    }
-
-    pub(crate) fn observer_link(&self) -> &ObserverLink {
-        &self.observer_link
     }
 
     /// The latest snapshot, updated every second.

@@ -4,11 +4,12 @@ use std::sync::Arc;
 
 use fleet_base::metrics::report::{ResultMerger, run_info};
 use fleet_base::metrics::sites::SiteCounts;
+use fleet_base::plan::roster;
 use fleet_base::usage::{self, ThreadGroup};
 use futures_util::future::join_all;
 use protocol::time::Timestamp;
 use record::internal::{Details, RunResult};
-use record::result::{Generator, PopulationPart, RunInfo};
+use record::result::{Generator, IndexRange, RunInfo};
 use record::shard::ShardInfo;
 use record::timeline::{Capability, StepStatus};
 
@@ -80,10 +81,10 @@ impl Coordinator {
             self.record_late_errors(capability, &errors.concat());
         }
 
-        let mut result = RunResult::new(
-            self.run_info(started_at, ended_at),
-            self.empty_populations(),
-        );
+        // The shards' reports add the ranges of agents.
+        let no_agents = vec![IndexRange { first: 0, count: 0 }; scenario.populations.len()];
+        let populations = roster::populations(&scenario, &no_agents);
+        let mut result = RunResult::new(self.run_info(started_at, ended_at), populations);
         result.interrupted = self.is_interrupted();
         result.stopped = self.stop_reason.take();
         result.timeline = self.timeline.to_vec();
@@ -167,19 +168,5 @@ impl Coordinator {
             commit: self.options.commit.clone(),
             ..run_info(&self.scenario, self.window, started_at, ended_at)
         }
-    }
-
-    /// The populations, without any agents yet.
-    fn empty_populations(&self) -> Vec<PopulationPart> {
-        self.scenario
-            .populations
-            .iter()
-            .map(|population| PopulationPart {
-                name: population.name.clone(),
-                protocol: population.protocol,
-                count: population.count,
-                ranges: Vec::new(),
-            })
-            .collect()
     }
 }

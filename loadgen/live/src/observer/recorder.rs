@@ -25,7 +25,7 @@ const SUGGESTION_BYTES_MAX: usize = 200;
 const KNOWN_SERIES_MAX: usize = 65_536;
 const HISTORIES_PER_METRIC_MAX: usize = 128;
 
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub(super) struct Recorder {
     selectors: Vec<Selector>,
     /// For each selector, whether it has had a value.
@@ -84,12 +84,7 @@ impl Recorder {
                 step_us: interval,
                 ..ObservedTarget::default()
             },
-            known: HashMap::new(),
-            histories: Vec::new(),
-            metrics: BTreeMap::new(),
-            last_success: None,
-            processes: Processes::default(),
-            nearest: Nearest::default(),
+            ..Self::default()
         }
     }
 
