@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use protocol::id::{ClusterId, NodeName, OperationId};
 use protocol::pbx::operation::EventState;
+use protocol::pbx::sync::OperationState;
 use record::fleet::OperationEnd;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -284,7 +285,7 @@ fn check_result(
     let Some(last) = receipt.acknowledged_final() else {
         return (StoredResult::Intact, None);
     };
-    if end != operation_end(last.state) {
+    if end != OperationEnd::from(operation_state(last.state)) {
         let text = format!(
             "the portal acknowledged the final state `{}`, but its state is `{end}`",
             last.state
@@ -331,12 +332,13 @@ fn check_event(sent: &SentEvent, events: &[StoredEvent]) -> Option<String> {
     ))
 }
 
-fn operation_end(state: EventState) -> OperationEnd {
+/// The state of an operation whose last event has this state.
+pub(crate) fn operation_state(state: EventState) -> OperationState {
     match state {
-        EventState::Started => OperationEnd::Unfinished,
-        EventState::Succeeded => OperationEnd::Succeeded,
-        EventState::Failed => OperationEnd::Failed,
-        EventState::Unsupported => OperationEnd::Unsupported,
-        EventState::Refused => OperationEnd::Refused,
+        EventState::Started => OperationState::Running,
+        EventState::Succeeded => OperationState::Succeeded,
+        EventState::Failed => OperationState::Failed,
+        EventState::Unsupported => OperationState::Unsupported,
+        EventState::Refused => OperationState::Refused,
     }
 }

@@ -128,6 +128,7 @@ impl UnwindSafe for Store {}
 impl RefUnwindSafe for Store {}
 
 impl Store {
+    /// Stores the exchange of the agent's request in flight.
     pub(crate) fn push(
         &mut self,
         agent: usize,

@@ -33,7 +33,7 @@ mod view;
 mod windows;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use agent_core::limits::Limits;
 use agent_core::time::Monotonic;
@@ -271,31 +271,14 @@ impl MetricsCollector {
             gauges: self.gauges.clone(),
             operations: self.operations.clone(),
             complaints: self.complaints.clone(),
-            referees: InvariantCheckers::new(Context::empty()),
-            content: Checker::default(),
-            evidence: Store::default(),
             has_release_keys: self.has_release_keys,
             agents,
-            checker_handles: Vec::new(),
-            window: self.window,
             convergence_from: self.convergence_from,
             traffic: self.traffic.clone(),
-            clients: Clients::default(),
-            breakdown: BreakdownRecorder::default(),
-            sent: SentRecorder::default(),
-            in_flight: InFlight::default(),
-            cohorts: Vec::new(),
-            reactions: ReactionTrackers::default(),
-            composition: Composition::default(),
-            effects: EffectsRecorder::default(),
-            traces: BTreeMap::new(),
-            request_log: RequestLog::default(),
-            histories: Arc::default(),
-            followed: None,
             scope: self.scope.clone(),
             intent: self.intent.clone(),
-            exported: None,
             is_external: self.is_external,
+            ..Self::new(self.window, [], [], [], Context::empty())
         }
     }
 
@@ -422,7 +405,7 @@ impl MetricsCollector {
 
 /// Locks a collector, ignoring poisoning: the metrics of an agent that panicked still count.
 pub fn lock(collector: &Mutex<MetricsCollector>) -> MutexGuard<'_, MetricsCollector> {
-    collector.lock().unwrap_or_else(PoisonError::into_inner)
+    crate::panics::lock(collector)
 }
 
 /// Converts a monotonic time to microseconds since the start of the run.

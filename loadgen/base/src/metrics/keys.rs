@@ -6,7 +6,7 @@ use record::Micros;
 use record::internal::pluralize;
 use serde::{Deserialize, Serialize};
 
-use super::sites::CONFIRMATION_TIME;
+use super::sites::{CONFIRMATION_TIME, lowest};
 
 /// What the Manager's own responses to some hosts show about their key.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
@@ -51,11 +51,7 @@ impl KeyCounts {
         self.accepted += other.accepted;
         self.rejected += other.rejected;
         self.limited += other.limited;
-        self.first_rejection = self
-            .first_rejection
-            .into_iter()
-            .chain(other.first_rejection)
-            .min();
+        self.first_rejection = lowest(self.first_rejection, other.first_rejection);
         self.latest = self.latest.max(other.latest);
     }
 

@@ -81,11 +81,7 @@ impl SiteCounts {
         self.keys.add(&other.keys);
         self.missing += other.missing;
         self.confirmed_missing += other.confirmed_missing;
-        self.first_missing = self
-            .first_missing
-            .into_iter()
-            .chain(other.first_missing)
-            .min();
+        self.first_missing = lowest(self.first_missing, other.first_missing);
     }
 
     pub fn total(populations: &[Self]) -> Self {
@@ -114,6 +110,11 @@ impl SiteCounts {
             pluralize(self.missing + self.found, "host"),
         ))
     }
+}
+
+/// The lower of the values that are present.
+pub(super) fn lowest<T: Ord>(one: Option<T>, other: Option<T>) -> Option<T> {
+    one.into_iter().chain(other).min()
 }
 
 /// How an expectation relates to the hosts whose site is missing.

@@ -113,7 +113,9 @@ impl Tap {
             if let Some(trace) = trace {
                 collector.traces.insert(index, trace);
             }
-            collector.store_exchange(index, &self.spec, endpoint, capture);
+            collector
+                .evidence
+                .push(index, &self.spec, endpoint, capture);
             for (name, outcome) in outcomes {
                 if outcome.is_err() {
                     collector.record_failed_check(index, endpoint, name);

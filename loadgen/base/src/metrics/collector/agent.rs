@@ -142,6 +142,15 @@ impl AgentState {
         }
     }
 
+    /// Its state while it runs and no request has failed.
+    pub(super) fn working_state(&self) -> Gauge {
+        if self.set_up {
+            Gauge::Healthy
+        } else {
+            Gauge::Enrolling
+        }
+    }
+
     /// The duration of its latest request, once that has ended.
     pub(super) fn request_duration(&self) -> Micros {
         self.request_ended.since(self.request_started)

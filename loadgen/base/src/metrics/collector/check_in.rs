@@ -18,12 +18,7 @@ impl MetricsCollector {
     #[doc(hidden)]
     pub fn process_started(&mut self, index: usize, at: Micros) {
         if matches!(self.agents[index].state, Gauge::Waiting | Gauge::Down) {
-            let to = if self.agents[index].set_up {
-                Gauge::Healthy
-            } else {
-                Gauge::Enrolling
-            };
-            self.set_state(index, to, at);
+            self.set_state(index, self.agents[index].working_state(), at);
         }
     }
 

@@ -18,7 +18,7 @@ impl MetricsCollector {
     /// Computes the statistics that are only known after all agents have stopped.
     pub fn close(&mut self, at: Micros) {
         for index in 0..self.agents.len() {
-            self.list_error(index, None, None, None);
+            self.list_pending_error(index);
             self.stop_expecting_syncs(index, at);
             self.advance_recoveries(index, at);
             self.end_gap(index, at, None);

@@ -1,30 +1,15 @@
 //! Passes responses to the content checks and to the store of evidence.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
-use protocol::endpoint::Endpoint;
 use protocol::id::AgentId;
 use protocol::pbx::call::ResponseBody;
 use record::{Micros, Sample};
 
 use super::{MetricsCollector, Origin};
 use crate::content::{Checker, DecryptedContent, NewContent, SentReports};
-use crate::evidence::Capture;
-use crate::plan::population::AgentSpec;
 
 impl MetricsCollector {
-    /// Stores the exchange of the agent's request in flight.
-    pub(crate) fn store_exchange(
-        &mut self,
-        index: usize,
-        spec: &Arc<AgentSpec>,
-        endpoint: Endpoint,
-        capture: Capture,
-    ) {
-        self.evidence.push(index, spec, endpoint, capture);
-    }
-
     /// Keeps the exchange of a finished request for the latency limits that it exceeded. `is_timed` says whether those count it.
     pub(super) fn end_exchange(&mut self, index: usize, request: &Sample, is_timed: bool) {
         let Some(recording) = &self.evidence.recording else {

@@ -9,6 +9,7 @@ use fleet_sim::internal::DatastoreEvent;
 use protocol::endpoint::Endpoint;
 use protocol::id::{AgentId, AgentVersion};
 use protocol::pbx::call::{Reply, Request, ResponseBody};
+use protocol::pbx::operation::OperationKind;
 use protocol::pbx::sync::{AddonState, DocumentResult, OperationState};
 use record::Micros;
 use record::agents::IdleWhy;
@@ -76,10 +77,9 @@ impl MetricsCollector {
         }
         agent.set_up = is_set_up;
         agent.updating = durable.update.is_some();
-        let to = match (&durable.idle, agent.set_up) {
-            (Some(_), _) => Gauge::Idle,
-            (None, true) => Gauge::Healthy,
-            (None, false) => Gauge::Enrolling,
+        let to = match durable.idle {
+            Some(_) => Gauge::Idle,
+            None => agent.working_state(),
         };
         self.set_state(index, to, at);
         self.agents[index].idle = durable.idle.as_ref().map(idle_reason);
@@ -139,14 +139,9 @@ impl MetricsCollector {
     }
 
     pub(super) fn handle_response(&mut self, index: usize, response: &ResponseBody, at: Micros) {
-        let agent = &mut self.agents[index];
+        let agent = &self.agents[index];
         if matches!(agent.state, Gauge::BackingOff | Gauge::ToldToWait) {
-            let to = if agent.set_up {
-                Gauge::Healthy
-            } else {
-                Gauge::Enrolling
-            };
-            self.set_state(index, to, at);
+            self.set_state(index, agent.working_state(), at);
         }
         match response {
             ResponseBody::Enroll(response) => self.handle_enrollment(index, &response.agent_id, at),
@@ -186,20 +181,19 @@ impl MetricsCollector {
         self.remember_log_event(index, event, at);
         self.export_event(event);
 
+        let operation_record = |kind: &OperationKind, end| AcceptedOperation {
+            kind: kind.clone(),
+            end,
+            since: at,
+            reported_end_at: None,
+            agent_index: index,
+        };
+
         match event {
-            LogEvent::UpdateBegun {
-                wanted: target_version,
-            } => {
+            LogEvent::UpdateBegun { wanted } => {
                 self.fleet.update_attempts += 1;
-                self.fleet
-                    .updated
-                    .entry(target_version.to_string())
-                    .or_default();
-                self.fleet
-                    .not_updated
-                    .entry(target_version.to_string())
-                    .or_default();
-                self.agents[index].updates.aim_at(target_version);
+                self.list_update_target(wanted);
+                self.agents[index].updates.aim_at(wanted);
                 self.set_updating(index, true, at);
             }
             LogEvent::Updated { version } => self.count_update(index, version, at),
@@ -233,13 +227,7 @@ impl MetricsCollector {
             LogEvent::EnrollmentGivenUp { reason } => self.set_idle(index, idle_reason(reason), at),
             LogEvent::NoToken => self.set_idle(index, IdleWhy::NoToken, at),
             LogEvent::OperationAccepted { operation, kind } => {
-                let accepted = AcceptedOperation {
-                    kind: kind.clone(),
-                    end: OperationEnd::Unfinished,
-                    since: at,
-                    reported_end_at: None,
-                    agent_index: index,
-                };
+                let accepted = operation_record(kind, OperationEnd::Unfinished);
                 self.operations.insert(operation.clone(), accepted);
                 self.set_operating(index, true);
             }
@@ -251,13 +239,7 @@ impl MetricsCollector {
                 ..
             } => {
                 self.complaints.operation(kind, *state, message.as_deref());
-                let ended = AcceptedOperation {
-                    kind: kind.clone(),
-                    end: OperationEnd::from(*state),
-                    since: at,
-                    reported_end_at: None,
-                    agent_index: index,
-                };
+                let ended = operation_record(kind, OperationEnd::from(*state));
                 let previous = self.operations.insert(operation.clone(), ended);
                 let running = previous.filter(|it| it.end == OperationEnd::Unfinished);
                 self.sent.requests_mut().record_operation(
@@ -269,6 +251,15 @@ impl MetricsCollector {
             }
             _ => {}
         }
+    }
+
+    /// Adds a version to the update statistics, so that an update that never completes counts as none.
+    pub(super) fn list_update_target(&mut self, version: &AgentVersion) {
+        self.fleet.updated.entry(version.to_string()).or_default();
+        self.fleet
+            .not_updated
+            .entry(version.to_string())
+            .or_default();
     }
 
     /// Counts the agent for this version instead of its previous one.

@@ -7,7 +7,6 @@ use protocol::checkin::LastApply;
 use protocol::endpoint::Endpoint;
 use protocol::id::AgentVersion;
 use protocol::pbx::call::{Reply, Request, ResponseBody};
-use protocol::pbx::operation::EventState;
 use protocol::pbx::sync::{OperationState, SyncReport};
 use protocol::problem::ProblemCode;
 use record::agents::IdleWhy;
@@ -16,6 +15,7 @@ use record::series::Gauge;
 use record::{Micros, Outcome, Sample};
 
 use super::MetricsCollector;
+use crate::content::audit::operation_state;
 use crate::process::exchange::Exchange;
 use crate::process::monitor::{Checks, Violation};
 use crate::process::stalls::Lateness;
@@ -62,11 +62,7 @@ impl MetricsCollector {
     /// Records that an agent has the valid manifest of another version, so that an update that never completes counts as none.
     #[doc(hidden)]
     pub fn process_offered(&mut self, version: &AgentVersion) {
-        self.fleet.updated.entry(version.to_string()).or_default();
-        self.fleet
-            .not_updated
-            .entry(version.to_string())
-            .or_default();
+        self.list_update_target(version);
     }
 
     /// `update` is set while the agent has the valid manifest of another version, whose binary is available.
@@ -132,7 +128,7 @@ impl MetricsCollector {
                 self.list_portal_error(index, &Ok(reply.clone()));
             }
             (_, Some(reply)) => self.list_manager_error(index, &Ok(reply.clone())),
-            _ => self.list_error(index, None, None, None),
+            _ => self.list_pending_error(index),
         }
 
         if let Some(reason) = idle {
@@ -240,13 +236,7 @@ impl MetricsCollector {
             let ended = LogEvent::OperationEnded {
                 operation: operation.clone(),
                 kind: accepted.kind.clone(),
-                state: match event.state {
-                    EventState::Started => OperationState::Running,
-                    EventState::Succeeded => OperationState::Succeeded,
-                    EventState::Failed => OperationState::Failed,
-                    EventState::Unsupported => OperationState::Unsupported,
-                    EventState::Refused => OperationState::Refused,
-                },
+                state: operation_state(event.state),
                 reason: event.reason.clone(),
                 message: event
                     .message

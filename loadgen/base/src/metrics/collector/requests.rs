@@ -18,7 +18,7 @@ use crate::metrics::GRACE;
 impl MetricsCollector {
     /// Records the start of a request.
     pub fn started(&mut self, index: usize, endpoint: Endpoint, at: Micros) {
-        self.list_error(index, None, None, None);
+        self.list_pending_error(index);
         let agent = &mut self.agents[index];
         agent.interference = Interference::default();
         agent.was_close_announced = std::mem::take(&mut agent.is_close_announced);
@@ -173,7 +173,7 @@ impl MetricsCollector {
     pub(super) fn list_portal_error(&mut self, index: usize, reply: &Result<Reply, Unreachable>) {
         match reply {
             Ok(Reply::Done(_)) => {}
-            Ok(Reply::Refused(error)) => self.list_error_with_release(
+            Ok(Reply::Refused(error)) => self.list_error(
                 index,
                 Some(error.status),
                 error.raw_code.as_deref(),
@@ -181,9 +181,9 @@ impl MetricsCollector {
                 error.release.as_ref(),
             ),
             Ok(Reply::Broken { status, why: error }) => {
-                self.list_error(index, Some(*status), None, Some(&error.to_string()));
+                self.list_error(index, Some(*status), None, Some(&error.to_string()), None);
             }
-            Err(error) => self.list_error(index, None, None, Some(&error.why)),
+            Err(error) => self.list_error(index, None, None, Some(&error.why), None),
         }
     }
 
@@ -198,26 +198,20 @@ impl MetricsCollector {
                 Some(error.status),
                 error.code.as_deref(),
                 error.message.as_deref(),
+                None,
             ),
             Ok(_) => {}
-            Err(error) => self.list_error(index, None, None, Some(&error.why)),
+            Err(error) => self.list_error(index, None, None, Some(&error.why), None),
         }
     }
 
-    /// Lists the agent's latest request among the errors, once, if it failed. The details are missing if the engine stopped
-    /// before it got the response.
-    pub(super) fn list_error(
-        &mut self,
-        index: usize,
-        status: Option<u16>,
-        code: Option<&str>,
-        example: Option<&str>,
-    ) {
-        self.list_error_with_release(index, status, code, example, None);
+    /// Lists a failed request without details, because the engine has stopped before it got the response.
+    pub(super) fn list_pending_error(&mut self, index: usize) {
+        self.list_error(index, None, None, None, None);
     }
 
-    /// `release` is the one that a 426 names.
-    fn list_error_with_release(
+    /// Lists the agent's latest request among the errors, once, if it failed. `release` is the one that a 426 names.
+    pub(super) fn list_error(
         &mut self,
         index: usize,
         status: Option<u16>,

@@ -83,17 +83,15 @@ impl MetricsCollector {
 
     /// Records the agent's latest sync as wrong, if the document that it has just received is.
     pub(super) fn record_document_defect(&mut self, index: usize) {
-        if let Some(defect) = self.content.document_defect(index) {
-            let symptom = Symptom::Document { kind: defect.kind };
-            let detail = defect.detail.clone();
-            self.record_content_symptom(index, Endpoint::Sync, symptom, &detail);
-        } else if self.has_superseded_document(index) {
-            let symptom = Symptom::Document {
-                kind: ContentKind::OldDocument,
-            };
-            let detail = "a newer one had been set";
-            self.record_content_symptom(index, Endpoint::Sync, symptom, detail);
-        }
+        let (kind, detail) = match self.content.document_defect(index) {
+            Some(defect) => (defect.kind, defect.detail.clone()),
+            None if self.has_superseded_document(index) => (
+                ContentKind::OldDocument,
+                "a newer one had been set".to_owned(),
+            ),
+            None => return,
+        };
+        self.record_content_symptom(index, Endpoint::Sync, Symptom::Document { kind }, &detail);
     }
 
     /// Whether the portal had confirmed a newer document before the agent sent its latest sync. That violates no invariant, because

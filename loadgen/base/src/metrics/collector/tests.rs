@@ -423,7 +423,13 @@ fn followed_history_starts_before_selection_and_has_no_secrets() {
         .planned(request.endpoint, request.intended);
     collector.started(0, request.endpoint, request.started);
     collector.ended(0, &request);
-    collector.list_error(0, Some(502), None, Some("bad hunter2-secret\n\u{1b}[2J"));
+    collector.list_error(
+        0,
+        Some(502),
+        None,
+        Some("bad hunter2-secret\n\u{1b}[2J"),
+        None,
+    );
     collector.follow(Some((0, collector.name(0))));
     collector.set_state(0, Gauge::Down, seconds(2));
     let events = &collector.followed().unwrap().events;

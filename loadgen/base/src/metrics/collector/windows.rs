@@ -52,7 +52,7 @@ impl MetricsCollector {
         self.set_enrolled(index, false);
         self.set_connected(index, false);
         // Its last request must not be reported as the state in which it ended.
-        self.list_error(index, None, None, None);
+        self.list_pending_error(index);
         self.agents[index].last_call = None;
     }
 }
