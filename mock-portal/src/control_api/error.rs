@@ -121,13 +121,10 @@ impl IntoResponse for ControlApiError {
             hint: &self.hint,
             found: self.found.as_deref(),
         };
-        let mut response = (status, super::json_line(&body)).into_response();
-        let headers = response.headers_mut();
-        headers.insert(
-            header::CONTENT_TYPE,
-            HeaderValue::from_static(Problem::CONTENT_TYPE),
-        );
+        let content_type = [(header::CONTENT_TYPE, Problem::CONTENT_TYPE)];
+        let mut response = (status, content_type, super::json_line(&body)).into_response();
         if self.code == Code::Unauthorized {
+            let headers = response.headers_mut();
             headers.insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
         }
         response

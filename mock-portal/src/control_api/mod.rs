@@ -150,19 +150,12 @@ impl FromRequest<Arc<ControlApi>> for ControlRequest {
     ) -> Result<Self, ControlApiError> {
         let (mut head, body) = request.into_parts();
         guard::check(api.token.as_ref(), &head)?;
-        let id = match RawPathParams::from_request_parts(&mut head, api).await {
-            Ok(params) => params
-                .iter()
-                .next()
-                .map(|(_, value)| value.to_owned())
-                .unwrap_or_default(),
-            Err(_) => {
-                return Err(ControlApiError::invalid(
-                    "the path is not UTF-8",
-                    "correct the ID in it",
-                ));
-            }
-        };
+        let params = RawPathParams::from_request_parts(&mut head, api)
+            .await
+            .map_err(|_| {
+                ControlApiError::invalid("the path is not UTF-8", "correct the ID in it")
+            })?;
+        let id = params.iter().next().map_or("", |(_, id)| id).to_owned();
         let query = Query::parse(head.uri.query())?;
         let read_body = Limited::new(body, BODY_BYTES_MAX).collect();
         let body = timeout(BODY_TIME_MAX, read_body)
@@ -339,7 +332,7 @@ fn json_response(value: &impl Serialize) -> CallResult {
 
 /// Returns 200 with a JSON body, together with the changes to persist.
 fn json_with_changes(value: &impl Serialize, changes: Changes) -> CallResult {
-    let response = CallResponse::Ready(response_with_type("application/json", json_line(value)));
+    let response = CallResponse::Ready(json_body(value));
     Ok(CallOutput { response, changes })
 }
 
@@ -347,25 +340,20 @@ fn json_with_changes(value: &impl Serialize, changes: Changes) -> CallResult {
 fn json_deferred<T: Serialize>(
     value: impl Future<Output = Result<T, ControlApiError>> + Send + 'static,
 ) -> CallResult {
-    let response = async move {
-        Ok(response_with_type(
-            "application/json",
-            json_line(&value.await?),
-        ))
-    };
+    let response = async move { Ok(json_body(&value.await?)) };
     Ok(CallOutput {
         response: CallResponse::Deferred(Box::pin(response)),
         changes: Changes::default(),
     })
 }
 
+fn json_body(value: &impl Serialize) -> Response {
+    response_with_type("application/json", json_line(value))
+}
+
 /// Builds a 200 response with the given content type.
 fn response_with_type(content_type: &'static str, body: impl IntoResponse) -> Response {
-    let mut response = body.into_response();
-    response
-        .headers_mut()
-        .insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
-    response
+    ([(CONTENT_TYPE, content_type)], body).into_response()
 }
 
 /// Serializes `value` as JSON with a trailing newline, for terminals.
