@@ -54,7 +54,7 @@ pub struct LatencyLine {
 
 impl Latencies {
     pub fn record(&self, endpoint: Endpoint, latency: Duration) {
-        let micros = Micros(u64::try_from(latency.as_micros()).unwrap_or(u64::MAX));
+        let micros = Micros::from(latency);
         let mut distributions = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let distribution = &mut distributions[endpoint];
         distribution.histogram.record(micros);

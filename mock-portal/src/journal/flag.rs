@@ -119,12 +119,6 @@ struct FailureHistory {
 }
 
 #[derive(Debug, Default)]
-struct SyncAnomalies {
-    is_too_often: bool,
-    has_no_jitter: bool,
-}
-
-#[derive(Debug, Default)]
 struct AgentHistory {
     /// The time of the latest response.
     ended: Duration,
@@ -186,31 +180,27 @@ impl AnomalyDetector {
             Some(history) => history,
             None => self.agents.entry(agent.clone()).or_default(),
         };
-        let is_overlapping = timing.began < history.ended;
-        history.ended = history.ended.max(timing.ended);
-        let sync = match timing.endpoint {
-            Endpoint::Sync => history.record_sync(timing.began, time_scale),
-            _ => SyncAnomalies::default(),
-        };
+
         let mut flags = Vec::new();
-        if is_overlapping {
+        if timing.began < history.ended {
             flags.push(Flag::Overlapping);
         }
-        if sync.is_too_often {
-            flags.push(Flag::TooOften);
-        }
-        if sync.has_no_jitter {
-            flags.push(Flag::NoJitter);
+        history.ended = history.ended.max(timing.ended);
+        if timing.endpoint == Endpoint::Sync {
+            history.record_sync(timing.began, time_scale, &mut flags);
         }
         flags
     }
 }
 
 impl AgentHistory {
-    fn record_sync(&mut self, now: Duration, time_scale: f64) -> SyncAnomalies {
+    /// Adds the anomalies of the sync to `flags`.
+    fn record_sync(&mut self, now: Duration, time_scale: f64, flags: &mut Vec<Flag>) {
         let interval_min = SYNC_INTERVAL_MIN.mul_f64(time_scale);
         // One early sync is allowed: the previous one may have been late, or its response lost.
-        let is_too_often = self.budget_used_until > now + interval_min;
+        if self.budget_used_until > now + interval_min {
+            flags.push(Flag::TooOften);
+        }
         self.budget_used_until = self.budget_used_until.max(now) + interval_min;
         if let Some(interval) = self.last_sync.map(|last| now.saturating_sub(last)) {
             let shortest = self.shortest.min(interval);
@@ -228,9 +218,8 @@ impl AgentHistory {
             }
         }
         self.last_sync = Some(now);
-        SyncAnomalies {
-            is_too_often,
-            has_no_jitter: self.similar_count >= JITTER_WINDOW,
+        if self.similar_count >= JITTER_WINDOW {
+            flags.push(Flag::NoJitter);
         }
     }
 }

@@ -17,6 +17,7 @@ use protocol::internal::HeaderField;
 use protocol::pbx::call::ResponseBody;
 use protocol::problem::ProblemCode;
 use protocol::time::Timestamp;
+use record::Micros;
 use tokio::sync::mpsc::OwnedPermit;
 use tokio::time::Instant;
 
@@ -45,7 +46,7 @@ impl OpenEntry {
     /// Returns the entry with the time that it has been in flight as its latency.
     pub(super) fn snapshot(&self) -> (u64, Entry) {
         let entry = Entry {
-            latency_us: micros(self.arrived.elapsed()),
+            latency_us: Micros::from(self.arrived.elapsed()).0,
             ..self.entry.clone()
         };
         (IN_FLIGHT, entry)
@@ -473,7 +474,7 @@ impl Drop for Flight<'_> {
             .take()
             .unwrap_or_else(|| Outcome::aborted("the connection closed before the response"));
         let at = self.clock.now().wall;
-        let latency_us = micros(self.elapsed());
+        let latency_us = Micros::from(self.elapsed()).0;
         // One lock for both steps, so that a reader finds the request exactly once.
         let mut ring = self.journal.ring();
         // The entry is gone if the journal was cleared.
@@ -507,8 +508,4 @@ impl Drop for Flight<'_> {
         }
         ring.push(entry, self.journal.capacity);
     }
-}
-
-fn micros(duration: Duration) -> u64 {
-    u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
 }
