@@ -21,7 +21,7 @@ use protocol::problem::{Problem, ProblemCode};
 use protocol::sign::Signature;
 use protocol::time::Timestamp;
 use protocol::verified::SignedManifest;
-use schemars::{Schema, SchemaGenerator, json_schema};
+use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde_json::{Map, Value, json};
 
 use super::{content, document_header, generator, path_parameter};
@@ -389,48 +389,29 @@ fn problem(dialect: &Dialect, generator: &mut SchemaGenerator) -> Value {
     })
 }
 
+/// Returns the schemas of the parameters `P` and the result `R` of an operation.
+fn schemas<P: JsonSchema, R: JsonSchema>(generator: &mut SchemaGenerator) -> (Schema, Schema) {
+    (
+        generator.subschema_for::<P>(),
+        generator.subschema_for::<R>(),
+    )
+}
+
 /// Returns the schema of an operation's parameters for each kind. Also registers the result
 /// schemas, for clients that read results from events.
 fn operation_kinds(generator: &mut SchemaGenerator) -> Value {
     use protocol::pbx::enroll::S3Access;
     let conditions = Kind::ALL.iter().map(|kind| {
         let (params, _result) = match kind {
-            Kind::SnapshotSave => (
-                generator.subschema_for::<SnapshotSaveParams>(),
-                generator.subschema_for::<SnapshotSaveResult>(),
-            ),
-            Kind::ClusterRestore => (
-                generator.subschema_for::<ClusterRestoreParams>(),
-                generator.subschema_for::<ClusterRestoreResult>(),
-            ),
-            Kind::ClusterUpgrade => (
-                generator.subschema_for::<ClusterUpgradeParams>(),
-                generator.subschema_for::<ClusterUpgradeResult>(),
-            ),
-            Kind::AccessIssue => (
-                generator.subschema_for::<AccessIssueParams>(),
-                generator.subschema_for::<AccessIssueResult>(),
-            ),
-            Kind::AccessRevoke => (
-                generator.subschema_for::<AccessRevokeParams>(),
-                generator.subschema_for::<AccessRevokeResult>(),
-            ),
-            Kind::AgentRotateKey => (
-                generator.subschema_for::<NoParams>(),
-                generator.subschema_for::<AgentRotateKeyResult>(),
-            ),
-            Kind::S3Verify => (
-                generator.subschema_for::<S3Access>(),
-                generator.subschema_for::<S3VerifyResult>(),
-            ),
-            Kind::DiagCollect => (
-                generator.subschema_for::<NoParams>(),
-                generator.subschema_for::<DiagCollectResult>(),
-            ),
-            Kind::ServerRejoin => (
-                generator.subschema_for::<ServerRejoinParams>(),
-                generator.subschema_for::<ServerRejoinResult>(),
-            ),
+            Kind::SnapshotSave => schemas::<SnapshotSaveParams, SnapshotSaveResult>(generator),
+            Kind::ClusterRestore => schemas::<ClusterRestoreParams, ClusterRestoreResult>(generator),
+            Kind::ClusterUpgrade => schemas::<ClusterUpgradeParams, ClusterUpgradeResult>(generator),
+            Kind::AccessIssue => schemas::<AccessIssueParams, AccessIssueResult>(generator),
+            Kind::AccessRevoke => schemas::<AccessRevokeParams, AccessRevokeResult>(generator),
+            Kind::AgentRotateKey => schemas::<NoParams, AgentRotateKeyResult>(generator),
+            Kind::S3Verify => schemas::<S3Access, S3VerifyResult>(generator),
+            Kind::DiagCollect => schemas::<NoParams, DiagCollectResult>(generator),
+            Kind::ServerRejoin => schemas::<ServerRejoinParams, ServerRejoinResult>(generator),
             Kind::NodeDrain => (
                 json_schema!({"allOf": [
                     generator.subschema_for::<NodeParams>(),
@@ -439,10 +420,7 @@ fn operation_kinds(generator: &mut SchemaGenerator) -> Value {
                 ]}),
                 generator.subschema_for::<NodeDrainResult>(),
             ),
-            Kind::NodeForget => (
-                generator.subschema_for::<NodeParams>(),
-                generator.subschema_for::<NodeForgetResult>(),
-            ),
+            Kind::NodeForget => schemas::<NodeParams, NodeForgetResult>(generator),
         };
         json!({
             "if": {"properties": {"kind": {"const": kind}}}, "then": {"properties": {"params": params}},
