@@ -114,10 +114,8 @@ impl Metadata {
     }
 
     pub(super) fn release_key(&self, path: &Path) -> Result<SigningKey, DataError> {
-        keys::read(&self.release_key).map_err(|error| DataError::Damaged {
-            path: path.to_owned(),
-            why: format!("its release key: {error}"),
-        })
+        keys::read(&self.release_key)
+            .map_err(|error| damaged(path, format!("its release key: {error}")))
     }
 }
 
@@ -143,10 +141,7 @@ impl DataFile {
     /// Opens or creates the file with mode 0600, because it contains plaintext secrets. A rejected
     /// file is not modified.
     pub(super) fn open(path: &Path) -> Result<Self, DataError> {
-        let io = |error| DataError::Io {
-            path: path.to_owned(),
-            error,
-        };
+        let io = |error| io_error(path, error);
         match fs::metadata(path) {
             Ok(metadata) if !metadata.is_file() => {
                 return Err(foreign(path, "it is not a regular file"));
@@ -244,25 +239,18 @@ impl DataFile {
         snapshot_table: &impl redb::ReadableTable<&'static str, &'static [u8]>,
         bytes: &mut u64,
     ) -> Result<Snapshot, DataError> {
+        let get = |name: &str| {
+            snapshot_table
+                .get(name)
+                .map_err(|error| self.damaged(error))
+        };
         let mut shards = Vec::new();
-        loop {
-            let name = shard_name(shards.len());
-            match snapshot_table
-                .get(name.as_str())
-                .map_err(|error| self.damaged(error))?
-            {
-                Some(shard) => {
-                    *bytes += shard.value().len() as u64;
-                    shards.push(self.read(shard.value())?);
-                }
-                None => break,
-            }
+        while let Some(shard) = get(&shard_name(shards.len()))? {
+            *bytes += shard.value().len() as u64;
+            shards.push(self.read(shard.value())?);
         }
         let get_required = |name: &str| {
-            let value = snapshot_table
-                .get(name)
-                .map_err(|error| self.damaged(error))?;
-            value.ok_or_else(|| self.damaged(format!("its checkpoint has no {name}")))
+            get(name)?.ok_or_else(|| self.damaged(format!("its checkpoint has no {name}")))
         };
         Ok(Snapshot {
             sequence: self.read(get_required("sequence")?.value())?,
@@ -326,10 +314,7 @@ impl DataFile {
 
 /// Creates an empty database atomically, so that a killed process leaves no partial file.
 fn create(path: &Path) -> Result<(), DataError> {
-    let io = |error| DataError::Io {
-        path: path.to_owned(),
-        error,
-    };
+    let io = |error| io_error(path, error);
     let directory = match path.parent() {
         Some(directory) if !directory.as_os_str().is_empty() => directory,
         Some(_) | None => Path::new("."),
@@ -352,10 +337,7 @@ fn create(path: &Path) -> Result<(), DataError> {
 /// Checks without writing that the file belongs to this program and is fully readable. A file that
 /// was not closed cleanly needs a repair first, so it is not checked here.
 fn validate(path: &Path) -> Result<(), DataError> {
-    let io = |error| DataError::Io {
-        path: path.to_owned(),
-        error,
-    };
+    let io = |error| io_error(path, error);
 
     let mut prefix = Vec::new();
     let file = File::open(path).map_err(io)?;
@@ -463,11 +445,15 @@ fn open_error(path: &Path, error: DatabaseError) -> DataError {
         {
             damaged(path, "it is truncated")
         }
-        DatabaseError::Storage(redb::StorageError::Io(error)) => DataError::Io {
-            path: path.to_owned(),
-            error,
-        },
+        DatabaseError::Storage(redb::StorageError::Io(error)) => io_error(path, error),
         error => damaged(path, error),
+    }
+}
+
+fn io_error(path: &Path, error: io::Error) -> DataError {
+    DataError::Io {
+        path: path.to_owned(),
+        error,
     }
 }
 
