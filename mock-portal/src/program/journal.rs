@@ -216,10 +216,8 @@ fn format_entry(entry: &Value, suffix: &str) -> String {
             )
         }
     };
-    let fault_names: String = entry["faults"]
-        .as_array()
-        .into_iter()
-        .flatten()
+    let fault_names: String = array_field(entry, "faults")
+        .iter()
         .map(|name| format!("  fault `{}`", display_value(name)))
         .filter(|label| !explanation.contains(label.trim_start()))
         .collect();

@@ -5,7 +5,7 @@ use std::io::Write as _;
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::Path;
 
-use anyhow::{Context as _, anyhow, bail};
+use anyhow::{Context as _, anyhow};
 use mock_portal::keys;
 use mock_portal::tls::Certificate;
 use portal_core::control::ReleaseKeyView;
@@ -13,7 +13,7 @@ use protocol::sign::SigningKey;
 use serde_json::json;
 
 use super::cli::Keys;
-use super::{Failure, print_json, read_file};
+use super::{Failure, print_json, read_file, usage};
 
 const SECRET_MODE: u32 = 0o600;
 const PUBLIC_MODE: u32 = 0o644;
@@ -34,9 +34,7 @@ pub(super) fn run(command: Keys) -> Result<(), Failure> {
 /// Reads a release key file. `option` names the command-line option in error messages.
 pub(super) fn read(option: &str, path: &Path) -> Result<SigningKey, Failure> {
     let bytes = zeroize::Zeroizing::new(read_file(option, path)?);
-    let usage_error =
-        |reason: String| Failure::Usage(anyhow!("{option} {}: {reason}", path.display()));
-    keys::read_any(&bytes).map_err(|error| usage_error(error.to_string()))
+    keys::read_any(&bytes).map_err(|error| usage(format!("{option} {}: {error}", path.display())))
 }
 
 fn show(path: &Path) -> Result<(), Failure> {
@@ -56,32 +54,17 @@ fn make(directory: &Path) -> Result<(), Failure> {
     let public = public(&key);
     let release = format!("{}\n", json!({ "release_keys": [public] }));
     let secret = keys::write(&key);
+    let file = |name, content, mode| KeyFile {
+        name,
+        content,
+        mode,
+    };
     let files = [
-        KeyFile {
-            name: "release.key",
-            content: &secret,
-            mode: SECRET_MODE,
-        },
-        KeyFile {
-            name: "release.json",
-            content: &release,
-            mode: PUBLIC_MODE,
-        },
-        KeyFile {
-            name: "ca.pem",
-            content: ca,
-            mode: PUBLIC_MODE,
-        },
-        KeyFile {
-            name: "tls-cert.pem",
-            content: chain,
-            mode: PUBLIC_MODE,
-        },
-        KeyFile {
-            name: "tls-key.pem",
-            content: tls_key,
-            mode: SECRET_MODE,
-        },
+        file("release.key", secret.as_str(), SECRET_MODE),
+        file("release.json", release.as_str(), PUBLIC_MODE),
+        file("ca.pem", ca, PUBLIC_MODE),
+        file("tls-cert.pem", chain, PUBLIC_MODE),
+        file("tls-key.pem", tls_key, SECRET_MODE),
     ];
 
     DirBuilder::new()
@@ -100,13 +83,12 @@ fn make(directory: &Path) -> Result<(), Failure> {
         )
         .into());
     }
-    for KeyFile {
-        name,
-        content,
-        mode,
-    } in files
-    {
-        write(&directory.join(name), content.as_bytes(), mode)?;
+    for file in files {
+        write(
+            &directory.join(file.name),
+            file.content.as_bytes(),
+            file.mode,
+        )?;
     }
     let path = |name: &str| directory.join(name).display().to_string();
     Ok(print_json(&json!({
@@ -134,8 +116,5 @@ fn write(path: &Path, content: &[u8], mode: u32) -> anyhow::Result<()> {
         .mode(mode)
         .open(path)
         .and_then(|mut file| file.write_all(content).and_then(|()| file.sync_all()));
-    match result {
-        Ok(()) => Ok(()),
-        Err(error) => bail!("{} cannot be written: {error}", path.display()),
-    }
+    result.map_err(|error| anyhow!("{} cannot be written: {error}", path.display()))
 }

@@ -117,9 +117,10 @@ fn init_logging(filter: &str, format: LogFormat) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Reads the file that `--dialect` names.
-fn read_dialect(path: &std::path::Path) -> Result<Dialect, Failure> {
-    agent_drive::client::read_dialect(path).map_err(usage)
+/// Reads the file that `--dialect` names. Without one, returns the default dialect.
+fn read_dialect(path: Option<&std::path::Path>) -> Result<Dialect, Failure> {
+    let dialect = path.map(agent_drive::client::read_dialect).transpose();
+    Ok(dialect.map_err(usage)?.unwrap_or_default())
 }
 
 fn usage(message: String) -> Failure {
@@ -153,8 +154,5 @@ fn read_file(option: &str, path: &std::path::Path) -> Result<Vec<u8>, Failure> {
         Ok(_) => format!("it is larger than {} KiB", FILE_BYTES_MAX / 1024),
         Err(error) => format!("cannot read the file: {error}"),
     };
-    Err(Failure::Usage(anyhow::anyhow!(
-        "{option} {}: {reason}",
-        path.display()
-    )))
+    Err(usage(format!("{option} {}: {reason}", path.display())))
 }

@@ -4,19 +4,12 @@ use anyhow::Context as _;
 use mock_portal::openapi;
 
 use super::cli::{ApiName, Openapi};
-use super::{Failure, print_bytes};
+use super::{Failure, print_bytes, read_dialect};
 
 /// Pretty-prints the document, because it is read, diffed and committed.
 pub(super) fn run(options: &Openapi) -> Result<(), Failure> {
     let document = match options.api {
-        ApiName::Agent => {
-            let dialect = options
-                .dialect
-                .as_deref()
-                .map(super::read_dialect)
-                .transpose()?;
-            openapi::agent(&dialect.unwrap_or_default())
-        }
+        ApiName::Agent => openapi::agent(&read_dialect(options.dialect.as_deref())?),
         ApiName::Lab => openapi::lab(),
         ApiName::Adapter => openapi::adapter(),
     };

@@ -153,9 +153,7 @@ fn listen_config(
     options: ListenOptions,
     mut settings: portal_core::Settings,
 ) -> Result<Config, Failure> {
-    if let Some(path) = &options.dialect {
-        settings.dialect = super::read_dialect(path)?;
-    }
+    settings.dialect = super::read_dialect(options.dialect.as_deref())?;
     let mut config = Config::new(settings);
     config.agents = options.listen;
     config.lab = options.lab;

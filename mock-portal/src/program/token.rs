@@ -1,7 +1,7 @@
 //! `mock-portal token`: creates enrollment tokens in a running portal.
 
 use anyhow::anyhow;
-use serde_json::{Map, Value, json};
+use serde_json::json;
 
 use super::cli::Token;
 use super::client::Client;
@@ -9,24 +9,19 @@ use super::{Failure, print_json};
 
 /// Creates tokens and prints each as one JSON line, the format that `loadgen run --tokens` reads.
 pub(super) fn run(options: Token) -> Result<(), Failure> {
-    let mut request = Map::new();
-    let mut put = |name: &str, value: Option<Value>| {
-        value.map(|value| request.insert(name.to_owned(), value))
-    };
-    put("cluster_id", Some(json!(options.cluster)));
-    put("node_name", Some(json!(options.node)));
-    put("server_id", options.server_id.map(Value::from));
-    put(
-        "boot_image_sha256",
-        options.boot_image.map(|hash| json!(hash)),
-    );
-    put("expires_in_seconds", options.expires_in.map(Value::from));
-    put("count", options.count.map(Value::from));
-    put("first", options.first.map(Value::from));
-    put(
-        "servers_per_cluster",
-        options.servers_per_cluster.map(Value::from),
-    );
+    let mut request = json!({
+        "cluster_id": options.cluster,
+        "node_name": options.node,
+        "server_id": options.server_id,
+        "boot_image_sha256": options.boot_image,
+        "expires_in_seconds": options.expires_in,
+        "count": options.count,
+        "first": options.first,
+        "servers_per_cluster": options.servers_per_cluster,
+    });
+    if let Some(fields) = request.as_object_mut() {
+        fields.retain(|_, value| !value.is_null());
+    }
 
     let response = Client::new(options.lab)?.post("/tokens", &request)?;
     let tokens = response["tokens"]

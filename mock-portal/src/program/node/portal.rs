@@ -68,12 +68,12 @@ impl Portal {
                 .map_err(|error| usage(format!("--ca-file {}: {error}", file.display())))?;
             Ok::<_, Failure>(String::from_utf8_lossy(&pem).into_owned())
         });
-        let dialect = dialect.map(|file| read_dialect(&file)).transpose()?;
+        let dialect = read_dialect(dialect.as_deref())?;
         Ok(Self {
             lab_url: protocol::text::mask_url(&lab.lab_url),
             client: Client::new(lab)?,
             ca_pem: ca_pem.transpose()?,
-            dialect: dialect.unwrap_or_default(),
+            dialect,
         })
     }
 
