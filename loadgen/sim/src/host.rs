@@ -502,7 +502,8 @@ fn addon_of(manifest: &FirstManifest) -> Option<AddonName> {
     AddonName::new(name.strip_suffix(".yaml")?).ok()
 }
 
-fn ms(duration: Duration) -> u64 {
+/// Converts to milliseconds, and saturates.
+pub(crate) fn ms(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 

@@ -52,7 +52,6 @@ mod writes;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 use agent_core::internal::pbx::Agent;
 use agent_core::machine::Input;
@@ -290,8 +289,4 @@ impl<O: Observer> Simulation<O> {
             }
         }
     }
-}
-
-fn millis(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }

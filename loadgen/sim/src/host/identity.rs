@@ -64,7 +64,7 @@ impl SimHost {
         stored_values: &[Sealed],
         effects: &mut EffectCounter,
     ) -> Result<TaskOutput, TaskError> {
-        if !self.keys.iter().any(|keys| keys.handle == *new) {
+        if !self.holds(new) {
             let key = new.signing.key_id();
             return Err(format!("there is no key {key} on this node").into());
         }

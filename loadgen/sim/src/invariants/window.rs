@@ -17,6 +17,7 @@ use protocol::pbx::sync::{DesiredState, MaintenanceWindow, Weekday};
 use protocol::time::Timestamp;
 
 use super::{CheckRecorder, Invariant};
+use crate::host::ms;
 use crate::trace::Event;
 
 /// The checker's view of one agent's maintenance window.
@@ -61,7 +62,7 @@ impl WindowChecker {
         let Some((portal_time, at)) = self.portal_time else {
             return Some("k3s is restarted by a clock that the portal has not set".to_owned());
         };
-        let since_ms = u64::try_from(now.since(at).as_millis()).unwrap_or(u64::MAX);
+        let since_ms = ms(now.since(at));
         let time = portal_time.unix_ms().saturating_add_unsigned(since_ms);
         let window = DesiredState::read(&document.raw).ok()?.maintenance_window;
         (!is_open(&window, time)).then(|| {

@@ -20,10 +20,8 @@ use super::link::HeldRequest;
 use super::manager::{CheckInRequest, read_response};
 use super::pool::Pooled;
 use super::wire::{RequestHash, WireRequest, WireResponse};
-use super::{
-    CrashTiming, Delivery, Observer, RandomFault, Simulation, Site, millis, random_faults,
-};
-use crate::host::Interruption;
+use super::{CrashTiming, Delivery, Observer, RandomFault, Simulation, Site, random_faults};
+use crate::host::{Interruption, ms};
 
 const CONNECT_TIMEOUT_MS: u64 = CONNECT_SECONDS_MAX * 1_000;
 const REQUEST_TIMEOUT_MS: u64 = REQUEST_SECONDS_MAX * 1_000;
@@ -268,12 +266,12 @@ impl<O: Observer> Simulation<O> {
         let mut wait_ms = 0;
         if let Some(faults) = &request.faults {
             self.mark_faulted(agent);
-            let delay_ms = millis(faults.delay()).saturating_sub(request.waited_ms);
+            let delay_ms = ms(faults.delay()).saturating_sub(request.waited_ms);
             wait_ms = if delay_ms == 0 {
                 let stall = faults.pause_wait(&self.portal, portal_now);
-                stall.map_or(0, millis)
+                stall.map_or(0, ms)
             } else {
-                delay_ms.min(millis(FAULT_POLL_INTERVAL))
+                delay_ms.min(ms(FAULT_POLL_INTERVAL))
             };
         }
         if wait_ms == 0 {
@@ -344,7 +342,7 @@ impl<O: Observer> Simulation<O> {
 
                 let latency_ms = response_ms;
                 let delivery = Delivery::of(faults.script(), encoded, false);
-                response_ms = response_ms.saturating_add(millis(delivery.later));
+                response_ms = response_ms.saturating_add(ms(delivery.later));
                 match delivery.heard {
                     Ok(bytes) => WireResponse::Bytes(bytes),
                     Err(_) if !is_alive => return,
@@ -379,25 +377,19 @@ impl<O: Observer> Simulation<O> {
 
     /// Ends a call whose response an injected fault has cut off or withheld.
     fn fail_delivery(&mut self, agent: usize, ticket: Ticket, failure: FailedDelivery) {
-        let FailedDelivery {
-            outcome,
-            faults,
-            latency_ms,
-            response_ms,
-        } = failure;
-        let hangs = outcome == Outcome::TimedOutAnswer;
+        let hangs = failure.outcome == Outcome::TimedOutAnswer;
 
-        if hangs && faults.removal_flags().any(ClearedFlag::is_set) {
+        if hangs && failure.faults.removal_flags().any(ClearedFlag::is_set) {
             // The rule was cleared while the request was delayed.
-            self.fail_call(agent, ticket, latency_ms, Outcome::ClosedEarly);
-        } else if hangs || response_ms > REQUEST_TIMEOUT_MS {
+            self.fail_call(agent, ticket, failure.latency_ms, Outcome::ClosedEarly);
+        } else if hangs || failure.response_ms > REQUEST_TIMEOUT_MS {
             self.link(agent).held = Some(HeldRequest {
                 ticket,
-                hang_faults: Some(faults),
+                hang_faults: Some(failure.faults),
             });
             self.fail_call(agent, ticket, REQUEST_TIMEOUT_MS, Outcome::TimedOutAnswer);
         } else {
-            self.fail_call(agent, ticket, response_ms, outcome);
+            self.fail_call(agent, ticket, failure.response_ms, failure.outcome);
         }
     }
 

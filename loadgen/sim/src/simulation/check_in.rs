@@ -26,6 +26,7 @@ use super::link::Link;
 use super::manager::CheckInRequest;
 use super::{BootRandomness, Observer, Simulation, TightLoop};
 use crate::clock::NodeClock;
+use crate::host::ms;
 use crate::site::SimSite;
 
 /// The limit on a host's inputs within one millisecond. A run has a few tasks for each volume, and
@@ -281,7 +282,7 @@ impl<O: Observer> Simulation<O> {
         task: Recorded<Task, Work>,
         Deadline(deadline): Deadline,
     ) {
-        let allowed_ms = super::millis(deadline.since(self.clock.now()));
+        let allowed_ms = ms(deadline.since(self.clock.now()));
         let host = self.host_mut(agent);
         let cost_ms = SimSite::scaled_task_cost_ms(&task, host.spec.tempo);
         host.task = (cost_ms <= allowed_ms).then_some(task);

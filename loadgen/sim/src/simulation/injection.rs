@@ -103,8 +103,7 @@ impl<O: Observer> Simulation<O> {
             }
             RandomFault::ApiPaused => {
                 let until = now.plus_ms(node.fault_rng.pick(PAUSED_MS));
-                node.host.pause_api(until);
-                self.mark_cluster_faulted(agent, until);
+                self.pause_api(agent, until);
             }
             _ => {}
         }

@@ -4,9 +4,9 @@
 use agent_core::time::Monotonic;
 
 use super::events::EventKind;
-use super::{Observer, Simulation, millis};
+use super::{Observer, Simulation};
 use crate::disk::InFlight;
-use crate::host::{CrashScope, Interruption};
+use crate::host::{CrashScope, Interruption, ms};
 
 /// A power cut at a node.
 #[derive(Debug, Clone, Copy)]
@@ -88,7 +88,7 @@ impl<O: Observer> Simulation<O> {
         node.last_fault = node.last_fault.max(Some(power_on_time.monotonic));
         // This also cancels a boot in progress.
         node.crash(power_on_time, None);
-        self.schedule_power_on(agent, millis(until.since(now)));
+        self.schedule_power_on(agent, ms(until.since(now)));
     }
 
     pub(super) fn fire_binary_rollback(&mut self, agent: usize) {
