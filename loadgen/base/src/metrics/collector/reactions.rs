@@ -23,7 +23,7 @@ use scenario::internal::each_agent::{
     DocumentStatus, EndedRequest, Observation, RequestContent, StopCause,
 };
 
-use self::tracker::{AgentFacts, Revocation, Tracker};
+use self::tracker::{AgentEvent, AgentFacts, Revocation, Tracker};
 use self::watch::SentRequest;
 use super::MetricsCollector;
 use crate::timeline::reach::{FaultRemoval, StepPhase};
@@ -122,6 +122,15 @@ impl ReactionTrackers {
 }
 
 impl MetricsCollector {
+    fn agent_event(&self, index: usize, at: Micros) -> AgentEvent {
+        AgentEvent {
+            index,
+            facts: self.reactions.facts[index],
+            at,
+            run_end: self.window.until,
+        }
+    }
+
     /// Matches the content of a request that the agent is about to send.
     pub(super) fn watch_request(&mut self, index: usize, request: &Request) {
         if self.reactions.is_empty() {
@@ -246,19 +255,20 @@ impl MetricsCollector {
         let Some(facts) = self.reactions.facts.get_mut(index) else {
             return;
         };
-        let run_end = self.window.until;
         if is_rejected {
             facts.revocation = Some(Revocation::Delivered);
         } else if outcome.is_success() && facts.revocation == Some(Revocation::Delivered) {
             facts.revocation = None;
+            let event = self.agent_event(index, request.started);
             for tracker in &mut self.reactions.trackers {
-                tracker.reinstate(index, *facts, request.started, run_end);
+                tracker.reinstate(event);
             }
         }
 
+        let event = self.agent_event(index, request.ended);
         let version = self.histories.version(index);
         for tracker in &mut self.reactions.trackers {
-            tracker.request_ended(index, *facts, &request, version, run_end);
+            tracker.request_ended(event, &request, version);
         }
     }
 
@@ -268,8 +278,9 @@ impl MetricsCollector {
             && self.agents[index].rejection_expected
         {
             facts.revocation.get_or_insert(Revocation::Pending);
+            let event = self.agent_event(index, at);
             for tracker in &mut self.reactions.trackers {
-                tracker.revoke(index, *facts, at, self.window.until);
+                tracker.revoke(event);
             }
         }
     }
@@ -288,21 +299,23 @@ impl MetricsCollector {
             Gauge::Down => Some(StopCause::Down),
             _ => None,
         };
+        let event = self.agent_event(index, at);
         for tracker in &mut self.reactions.trackers {
-            tracker.set_stop(index, *facts, cause, at, self.window.until);
+            tracker.set_stop(event, cause);
         }
     }
 
     /// Records that the step or fault with this name has reached a phase, and selects the agent.
     #[doc(hidden)]
     pub fn step_reached(&mut self, index: usize, name: &str, phase: StepPhase, at: Micros) {
-        let Some(facts) = self.reactions.facts.get(index) else {
+        if index >= self.reactions.facts.len() {
             return;
-        };
+        }
+        let event = self.agent_event(index, at);
         let newest = self.agents[index].newest;
         for tracker in &mut self.reactions.trackers {
             if tracker.waits_for(name, phase) {
-                tracker.step_reached(index, *facts, newest, at, self.window.until);
+                tracker.step_reached(event, newest);
             }
         }
     }
@@ -328,8 +341,7 @@ impl MetricsCollector {
     /// The reactions up to `at`. Unless `is_final`, an agent with a request in flight may have reacted already.
     #[doc(hidden)]
     pub fn reactions(&self, at: Micros, is_final: bool) -> Vec<Reactions> {
-        let run_end = self.window.until;
-        let at = at.min(run_end);
+        let at = at.min(self.window.until);
         let observe = |index: usize| {
             let agent = &self.agents[index];
             let complete_until = if is_final {
@@ -354,9 +366,9 @@ impl MetricsCollector {
                 expectation: tracker.expectation,
                 ..Reactions::default()
             };
-            for (index, facts) in self.reactions.facts.iter().enumerate() {
+            for index in 0..self.reactions.facts.len() {
                 let observation = observe(index);
-                if let Some(standing) = tracker.standing(index, *facts, observation, at, run_end) {
+                if let Some(standing) = tracker.standing(self.agent_event(index, at), observation) {
                     standing.count(&tracker.rule, observation, || self.name(index), &mut sum);
                 }
             }

@@ -21,6 +21,15 @@ pub(super) struct AgentFacts {
     pub(super) revocation: Option<Revocation>,
 }
 
+/// The agent and the time of an event.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct AgentEvent {
+    pub(super) index: usize,
+    pub(super) facts: AgentFacts,
+    pub(super) at: Micros,
+    pub(super) run_end: Micros,
+}
+
 /// Whether an agent that the scenario revoked has had its 401.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Revocation {
@@ -59,12 +68,13 @@ struct TrackedAgent {
 }
 
 impl TrackedAgent {
-    /// Applies the scheduled trigger if it is due at `now`.
-    fn advance(&mut self, rule: &EachAgent, facts: AgentFacts, now: Micros, run_end: Micros) {
-        if let Some(at) = self.scheduled.take_if(|at| *at <= now && *at < run_end)
-            && rule.reaches(at, facts.started_at)
+    /// Applies the scheduled trigger if it is due at the time of `event`.
+    fn advance(&mut self, rule: &EachAgent, event: AgentEvent) {
+        let is_due = |at: &mut Micros| *at <= event.at && *at < event.run_end;
+        if let Some(at) = self.scheduled.take_if(is_due)
+            && rule.reaches(at, event.facts.started_at)
         {
-            self.latest.monitor.trigger(rule, at, run_end);
+            self.latest.monitor.trigger(rule, at, event.run_end);
         }
     }
 
@@ -112,18 +122,11 @@ impl Tracker {
         self.agents[index] = self.populations.contains(population).then_some(agent);
     }
 
-    /// Passes an event at the time `at` to the agent's watches, after any trigger that came before it.
-    fn record(
-        &mut self,
-        index: usize,
-        facts: AgentFacts,
-        at: Micros,
-        run_end: Micros,
-        event: impl Fn(&mut Watch, &EachAgent),
-    ) {
-        if let Some(Some(agent)) = self.agents.get_mut(index) {
-            agent.advance(&self.rule, facts, at, run_end);
-            agent.watches().for_each(|watch| event(watch, &self.rule));
+    /// Passes an event to the agent's watches, after any trigger that came before it.
+    fn record(&mut self, event: AgentEvent, update: impl Fn(&mut Watch, &EachAgent)) {
+        if let Some(Some(agent)) = self.agents.get_mut(event.index) {
+            agent.advance(&self.rule, event);
+            agent.watches().for_each(|watch| update(watch, &self.rule));
         }
     }
 
@@ -137,56 +140,39 @@ impl Tracker {
 
     pub(super) fn request_ended(
         &mut self,
-        index: usize,
-        facts: AgentFacts,
+        event: AgentEvent,
         request: &EndedRequest,
         version: Option<&AgentVersion>,
-        run_end: Micros,
     ) {
         let is_selected =
-            matches!(self.agents.get(index), Some(Some(it)) if it.is_selected_by_fault);
+            matches!(self.agents.get(event.index), Some(Some(it)) if it.is_selected_by_fault);
         let was_active = request.ended >= self.fault_from && request.started < self.fault_until;
         let has_affected = |fault: &FaultRule| fault.has_affected(request, version);
         let is_faulty = is_selected && was_active && self.fault.as_ref().is_some_and(has_affected);
-        self.record(index, facts, request.ended, run_end, |watch, rule| {
-            watch.request_ended(rule, request, is_faulty, run_end);
+        self.record(event, |watch, rule| {
+            watch.request_ended(rule, request, is_faulty, event.run_end);
         });
     }
 
-    pub(super) fn revoke(&mut self, index: usize, facts: AgentFacts, at: Micros, run_end: Micros) {
+    pub(super) fn revoke(&mut self, event: AgentEvent) {
         if !self.is_about_revocation {
-            self.record(index, facts, at, run_end, |it, _| it.monitor.revoke(at));
+            self.record(event, |it, _| it.monitor.revoke(event.at));
         }
     }
 
-    pub(super) fn reinstate(
-        &mut self,
-        index: usize,
-        facts: AgentFacts,
-        at: Micros,
-        run_end: Micros,
-    ) {
-        self.record(index, facts, at, run_end, |watch, rule| {
-            watch.monitor.reinstate(rule);
-        });
+    pub(super) fn reinstate(&mut self, event: AgentEvent) {
+        self.record(event, |watch, rule| watch.monitor.reinstate(rule));
     }
 
-    pub(super) fn set_stop(
-        &mut self,
-        index: usize,
-        facts: AgentFacts,
-        cause: Option<StopCause>,
-        at: Micros,
-        run_end: Micros,
-    ) {
-        let is_revocation = self.is_about_revocation && facts.revocation.is_some();
+    pub(super) fn set_stop(&mut self, event: AgentEvent, cause: Option<StopCause>) {
+        let is_revocation = self.is_about_revocation && event.facts.revocation.is_some();
         let cause = match cause {
             Some(StopCause::Down) if self.is_about_power_cut => return,
             Some(StopCause::Rejected) if is_revocation => Some(StopCause::Trigger),
             cause => cause,
         };
-        self.record(index, facts, at, run_end, |watch, rule| {
-            watch.monitor.set_stop(rule, cause, at);
+        self.record(event, |watch, rule| {
+            watch.monitor.set_stop(rule, cause, event.at);
         });
     }
 
@@ -196,34 +182,28 @@ impl Tracker {
     }
 
     /// Records that its step selects the agent, whose newest document is `newest`.
-    pub(super) fn step_reached(
-        &mut self,
-        index: usize,
-        facts: AgentFacts,
-        newest: Option<Generation>,
-        at: Micros,
-        run_end: Micros,
-    ) {
-        let mut start = at;
+    pub(super) fn step_reached(&mut self, event: AgentEvent, newest: Option<Generation>) {
+        let mut start = event.at;
         if let Some(fault) = &self.fault {
-            start = at + fault.when.after.into();
+            start = event.at + fault.when.after.into();
             self.fault_from = start;
             self.fault_until = match fault.lasts {
-                RuleDuration::For(lasts) => at + lasts.into(),
+                RuleDuration::For(lasts) => event.at + lasts.into(),
                 RuleDuration::UntilCleared => Micros(u64::MAX),
             };
         }
 
-        let Some(Some(agent)) = self.agents.get_mut(index) else {
+        let Some(Some(agent)) = self.agents.get_mut(event.index) else {
             return;
         };
         if let Trigger::FaultyRequest(_) = self.rule.trigger {
             agent.is_selected_by_fault = true;
             return;
         }
-        agent.advance(&self.rule, facts, at, run_end);
+        agent.advance(&self.rule, event);
         // An agent that an earlier step has revoked cannot react to being revoked again.
-        let was_revoked = facts.revocation.is_some() && self.phase == Some(StepPhase::Beginning);
+        let was_revoked =
+            event.facts.revocation.is_some() && self.phase == Some(StepPhase::Beginning);
         if self.is_about_revocation && was_revoked {
             return;
         }
@@ -248,17 +228,10 @@ impl Tracker {
         }
     }
 
-    /// The agent's standing at the time `at`, if the expectation is about it.
-    pub(super) fn standing(
-        &self,
-        index: usize,
-        facts: AgentFacts,
-        observation: Observation,
-        at: Micros,
-        run_end: Micros,
-    ) -> Option<Standing> {
-        let mut agent = self.agents.get(index)?.clone()?;
-        agent.advance(&self.rule, facts, at, run_end);
+    /// The agent's standing at the time of `event`, if the expectation is about it.
+    pub(super) fn standing(&self, event: AgentEvent, observation: Observation) -> Option<Standing> {
+        let mut agent = self.agents.get(event.index)?.clone()?;
+        agent.advance(&self.rule, event);
         agent
             .watches()
             .map(|watch| watch.standing(&self.rule, observation))
