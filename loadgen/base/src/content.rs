@@ -128,20 +128,8 @@ struct AgentHistory {
 /// The parts of a response that were not checked before. Most syncs have none.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NewContent {
-    document: bool,
+    pub(crate) document: bool,
     operation: bool,
-}
-
-impl NewContent {
-    pub(crate) fn has_document(self) -> bool {
-        self.document
-    }
-}
-
-impl DecryptedContent {
-    pub(crate) fn has_document(&self) -> bool {
-        self.document.is_some()
-    }
 }
 
 /// The results of one or more checkers at the end of a run.
@@ -296,10 +284,14 @@ impl Checker {
 
     /// Records the generation that the portal gave the latest template in this agent's cluster.
     pub fn document_set(&mut self, agent: usize, generation: Generation) {
-        let AgentHistory {
-            name, documents, ..
-        } = &mut self.agents[agent];
-        documents.set(name, generation, &self.templates, &mut self.findings);
+        let history = &mut self.agents[agent];
+        let context = documents::Context {
+            name: &history.name,
+            templates: &self.templates,
+            expects_documents: self.expects_documents,
+        };
+        let findings = &mut self.findings;
+        history.documents.set(&context, generation, findings);
     }
 
     pub(crate) fn request(&mut self, agent: usize, request: &Request) {
@@ -459,10 +451,13 @@ impl Checker {
             .idle_syncs
             .extend(names.zip(std::mem::take(&mut self.idle_syncs)));
         for history in &mut self.agents {
+            let context = documents::Context {
+                name: &history.name,
+                templates: &self.templates,
+                expects_documents: self.expects_documents,
+            };
             let findings = &mut self.findings;
-            history
-                .documents
-                .check_pending(&history.name, &self.templates, findings);
+            history.documents.check_pending(&context, findings);
             results.receipts.extend(history.operations.take_receipts());
         }
         results.findings.add(std::mem::take(&mut self.findings));

@@ -146,17 +146,8 @@ impl Audit {
                 let first = first_in_cluster
                     .entry(&agent.cluster)
                     .or_insert(&agent.node);
-                let violation = misdelivery(receipt, &offer, first).map(|(kind, text)| {
-                    (
-                        kind,
-                        format!("{agent}: operation {} {text}", receipt.operation),
-                    )
-                });
-                self.findings.check_at(
-                    Invariant::OperationContent,
-                    violation,
-                    receipt.offer_source.as_deref(),
-                );
+                let violation = misdelivery(receipt, &offer, first);
+                record_offer_check(receipt, violation, &mut self.findings);
             }
         }
         self.findings
@@ -186,13 +177,7 @@ impl OperationAudit<'_> {
                     Some((ContentKind::ChangedOperation, text))
                 })
             };
-            let violation = violation
-                .map(|(kind, text)| (kind, format!("{agent}: operation {} {text}", self.id)));
-            self.findings.check_at(
-                Invariant::OperationContent,
-                violation,
-                receipt.offer_source.as_deref(),
-            );
+            record_offer_check(receipt, violation, self.findings);
         }
     }
 
@@ -265,6 +250,16 @@ impl OperationAudit<'_> {
 fn offers(receipts: &[Receipt]) -> impl Iterator<Item = (&Receipt, Value)> {
     let offer = |receipt: &Receipt| serde_json::from_str(receipt.offer.as_ref()?).ok();
     receipts.iter().filter_map(move |it| Some((it, offer(it)?)))
+}
+
+/// Counts the check of an offer. The text of a `violation` continues a sentence about the operation.
+fn record_offer_check(receipt: &Receipt, violation: Option<Violation>, findings: &mut Findings) {
+    let violation = violation.map(|(kind, text)| {
+        let text = format!("{}: operation {} {text}", receipt.agent, receipt.operation);
+        (kind, text)
+    });
+    let source = receipt.offer_source.as_deref();
+    findings.check_at(Invariant::OperationContent, violation, source);
 }
 
 /// `first` is the first node of the cluster that received the operation.

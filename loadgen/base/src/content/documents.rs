@@ -97,14 +97,14 @@ impl DocumentHistory {
     /// Records the generation of the latest template.
     pub(super) fn set(
         &mut self,
-        name: &Recipient,
+        context: &Context<'_>,
         generation: Generation,
-        templates: &[Arc<Template>],
         findings: &mut Findings,
     ) {
-        let latest = templates.len() - 1;
+        let name = context.name;
+        let latest = context.templates.len() - 1;
         if let Some(&(previous, index)) = self.set.last() {
-            let content = |index: usize| templates[index].for_cluster(&name.cluster);
+            let content = |index: usize| context.templates[index].for_cluster(&name.cluster);
             let is_wrong = generation < previous
                 || (generation == previous && content(index) != content(latest));
             let text = || {
@@ -120,7 +120,7 @@ impl DocumentHistory {
         }
         self.set.reserve_exact(1);
         self.set.push((generation, latest));
-        self.check_pending(name, templates, findings);
+        self.check_pending(context, findings);
     }
 
     pub(super) fn check_received<'a>(
@@ -158,12 +158,7 @@ impl DocumentHistory {
             let detail = "its generation is lower than an earlier one".to_owned();
             return Some(Defect::new(ContentKind::DecreasingGeneration, detail));
         }
-        match self.compare(
-            context.name,
-            generation,
-            &document.content,
-            context.templates,
-        ) {
+        match self.compare(context, generation, &document.content) {
             Comparison::Equal => None,
             Comparison::Old { change, .. } => Some(Defect::new(ContentKind::OldDocument, change)),
             Comparison::Different(change) => Some(Defect::new(ContentKind::WrongDocument, change)),
@@ -208,7 +203,7 @@ impl DocumentHistory {
             raw: document.raw.clone(),
             generation,
         };
-        let is_repeated = self.last.as_ref().map(|it| it.generation) == Some(generation);
+        let is_repeated = self.latest_generation() == Some(generation);
         let changed = |history: &Self| history.last.as_ref()?.change_within_generation(&new);
         let mut peers = peers.filter(|_| !is_repeated);
         let mut inconsistency = || {
@@ -236,7 +231,7 @@ impl DocumentHistory {
             return;
         }
 
-        self.check_pending(name, context.templates, findings);
+        self.check_pending(context, findings);
         if context.expects_documents && self.set.last().is_none_or(|(set, _)| *set < generation) {
             self.pending = Some(Box::new(Pending {
                 generation,
@@ -244,13 +239,7 @@ impl DocumentHistory {
                 source: findings.source.clone(),
             }));
         } else {
-            self.check(
-                name,
-                generation,
-                &document.content,
-                context.templates,
-                findings,
-            );
+            self.check(context, generation, &document.content, findings);
         }
     }
 
@@ -265,10 +254,11 @@ impl DocumentHistory {
     /// and remembers all earlier ones.
     fn foreign_secret(
         &self,
+        generation: Generation,
         content: &Value,
         templates: &[Arc<Template>],
-        is_known: bool,
     ) -> Option<String> {
+        let is_known = self.set.iter().any(|(set, _)| *set == generation);
         if !is_known || self.set.len() == GENERATIONS_MAX {
             return None;
         }
@@ -283,18 +273,13 @@ impl DocumentHistory {
         Some(field)
     }
 
-    pub(super) fn check_pending(
-        &mut self,
-        name: &Recipient,
-        templates: &[Arc<Template>],
-        findings: &mut Findings,
-    ) {
+    pub(super) fn check_pending(&mut self, context: &Context<'_>, findings: &mut Findings) {
         if let Some(pending) = self.pending.take() {
             let content = serde_json::from_str(&pending.content).unwrap_or_default();
             let current = std::mem::replace(&mut findings.source, pending.source);
-            let defect = self.check(name, pending.generation, &content, templates, findings);
+            let defect = self.check(context, pending.generation, &content, findings);
             findings.source = current;
-            let is_last = self.last.as_ref().map(|it| it.generation) == Some(pending.generation);
+            let is_last = self.latest_generation() == Some(pending.generation);
             if is_last && self.defect.is_none() {
                 self.defect = defect;
             }
@@ -304,20 +289,19 @@ impl DocumentHistory {
     /// Checks a document against the one that was set for its generation, and returns what is wrong with it.
     fn check(
         &self,
-        name: &Recipient,
+        context: &Context<'_>,
         generation: Generation,
         content: &Value,
-        templates: &[Arc<Template>],
         findings: &mut Findings,
     ) -> Option<Box<Defect>> {
-        let is_known = self.set.iter().any(|(set, _)| *set == generation);
-        if let Some(field) = self.foreign_secret(content, templates, is_known) {
+        let name = context.name;
+        if let Some(field) = self.foreign_secret(generation, content, context.templates) {
             let text =
                 format!("{name}: generation {generation}: {field} was set only for other clusters");
             let violation = (ContentKind::ForeignSecret, text);
             findings.check(Invariant::SecretOwners, Some(violation));
         }
-        let (kind, violation, change) = match self.compare(name, generation, content, templates) {
+        let (kind, violation, change) = match self.compare(context, generation, content) {
             Comparison::Equal => {
                 findings.check(Invariant::DocumentContent, None);
                 return None;
@@ -346,16 +330,16 @@ impl DocumentHistory {
     /// if it reverts to earlier content.
     fn compare(
         &self,
-        name: &Recipient,
+        context: &Context<'_>,
         generation: Generation,
         content: &Value,
-        templates: &[Arc<Template>],
     ) -> Comparison {
         let Some(at) = self.set.iter().rposition(|(set, _)| *set <= generation) else {
             return Comparison::Unknown(Unchecked::DocumentNotSet);
         };
         let (set, index) = self.set[at];
-        let expected = |index: usize| templates[index].for_cluster(&name.cluster);
+        let templates = context.templates;
+        let expected = |index: usize| templates[index].for_cluster(&context.name.cluster);
         let mismatch = |index: usize| {
             let current = expected(index);
             difference(&current, content).or_else(|| {

@@ -78,6 +78,10 @@ impl NewContent {
 }
 
 impl DecryptedContent {
+    pub(crate) fn has_document(&self) -> bool {
+        self.document.is_some()
+    }
+
     /// The first field of the document that is sealed to another key.
     pub(crate) fn unopenable(&self) -> Option<&str> {
         let mut secrets = self.document.iter().flat_map(|it| &it.secrets);

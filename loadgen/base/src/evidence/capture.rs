@@ -151,10 +151,15 @@ impl Capture {
         })
     }
 
+    /// Whether `text` contains the ID that we gave the request.
+    pub(super) fn has_request_id(&self, text: &str) -> bool {
+        self.request_id.as_ref().is_some_and(|it| text.contains(it))
+    }
+
     /// The portal's ID for the request, unless it only echoes ours. It is not redacted.
     pub(crate) fn portal_request_id(&self) -> Option<&str> {
         let headers = &self.response.as_ref().ok()?.headers;
-        let has_ours = |text: &str| self.request_id.as_ref().is_some_and(|it| text.contains(it));
+        let has_ours = |text: &str| self.has_request_id(text);
         let sent = self
             .headers
             .iter()

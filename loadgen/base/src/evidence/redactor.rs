@@ -122,12 +122,7 @@ impl Redactor {
         } else {
             self.transport.headers()
         };
-        let has_id = |value: &str| {
-            capture
-                .request_id
-                .as_ref()
-                .is_some_and(|it| value.contains(it))
-        };
+        let has_id = |value: &str| capture.has_request_id(value);
         let own = capture.headers.iter().filter(|(name, value)| {
             !shared.contains_key(*name) || value.to_str().is_ok_and(has_id)
         });

@@ -100,6 +100,10 @@ impl Ring {
         }
         self.captures.push_back(capture);
     }
+
+    fn get(&self, number: u64) -> Option<&Arc<StoredCapture>> {
+        self.captures.iter().rfind(|it| it.number == number)
+    }
 }
 
 /// Recent exchanges, and those that a failure is likely to need. It is empty in virtual time.
@@ -174,19 +178,13 @@ impl Store {
         if !is_captured || excesses.is_empty() {
             return;
         }
-        let find_in = |ring: &Ring| {
-            let number = self.latest[agent];
-            ring.captures
-                .iter()
-                .rfind(|it| it.number == number)
-                .cloned()
-        };
-        let Some(stored) = find_in(&self.recent).or_else(|| find_in(&self.notable)) else {
+        let number = self.latest[agent];
+        let Some(stored) = self.recent.get(number).or_else(|| self.notable.get(number)) else {
             return;
         };
         for excess in excesses {
             let slowest = self.over_limit.entry(excess.expectation).or_default();
-            retain_slowest(slowest, (excess, Arc::clone(&stored)), |(excess, _)| {
+            retain_slowest(slowest, (excess, Arc::clone(stored)), |(excess, _)| {
                 excess.measured
             });
         }
@@ -201,7 +199,7 @@ impl Store {
             self.recent.bytes -= stored.bytes();
             self.notable.push(stored.compacted(), NOTABLE_BYTES_MAX);
         }
-        self.source(self.notable.captures.iter().rfind(|it| is_latest(it))?)
+        self.source(self.notable.get(number)?)
     }
 
     /// If the agent's latest exchange has this 4xx status: the mask for its messages, and its redacted body if that is short.
@@ -211,11 +209,7 @@ impl Store {
         status: u16,
     ) -> Option<(RejectionMask, Option<String>)> {
         let number = *self.latest.get(agent)?;
-        let stored = self
-            .notable
-            .captures
-            .iter()
-            .rfind(|it| it.number == number)?;
+        let stored = self.notable.get(number)?;
         let response = stored
             .capture
             .response

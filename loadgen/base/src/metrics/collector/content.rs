@@ -43,7 +43,7 @@ impl MetricsCollector {
         }
         // A document is checked only once, but is as wrong each time that it is sent.
         let has_document = matches!(body, ResponseBody::Sync(sync) if sync.desired.is_some());
-        if has_document && !new.is_some_and(NewContent::has_document) {
+        if has_document && !new.is_some_and(|it| it.document) {
             self.record_document_defect(index);
         }
         new
