@@ -26,7 +26,7 @@ use protocol::pbx::sync::BootReport;
 use protocol::verified::ReleaseKeys;
 use record::result::IndexRange;
 use scenario::Population;
-use scenario::internal::{Action, Scenario};
+use scenario::internal::Scenario;
 
 pub use self::seed::{AgentSeed, DerivedValue, Purpose};
 use crate::plan::names::name_prefix;
@@ -175,7 +175,7 @@ impl PopulationConfig {
             limits: Arc::new(Limits::REAL.scaled(population.tempo)),
             costs: Arc::new(costs(population)),
             release_keys: Arc::clone(release_keys),
-            agent_version: document.map_or_else(first_agent_version, |d| d.agent_version.clone()),
+            agent_version: scenario.first_agent_version(),
             release: document.map_or_else(first_release, |d| d.release.clone()),
             faults: faults.clone(),
             quirks: Arc::new(Quirks {
@@ -326,14 +326,7 @@ pub(crate) fn boot_entry(release: &ReleaseVersion) -> EntryName {
 
 /// The defects of the agent binaries in the releases that a scenario publishes.
 fn defects(scenario: &Scenario) -> Defects {
-    let releases = scenario
-        .timeline
-        .iter()
-        .filter_map(|entry| match &entry.action {
-            Action::Release(release) => Some(release),
-            _ => None,
-        });
-    let defects = releases.filter_map(|release| {
+    let defects = scenario.releases().filter_map(|release| {
         let program = artifact_hash("agent", &release.version);
         Some((program, release.defect?))
     });
@@ -395,11 +388,6 @@ fn costs(population: &Population) -> Costs {
 #[doc(hidden)]
 pub fn first_release() -> ReleaseVersion {
     ReleaseVersion::new("2026.11.1").expect("the version is valid")
-}
-
-/// The version that agents report if no document names one.
-fn first_agent_version() -> AgentVersion {
-    AgentVersion::new("1.4.0").expect("the version is valid")
 }
 
 /// The site of a check-in agent. Each agent has its own, regardless of how the fleet is split.

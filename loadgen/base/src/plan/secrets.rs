@@ -2,23 +2,13 @@
 
 use fleet_sim::host::TOKEN_MARK;
 use protocol::dialect::Dialect;
+use scenario::DocumentSpec;
 use scenario::internal::{Action, Scenario};
 
 /// The strings that the secret-leak invariant searches for: every secret that the scenario gives
 /// the portal as plain text, and the prefix of simulated nodes' tokens.
 pub fn canaries(scenario: &Scenario) -> Vec<String> {
-    let later_documents = scenario
-        .timeline
-        .iter()
-        .filter_map(|entry| match &entry.action {
-            Action::SetDocument { document, .. } => Some(&**document),
-            _ => None,
-        });
-    let mut canaries: Vec<String> = scenario
-        .portal
-        .document
-        .iter()
-        .chain(later_documents)
+    let mut canaries: Vec<String> = documents(scenario)
         .flat_map(|document| document.plaintext_secrets())
         .map(|secret| secret.expose().to_owned())
         .collect();
@@ -30,6 +20,16 @@ pub fn canaries(scenario: &Scenario) -> Vec<String> {
     canaries.sort_unstable();
     canaries.dedup();
     canaries
+}
+
+/// The scenario's first document, and those that its steps set.
+pub(crate) fn documents(scenario: &Scenario) -> impl Iterator<Item = &DocumentSpec> {
+    let steps = scenario.timeline.iter();
+    let later = steps.filter_map(|step| match &step.action {
+        Action::SetDocument { document, .. } => Some(&**document),
+        _ => None,
+    });
+    scenario.portal.document.iter().chain(later)
 }
 
 /// Has these secrets removed from the text of other programs.

@@ -25,9 +25,9 @@ use super::options::{ExternalOptions, ExternalPortal, Options};
 use crate::plan::credentials::read_release_keys;
 use crate::plan::identities::Identities;
 use crate::plan::population::AgentSeed;
-use crate::plan::secrets::{canaries, register};
+use crate::plan::secrets::{canaries, documents, register};
 use crate::plan::{NotStarted, preflight_failed};
-use crate::targets::address::TargetAddress;
+use crate::targets::address::{TargetAddress, parse_base_url};
 use crate::targets::external::adapter::{Adapter, ControlSource};
 use crate::targets::external::calls::ControlClient;
 
@@ -241,21 +241,9 @@ impl ValidatedTarget {
         .await?;
         // Scenarios rely on the sample release that a mock portal starts with.
         let sample = portal_core::first_release();
-        let later_documents = scenario
-            .timeline
-            .iter()
-            .filter_map(|step| match &step.action {
-                Action::SetDocument { document, .. } => Some(&**document),
-                _ => None,
-            });
         if let Some(control) = &control
             && !unavailable.contains_key(&Capability::Release)
-            && scenario
-                .portal
-                .document
-                .iter()
-                .chain(later_documents)
-                .any(|document| document.release == sample.version)
+            && documents(scenario).any(|document| document.release == sample.version)
         {
             control.publish(&sample).await.map_err(preflight_failed)?;
         }
@@ -293,12 +281,8 @@ fn option_name(portal: &ExternalPortal) -> &'static str {
 }
 
 fn parse_address(portal: &ExternalPortal, client: &Client) -> Result<BaseUrl, NotStarted> {
-    let base = if portal.is_manager {
-        BaseUrl::parse_manager(&portal.url)
-    } else {
-        BaseUrl::parse(&portal.url, client.dialect())
-    };
-    base.map_err(|error| usage(format!("{}: {error}", option_name(portal))))
+    parse_base_url(&portal.url, portal.is_manager, client.dialect())
+        .map_err(|error| usage(format!("{}: {error}", option_name(portal))))
 }
 
 /// Rejects a population whose protocol the target does not serve.
@@ -440,6 +424,19 @@ fn describe_failure(failure: &Failure) -> String {
     }
 }
 
+/// Sends `GET /` on a new connection. Any response is a success.
+pub(super) async fn get_root(transport: &Transport) -> Result<(), Failure> {
+    let request = Exchange {
+        method: http::Method::GET,
+        path: "/",
+        headers: http::HeaderMap::new(),
+        body: Default::default(),
+        patience: TimeoutMode::Whole,
+    };
+    transport.connection().exchange(request, &mut ()).await?;
+    Ok(())
+}
+
 /// Retries `GET /` until the portal sends any response, or `within` has elapsed.
 async fn wait_until_reachable(transport: &Transport, within: Duration) -> Result<(), NotStarted> {
     let clock = SystemClock::start();
@@ -449,17 +446,10 @@ async fn wait_until_reachable(transport: &Transport, within: Duration) -> Result
     let mut unreadable = None;
     let attempts = async {
         loop {
-            let request = Exchange {
-                method: http::Method::GET,
-                path: "/",
-                headers: http::HeaderMap::new(),
-                body: Default::default(),
-                patience: TimeoutMode::Whole,
-            };
             // If the deadline interrupts this attempt, report that instead of an earlier error.
             last_error = "it did not respond".to_owned();
-            match transport.connection().exchange(request, &mut ()).await {
-                Ok(_) => return,
+            match get_root(transport).await {
+                Ok(()) => return,
                 Err(failure) => {
                     last_error = describe_failure(&failure);
                     if failure.outcome() == Outcome::BrokenAnswer {
@@ -473,13 +463,10 @@ async fn wait_until_reachable(transport: &Transport, within: Duration) -> Result
         }
     };
 
-    let reached = tokio::select! {
+    tokio::select! {
         biased;
-        () = attempts => true,
-        () = clock.sleep_until(deadline) => false,
-    };
-    if reached {
-        return Ok(());
+        () = attempts => return Ok(()),
+        () = clock.sleep_until(deadline) => {}
     }
 
     let (problem, error) = match unreadable {
@@ -502,36 +489,28 @@ async fn assign_tokens(
     issuer: Option<&ControlClient>,
 ) -> Result<Vec<Vec<Option<TokenLine>>>, NotStarted> {
     let mut stored_agents = Vec::new();
+    let mut new_agents = Vec::new();
     for (population, range) in scenario.populations.iter().zip(ranges) {
-        let load = |index| match identities {
-            Some(identities) if population.protocol == Protocol::Pbx => {
-                let loaded = identities.load(scenario.seed, population, index);
-                loaded.map_err(|error| preflight_failed(format!("--identities: {error}")))
+        let is_pbx = population.protocol == Protocol::Pbx;
+        let mut specs = Vec::new();
+        for index in range.first..range.end() {
+            let stored = match identities {
+                Some(identities) if is_pbx => identities
+                    .load(scenario.seed, population, index)
+                    .map_err(|error| preflight_failed(format!("--identities: {error}")))?,
+                _ => None,
+            };
+            if is_pbx && stored.is_none() {
+                new_agents.push((population, index));
             }
-            _ => Ok(None),
-        };
-        let specs = (range.first..range.end()).map(load);
-        stored_agents.push(specs.collect::<Result<Vec<_>, _>>()?);
+            specs.push(stored);
+        }
+        stored_agents.push(specs);
     }
 
     if let Some(issuer) = issuer {
-        let mut new = Vec::new();
-        for ((population, range), stored_agents) in scenario
-            .populations
-            .iter()
-            .zip(ranges)
-            .zip(&stored_agents)
-            .filter(|((it, _), _)| it.protocol == Protocol::Pbx)
-        {
-            new.extend(
-                (range.first..)
-                    .zip(stored_agents)
-                    .filter(|(_, stored)| stored.is_none())
-                    .map(|(index, _)| (population, index)),
-            );
-        }
         tokens = issuer
-            .make_tokens(&new, &run_id())
+            .make_tokens(&new_agents, &run_id())
             .await
             .map_err(preflight_failed)?;
     }

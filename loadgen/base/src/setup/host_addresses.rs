@@ -10,8 +10,8 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
+use agent_drive::Transport;
 use agent_drive::base_url::Host;
-use agent_drive::{Exchange, TimeoutMode, Transport};
 use http::header::AUTHORIZATION;
 use protocol::checkin::SiteId;
 use protocol::endpoint::Endpoint;
@@ -20,7 +20,7 @@ use record::responses::Responses;
 use scenario::internal::Scenario;
 use serde::{Deserialize, Serialize};
 
-use super::external::ValidatedTarget;
+use super::external::{ValidatedTarget, get_root};
 use crate::plan::population::loopback_address;
 use crate::plan::{NotStarted, preflight_failed};
 use crate::usage::has_loopback_range;
@@ -289,15 +289,8 @@ async fn responds_over_ipv4(transport: &Transport) -> bool {
     match transport.base().host() {
         Host::Address(address) => address.is_ipv4(),
         Host::Name(_) => {
-            let request = Exchange {
-                method: http::Method::GET,
-                path: "/",
-                headers: http::HeaderMap::new(),
-                body: Default::default(),
-                patience: TimeoutMode::Whole,
-            };
             let ipv4 = transport.with_fixed_source(Ipv4Addr::LOCALHOST.into());
-            ipv4.connection().exchange(request, &mut ()).await.is_ok()
+            get_root(&ipv4).await.is_ok()
         }
     }
 }

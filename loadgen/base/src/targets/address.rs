@@ -62,11 +62,7 @@ impl TargetAddress {
             Some(pem) => Trust::only_pem(pem.as_bytes())?,
             None => Trust::Platform,
         };
-        let base = if self.is_manager {
-            BaseUrl::parse_manager(&self.url)
-        } else {
-            BaseUrl::parse(&self.url, &Dialect::default())
-        }?;
+        let base = parse_base_url(&self.url, self.is_manager, &Dialect::default())?;
         let tls = fleet_client_config(&trust)?;
         let settings = Settings {
             proxy: None,
@@ -79,11 +75,7 @@ impl TargetAddress {
     /// The transport to an external target, with the user's client options.
     #[doc(hidden)]
     pub fn transport_with(&self, client: &Client) -> Result<Transport, String> {
-        let base = if self.is_manager {
-            BaseUrl::parse_manager(&self.url)
-        } else {
-            BaseUrl::parse(&self.url, client.dialect())
-        };
+        let base = parse_base_url(&self.url, self.is_manager, client.dialect());
         client.transport(
             base.map_err(|error| error.to_string())?,
             self.response_bytes_max(),
@@ -103,5 +95,18 @@ impl TargetAddress {
         let keys = self.release_keys.iter().map(VerifyingKey::parse);
         let keys: Result<Vec<_>, _> = keys.collect();
         Ok(ReleaseKeys::new(keys?)?)
+    }
+}
+
+/// Parses the base URL of a Manager, or of a portal with this dialect.
+pub(crate) fn parse_base_url(
+    url: &str,
+    is_manager: bool,
+    dialect: &Dialect,
+) -> Result<BaseUrl, InvalidUrl> {
+    if is_manager {
+        BaseUrl::parse_manager(url)
+    } else {
+        BaseUrl::parse(url, dialect)
     }
 }
