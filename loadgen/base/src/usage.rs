@@ -261,8 +261,7 @@ pub fn host_info() -> HostInfo {
     let text = |bytes: &std::ffi::CStr| bytes.to_string_lossy().into_owned();
 
     HostInfo {
-        cpus: std::thread::available_parallelism()
-            .map_or(1, |cpus| u32::try_from(cpus.get()).unwrap_or(u32::MAX)),
+        cpus: u32::try_from(runtime_threads()).unwrap_or(u32::MAX),
         memory_bytes: fs::read_to_string("/proc/meminfo").map_or_else(
             |_| portable::memory_bytes(),
             |it| kilobytes(&it, "MemTotal:") * 1024,

@@ -23,8 +23,8 @@ mod partition;
 pub mod trace;
 
 use std::collections::BTreeMap;
-use std::num::NonZero;
 use std::ops::Range;
+use std::panic::resume_unwind;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
@@ -47,7 +47,7 @@ use self::partition::Partition;
 pub use self::trace::Trace;
 use crate::metrics::report::{PartReport, ResultMerger, run_info};
 use crate::panics::lock;
-use crate::plan::NotStarted;
+use crate::plan::{NotStarted, preflight_failed};
 use crate::targets::embedded::ControlError;
 use crate::timeline::agenda::Agenda;
 use crate::usage;
@@ -88,8 +88,7 @@ pub struct Processors(Arc<AtomicUsize>);
 impl Processors {
     /// A pool of all of the machine's CPUs except the caller's.
     pub fn others() -> Self {
-        let all = thread::available_parallelism().map_or(1, NonZero::get);
-        Self(Arc::new(AtomicUsize::new(all - 1)))
+        Self(Arc::new(AtomicUsize::new(usage::runtime_threads() - 1)))
     }
 
     /// Adds one CPU to the pool.
@@ -205,13 +204,10 @@ pub fn simulate_scenario(
         });
 
         let others = others.into_iter().map(|other| match other {
-            Ok(other) => match other.join() {
-                Ok(result) => result,
-                Err(panic) => std::panic::resume_unwind(panic),
-            },
-            Err(error) => Err(NotStarted::Preflight(vec![format!(
+            Ok(other) => other.join().unwrap_or_else(|panic| resume_unwind(panic)),
+            Err(error) => Err(preflight_failed(format!(
                 "cannot start a simulation thread: {error}"
-            )])),
+            ))),
         });
         std::iter::once(own_result).chain(others).collect()
     });
@@ -264,8 +260,7 @@ impl SharedRun<'_> {
         let partitions = numbers
             .map(|number| Partition::new(self.scenario, self.options, number, self.partitions));
         let partitions: Result<Vec<Partition<'_>>, ControlError> = partitions.collect();
-        let mut partitions =
-            partitions.map_err(|error| NotStarted::Preflight(vec![error.to_string()]))?;
+        let mut partitions = partitions.map_err(preflight_failed)?;
         let reached = run_timeline(&mut partitions, self.scenario, self.progress);
         let mut partitions: Vec<FinishedPartition> =
             partitions.into_iter().map(Partition::end).collect();

@@ -100,11 +100,7 @@ impl Exchange {
         let values = response.headers.iter().map(|(_, value)| value.as_bytes());
         let headers: Vec<_> = names.iter().map(String::as_str).zip(values).collect();
         // The agent may give up on a slow response.
-        let arrives = !self
-            .messages
-            .faults
-            .iter()
-            .any(|it| matches!(it, Fault::Slow(_)));
+        let arrives = !self.has_fault(|it| matches!(it, Fault::Slow(_)));
         if endpoint == Endpoint::CheckIn {
             let reply = checkin::read_reply(response.status, &headers, &response.body);
             self.outcome = Outcome::of_check_in(&reply);
@@ -121,11 +117,15 @@ impl Exchange {
         self.entry.endpoint == Some(endpoint)
     }
 
+    /// Whether the portal applied a matching fault to this exchange.
+    pub(super) fn has_fault(&self, is_match: impl Fn(&Fault) -> bool) -> bool {
+        self.messages.faults.iter().any(is_match)
+    }
+
     /// Whether the response is missing, or a fault destroys it on its way.
     #[doc(hidden)]
     pub fn is_lost(&self) -> bool {
-        self.messages.response.is_none()
-            || self.messages.faults.iter().any(|it| it.loss().is_some())
+        self.messages.response.is_none() || self.has_fault(|it| it.loss().is_some())
     }
 
     #[doc(hidden)]
@@ -157,11 +157,7 @@ impl Exchange {
 
     /// Why the portal rejected the request on its merits.
     pub(super) fn rejection(&self) -> Option<&Explanation> {
-        let is_injected = self
-            .messages
-            .faults
-            .iter()
-            .any(|it| matches!(it, Fault::Problem(_)));
+        let is_injected = self.has_fault(|it| matches!(it, Fault::Problem(_)));
         self.entry
             .explanation
             .as_deref()

@@ -26,7 +26,7 @@ use tokio::runtime::Runtime;
 
 pub use self::agents::{MakeTokens, Revoke};
 pub use self::counters::{Count, CpuTime};
-pub(crate) use self::counters::{add_response_counters, injection_counters};
+pub(crate) use self::counters::{add_response_counters, injection_counters, reset_portal};
 #[cfg(not(feature = "portal"))]
 use self::disabled::{RunningServer, serve};
 pub use self::faults::{Clear, Inject, Reset, Restart};

@@ -176,10 +176,8 @@ impl Interpreter {
     pub fn new(selection: Selection, part: usize) -> Self {
         Self {
             selection,
-            ledger: Ledger::default(),
-            documents_set: 0,
-            counts_at_repeats: BTreeMap::new(),
             is_first_part: part == 0,
+            ..Self::default()
         }
     }
 

@@ -68,12 +68,8 @@ impl Selection {
 
     /// The agents of the other populations that have the same protocol as population `except`.
     pub(super) fn others(&self, populations: &[Population], except: usize) -> Vec<Vec<u64>> {
-        let agents = |(index, range): (usize, &IndexRange)| {
-            let is_other =
-                index != except && populations[index].protocol == populations[except].protocol;
-            (range.first..range.end()).filter(|_| is_other).collect()
-        };
-        self.ranges.iter().enumerate().map(agents).collect()
+        let protocol = populations[except].protocol;
+        self.agents_where(|index, _| index != except && populations[index].protocol == protocol)
     }
 
     /// The sites of the agents that check in, by population.

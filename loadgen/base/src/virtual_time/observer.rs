@@ -22,6 +22,7 @@ use super::trace::{Entry, Trace};
 use crate::metrics::collector::{MetricsCollector, run_time};
 
 /// Observes the simulation of one partition.
+#[derive(Default)]
 pub(super) struct PartitionObserver {
     /// One collector for each population that has separate metrics, and one for the rest.
     pub(super) collectors: Vec<MetricsCollector>,
@@ -53,12 +54,8 @@ struct InFlightRequest {
 impl PartitionObserver {
     pub(super) fn new(trace: Option<Trace>) -> Self {
         Self {
-            collectors: Vec::new(),
-            slots: Vec::new(),
-            calls: Vec::new(),
-            names: Vec::new(),
             trace,
-            traced_states: Vec::new(),
+            ..Self::default()
         }
     }
 

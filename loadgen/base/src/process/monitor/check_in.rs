@@ -85,11 +85,7 @@ impl CheckIns {
 
         self.must_report = false;
         if exchange.entry.status == 200 {
-            let is_flipped = exchange
-                .messages
-                .faults
-                .iter()
-                .any(|it| matches!(it, Fault::FlipBit(_)));
+            let is_flipped = exchange.has_fault(|it| matches!(it, Fault::FlipBit(_)));
             self.is_tag_garbled = is_flipped || (self.is_tag_garbled && exchange.is_injected());
             self.current = None;
         }
@@ -115,7 +111,7 @@ impl CheckIns {
             // The response to the closing check-in is discarded.
             self.must_report = has_changed
                 && self.count < PER_RUN_MAX
-                && !exchange.messages.faults.iter().any(is_unusable)
+                && !exchange.has_fault(is_unusable)
                 && has_site;
             self.current = self.must_report.then(|| tag.to_owned());
             self.received.entry(tag.to_owned());

@@ -13,6 +13,7 @@ enum SentDocument {
     Invalid { defect: String },
 }
 
+#[derive(Default)]
 pub(super) struct Documents {
     keys: ReleaseKeys,
     sent: Recent<Generation, Option<SentDocument>>,
@@ -27,12 +28,7 @@ impl Documents {
     pub(super) fn new(keys: ReleaseKeys) -> Self {
         Self {
             keys,
-            sent: Recent::default(),
-            verified: Recent::default(),
-            versions: Recent::default(),
-            offered: None,
-            running: None,
-            applied: 0,
+            ..Self::default()
         }
     }
 

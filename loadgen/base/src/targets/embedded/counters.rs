@@ -31,6 +31,13 @@ pub(crate) fn add_response_counters(sum: &mut PortalCounters, counters: Counters
     }
 }
 
+/// Resets a portal, and adds its counters so far to `sum`.
+pub(crate) fn reset_portal(control: Control<'_>, sum: &mut PortalCounters) {
+    sum.add(&injection_counters(control));
+    let (counters, _) = control.reset();
+    add_response_counters(sum, counters);
+}
+
 /// Returns the portal's counters, including those from before resets and restarts.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub struct Count;

@@ -6,7 +6,7 @@ use portal_core::Control;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::counters::{add_response_counters, injection_counters};
+use super::counters::reset_portal;
 use super::{ControlError, EmbeddedPortal};
 use crate::worker::Command;
 
@@ -79,11 +79,7 @@ impl Command<EmbeddedPortal> for Reset {
         let cleared = Clear(None).run(portal).await;
         debug_assert!(cleared.is_ok(), "clearing all faults cannot fail");
         let running = portal.running.lock().await;
-        portal
-            .counters_before_reset
-            .add(&injection_counters(running.control()));
-        let (counters, _) = running.control().reset();
-        add_response_counters(&mut portal.counters_before_reset, counters);
+        reset_portal(running.control(), &mut portal.counters_before_reset);
     }
 }
 

@@ -138,11 +138,9 @@ impl Inspector {
         match route.endpoint {
             Endpoint::Enroll => findings.extend(enrollment(&response.body)),
             Endpoint::Sync => {
-                findings.extend(
-                    field("desired")
-                        .into_iter()
-                        .flat_map(|raw| self.document(raw, invalid.document.clone())),
-                );
+                if let Some(raw) = field("desired") {
+                    findings.extend(self.document(raw, invalid.document.clone()));
+                }
                 findings.extend(field("operation").and_then(operation));
             }
             Endpoint::Manifest => findings.extend(manifest(route, &response.body, keys)),

@@ -135,15 +135,7 @@ impl<S: Signer + Sync + std::fmt::Debug> Interceptor for AgentInterceptor<S> {
                 return self.forward(connection, exchange, observer).await;
             }
             let response = self
-                .exchange_with_faults(
-                    &shared.relay,
-                    Intercepted {
-                        connection,
-                        exchange,
-                        stamp,
-                        observer,
-                    },
-                )
+                .exchange_with_faults(&shared.relay, connection, exchange, stamp, observer)
                 .await;
             if let Err(failure) = &response {
                 // The transport has already handled a real failure. Over HTTP/2, a timeout ends only the request's stream.
@@ -189,14 +181,11 @@ impl<S: Signer> AgentInterceptor<S> {
     async fn exchange_with_faults(
         &mut self,
         relay: &Relay,
-        call: Intercepted<'_>,
+        connection: &mut Connection,
+        mut exchange: Exchange<'_>,
+        stamp: Option<&Stamp>,
+        observer: &mut (dyn Observer + Send),
     ) -> Result<RawResponse, NoResponse> {
-        let Intercepted {
-            connection,
-            mut exchange,
-            stamp,
-            observer,
-        } = call;
         let started_at = Instant::now();
         let clock = self.clock;
         let now = || relay_time(clock);

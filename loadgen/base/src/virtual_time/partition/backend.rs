@@ -21,8 +21,7 @@ use crate::targets::control::{
     SetClusterDocuments,
 };
 use crate::targets::embedded::{
-    Clear, Inject, InspectOperations, PostOperations, Revoke, add_response_counters,
-    injection_counters,
+    Clear, Inject, InspectOperations, PostOperations, Revoke, reset_portal,
 };
 use crate::timeline::interpreter::FleetControl;
 use crate::timeline::reach::StepNotice;
@@ -244,10 +243,7 @@ impl PortalControl for Partition<'_> {
     }
 
     async fn reset(&mut self) -> Result<ControlResult, WorkerLost> {
-        let control = self.simulation.control();
-        self.counters_before_reset.add(&injection_counters(control));
-        let (counters, _) = control.reset();
-        add_response_counters(&mut self.counters_before_reset, counters);
+        reset_portal(self.simulation.control(), &mut self.counters_before_reset);
         self.forget_documents();
         Ok(Ok(()))
     }
