@@ -147,41 +147,23 @@ impl Trial<'_> {
         } else {
             &["invalid_token"]
         });
+        let unknown_token = json!("conformance-unknown-token");
+        let other_cluster = json!(cluster.unwrap_or("conformance-other"));
+        let other_name = json!(name.unwrap_or("conformance-other"));
         let other_server = json!(body["server_id"].as_u64().map(|it| it ^ 1));
         let other_image = json!(Sha256Hex::of(b"another image"));
 
         vec![
-            Some(set(
-                "with an unknown token",
-                "/token",
-                json!("conformance-unknown-token"),
-            )),
-            Some(
-                set(
-                    "in another cluster",
-                    "/cluster_id",
-                    json!(cluster.unwrap_or("conformance-other")),
-                )
-                .allowing(mismatch),
-            ),
-            Some(
-                set(
-                    "as another node",
-                    "/node_name",
-                    json!(name.unwrap_or("conformance-other")),
-                )
-                .allowing(mismatch),
-            ),
+            Some(set("with an unknown token", "/token", unknown_token)),
+            Some(set("in another cluster", "/cluster_id", other_cluster).allowing(mismatch)),
+            Some(set("as another node", "/node_name", other_name).allowing(mismatch)),
             (is_used || token.server_id.is_some()).then(|| {
                 set("from another server", "/server_id", other_server)
                     .allowing(Tolerance::Codes(&["server_mismatch"]))
             }),
             if is_used {
-                Some(set(
-                    "with another signing key",
-                    "/signing_key",
-                    json!(keys.signing().public()),
-                ))
+                let key = json!(keys.signing().public());
+                Some(set("with another signing key", "/signing_key", key))
             } else {
                 self.world.other_keys(node).map(|other| {
                     let key = json!(other.signing().public());
@@ -192,11 +174,8 @@ impl Trial<'_> {
                 })
             },
             if is_used {
-                Some(set(
-                    "with another sealing key",
-                    "/sealing_key",
-                    json!(keys.sealing().public()),
-                ))
+                let key = json!(keys.sealing().public());
+                Some(set("with another sealing key", "/sealing_key", key))
             } else {
                 token
                     .boot_image_sha256
@@ -330,27 +309,20 @@ impl Trial<'_> {
             };
 
         let request = Both::same(Request::rotation(new, new, [old, new]));
-        let replaced = |description, request: Request| {
-            Some(Alteration::of(description, move |it| {
-                it.body.clone_from(&request.body);
-            }))
+        let replaced = |description, new, prover, proven| {
+            let body = Request::rotation(new, prover, proven).body;
+            Alteration::of(description, move |it| it.body.clone_from(&body))
         };
-        let specific = vec![
-            replaced(
-                "with a proof by the old key",
-                Request::rotation(new, old, [old, new]),
-            ),
-            replaced(
-                "with a proof over the keys in reverse order",
-                Request::rotation(new, new, [new, old]),
-            ),
-            self.world.other_keys(node).and_then(|it| {
-                replaced(
-                    "that are another agent's",
-                    Request::rotation(it, it, [old, it]),
-                )
-            }),
-        ];
+        let old_prover = replaced("with a proof by the old key", new, old, [old, new]);
+        let reversed = replaced(
+            "with a proof over the keys in reverse order",
+            new,
+            new,
+            [new, old],
+        );
+        let other_keys = self.world.other_keys(node);
+        let foreign = other_keys.map(|it| replaced("that are another agent's", it, it, [old, it]));
+        let specific = vec![Some(old_prover), Some(reversed), foreign];
 
         let alteration = self.alteration(node, &request.portal, alteration, values, specific)?;
         self.describe_node(node, &format!("{action} {}", alteration.description));
