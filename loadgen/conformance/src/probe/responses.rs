@@ -81,9 +81,7 @@ impl<'a> Response<'a> {
     /// Also fits the settings that all messages share: field naming, times and sealed values.
     pub(super) fn fit_enrollment(&self, dialect: &Dialect, keys: Keys) -> Dialect {
         let configured = Settings::of(dialect);
-        let namings = NAMINGS
-            .iter()
-            .filter_map(|it| configured.with(&["field_naming"], *it));
+        let namings = configured.with_each("field_naming", &NAMINGS);
         // Picks the naming that needs the fewest renames, and prefers the configured one in a tie.
         let fitted = [configured.clone()].into_iter().chain(namings).map(|base| {
             let fitted = Settings::of(&self.fit(&base.dialect()));
@@ -113,9 +111,9 @@ impl<'a> Response<'a> {
         };
         let form = field(&settings, "k3s.token").and_then(sealed_form);
         let formed = form.and_then(|it| settings.with(&["sealed_form"], it));
-        let encoded = ENCODINGS
+        let encoded = formed
             .iter()
-            .filter_map(|it| formed.as_ref()?.with(&["sealed_encoding"], *it));
+            .flat_map(|it| it.with_each("sealed_encoding", &ENCODINGS));
         let detected = [settings.clone()].into_iter().chain(encoded).find(opens);
         detected.unwrap_or(settings).dialect()
     }
@@ -123,9 +121,7 @@ impl<'a> Response<'a> {
     /// Also fits the envelope's encoding and the field names of its payload.
     pub(super) fn fit_manifest(&self, dialect: &Dialect) -> Dialect {
         let settings = Settings::of(&self.fit(dialect));
-        let encoded = ENCODINGS
-            .iter()
-            .filter_map(|it| settings.with(&["envelope_encoding"], *it));
+        let encoded = settings.with_each("envelope_encoding", &ENCODINGS);
         let detected = [settings.clone()]
             .into_iter()
             .chain(encoded)

@@ -36,6 +36,12 @@ impl Settings {
         Dialect::deserialize(&file).ok().map(|_| Self(file))
     }
 
+    /// A copy for each of the `values` that is valid for a top-level `key`.
+    pub(super) fn with_each(&self, key: &str, values: &[&str]) -> Vec<Self> {
+        let copies = values.iter().filter_map(|value| self.with(&[key], *value));
+        copies.collect()
+    }
+
     /// The portal's path of the field at a canonical path, or of the [`ROOT`].
     pub(super) fn wire_path(&self, message: Message, path: &str) -> String {
         if let Some(renamed) = self.renamed(message, path) {

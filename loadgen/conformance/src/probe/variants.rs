@@ -57,11 +57,7 @@ fn combine(
 ) -> Vec<Dialect> {
     let mut dialects = vec![configured.clone()];
     for base in bases.into_iter().flatten() {
-        for dialect in values
-            .iter()
-            .filter_map(|value| base.with(&[key], *value))
-            .map(|it| it.dialect())
-        {
+        for dialect in base.with_each(key, values).iter().map(Settings::dialect) {
             if !dialects.contains(&dialect) {
                 dialects.push(dialect);
             }
