@@ -17,7 +17,7 @@ use console::run::{
     RESULTS, check_result_directory, create_listener, create_result_directory, decision_json,
     not_started, print_verdict,
 };
-use fleet::explore::Explorer;
+use fleet::explore::{Explorer, Search};
 use record::{Exit, Findings, Micros, decide};
 use scenario::draft::Draft;
 use scenario::finding::Check;
@@ -112,15 +112,6 @@ struct CommonOptions {
     mutant: Option<String>,
 }
 
-/// The failures that a command found, before they are shrunk.
-struct Found {
-    /// Each failure with its seed.
-    cases: Vec<(u64, Case)>,
-    /// The number of scenarios that ran.
-    runs: u64,
-    failed_runs: u64,
-}
-
 pub(crate) fn explore(options: ExploreOptions) -> Result<Exit, Usage> {
     let (mut scenario, source) = load_scenario_with_source(&ScenarioOptions {
         scenario: options.scenario,
@@ -153,14 +144,9 @@ pub(crate) fn explore(options: ExploreOptions) -> Result<Exit, Usage> {
     let name = scenario.name.clone();
     let agents = pluralize(scenario.agents(), "agent");
     let search = move |explorer: &Explorer| {
-        let search = explorer
+        explorer
             .search_schedules(&scenario, &fleet, seeds, options.keep_going)
-            .map_err(|error| Usage(error.to_string()))?;
-        Ok(Found {
-            runs: search.schedules,
-            failed_runs: search.failed,
-            cases: search.findings,
-        })
+            .map_err(|error| Usage(error.to_string()))
     };
     let without_failure = |schedules| {
         let schedules = pluralize(schedules, "schedule");
@@ -185,16 +171,13 @@ pub(crate) fn shrink(options: &ShrinkOptions) -> Result<Exit, Usage> {
     let seed = scenario.seed;
     let run = move |explorer: &Explorer| {
         let failures = explorer.failures(&draft).map_err(Usage)?;
-        let runs = u64::from(failures.is_some());
-        let cases = match failures.into_iter().flatten().next() {
-            Some(failure) => vec![(seed, Case::new(draft, failure))],
-            None => Vec::new(),
-        };
-        Ok(Found {
-            runs,
-            failed_runs: cases.len() as u64,
-            cases,
-        })
+        let mut search = Search::default();
+        search.schedules = u64::from(failures.is_some());
+        if let Some(failure) = failures.into_iter().flatten().next() {
+            search.failed = 1;
+            search.findings.push((seed, Case::new(draft, failure)));
+        }
+        Ok(search)
     };
     let without_failure = |_| {
         let reason = format!(
@@ -210,7 +193,7 @@ fn execute(
     options: &CommonOptions,
     name: &str,
     time: Option<Duration>,
-    find: impl FnOnce(&Explorer) -> Result<Found, Usage> + Send + 'static,
+    find: impl FnOnce(&Explorer) -> Result<Search, Usage> + Send + 'static,
     without_failure: impl FnOnce(u64) -> (Exit, String),
 ) -> Result<Exit, Usage> {
     #[cfg(any(debug_assertions, mutants))]
@@ -229,7 +212,7 @@ fn execute(
     let mut work = runtime.spawn_blocking(move || {
         let found = find(&worker)?;
         let shrunk = found
-            .cases
+            .findings
             .iter()
             .map(|(_, case)| scenario::shrink::shrink(case.clone(), &*worker));
         let shrunk: Vec<Case> = shrunk.collect();
@@ -257,7 +240,7 @@ fn execute(
     let mut findings = Findings::default();
     let mut reports = Vec::new();
     let mut out = None;
-    for ((seed, original), case) in found.cases.iter().zip(&shrunk) {
+    for ((seed, original), case) in found.findings.iter().zip(&shrunk) {
         let out = out.get_or_insert_with(|| create_result_directory(options.out.clone(), name));
         let text = format!("# {}\n{}", one_line(&case.failure.message), case.draft);
         let file = match out {
@@ -279,7 +262,7 @@ fn execute(
             _ => findings.broken.push(case.failure.message.clone()),
         }
     }
-    let runs = found.runs;
+    let runs = found.schedules;
     if explorer.is_stopped() {
         findings.interrupted.push(match shrunk.len() {
             0 => format!("interrupted after {}", pluralize(runs, "run")),
@@ -293,7 +276,7 @@ fn execute(
     if options.json {
         let mut object = decision_json(&decision, None);
         object["runs"] = runs.into();
-        object["failed_runs"] = found.failed_runs.into();
+        object["failed_runs"] = found.failed.into();
         object["findings"] = reports.into();
         print_line(&object.to_string());
     } else {
