@@ -1,8 +1,6 @@
 //! `loadgen explore` and `loadgen shrink`: find a failure in virtual time, and write the smallest
 //! scenario that shows it.
 
-use std::fs::File;
-use std::io::{self, Write as _};
 use std::panic::resume_unwind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -28,6 +26,7 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, interval_at, sleep_until};
 
 use crate::cli::SEED_MAX;
+use crate::output_file::write_scenario;
 use crate::text::{pluralize, quoted};
 
 pub(crate) const EXPLORE_EXAMPLES: &str = "\
@@ -244,7 +243,7 @@ fn execute(
         let out = out.get_or_insert_with(|| create_result_directory(options.out.clone(), name));
         let text = format!("# {}\n{}", one_line(&case.failure.message), case.draft);
         let file = match out {
-            Ok(out) => write_new(out, case.name(), &text)
+            Ok(out) => write_scenario(out, case.name(), &text)
                 .inspect_err(|error| print_diagnostic(&one_line(&error.to_string())))
                 .ok(),
             Err(reason) => {
@@ -290,27 +289,6 @@ fn print_first_panic_only() {
     let print = std::panic::take_hook();
     let once = std::sync::Once::new();
     std::panic::set_hook(Box::new(move |panic| once.call_once(|| print(panic))));
-}
-
-#[derive(Debug, thiserror::Error)]
-#[error("{}: cannot write: {error}", path.display())]
-struct WriteError {
-    path: PathBuf,
-    error: io::Error,
-}
-
-/// Writes a scenario to the first unused file with this stem.
-fn write_new(directory: &Path, stem: &str, text: &str) -> Result<PathBuf, WriteError> {
-    let mut path = directory.join(format!("{stem}.toml"));
-    let mut number = 1;
-    loop {
-        match File::create_new(&path).and_then(|mut file| file.write_all(text.as_bytes())) {
-            Ok(()) => return Ok(path),
-            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => number += 1,
-            Err(error) => return Err(WriteError { path, error }),
-        }
-        path = directory.join(format!("{stem}-{number}.toml"));
-    }
 }
 
 #[cfg_attr(

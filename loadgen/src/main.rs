@@ -18,6 +18,7 @@ mod list;
 mod merge;
 mod metrics;
 mod observe;
+mod output_file;
 mod probe;
 mod repetition;
 mod result_file;

@@ -1,8 +1,7 @@
 //! Writes a run that was changed on the dashboard as a scenario file, and builds the commands that repeat it.
 
-use std::fs::File;
-use std::io::{self, Write as _};
-use std::path::{Path, PathBuf};
+use std::io;
+use std::path::Path;
 
 use agent_drive::secrets::{add_own_path, redact, scrub};
 use clap::CommandFactory as _;
@@ -13,6 +12,7 @@ use scenario::draft::duration_value;
 use scenario::internal::{InvalidChange, Repetition};
 
 use crate::cli::{AnyCommand, Cli};
+use crate::output_file::write_scenario;
 use crate::text::{quoted, quoted_file};
 
 #[derive(Debug, thiserror::Error)]
@@ -40,8 +40,7 @@ fn write(run: &RunInfo, out: &Path) -> Result<Vec<String>, WriteError> {
         "# A run that was changed on the dashboard. Repeat it with: loadgen run FILE{overrides}\n\n{}",
         repetition.draft
     ));
-    let (path, mut file) = create_unused(out)?;
-    file.write_all(text.as_bytes())?;
+    let path = write_scenario(out, "scenario", &text).map_err(|failure| failure.error)?;
     add_own_path(&path);
 
     let mut lines = vec![format!("scenario: {}", path.display())];
@@ -64,19 +63,6 @@ fn write(run: &RunInfo, out: &Path) -> Result<Vec<String>, WriteError> {
         "  repeat in virtual time: loadgen sim {file}{overrides}"
     ));
     Ok(lines)
-}
-
-/// Creates `scenario.toml`, or else the first unused one of `scenario-2.toml` and so on.
-fn create_unused(out: &Path) -> io::Result<(PathBuf, File)> {
-    let mut path = out.join("scenario.toml");
-    let mut number = 1;
-    loop {
-        match File::create_new(&path) {
-            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => number += 1,
-            created => return Ok((path, created?)),
-        }
-        path.set_file_name(format!("scenario-{number}.toml"));
-    }
 }
 
 /// The options that changed the scenario, each after a space. They may have come from the environment.

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, BufWriter, LineWriter};
 use std::panic::resume_unwind;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use console::Usage;
@@ -32,6 +32,7 @@ use tokio::time::{Instant, Interval, interval_at};
 
 use self::sweep::run_sweep;
 use crate::cli::{SimOptions, WireChoice};
+use crate::output_file::WriteError;
 use crate::text::{quoted, quoted_file};
 use crate::version::{COMMIT, NAME, VERSION_WITH_BUILD};
 
@@ -141,7 +142,10 @@ fn run_single(
     set_result_aside(&out);
     let trace = match options.trace.as_deref().map(open_trace).transpose() {
         Ok(trace) => trace,
-        Err(error) => return Ok(abort(options, scenario.seed, vec![error.to_string()])),
+        Err(error) => {
+            let problem = format!("--trace {error}");
+            return Ok(abort(options, scenario.seed, vec![problem]));
+        }
     };
 
     let fleet_options = Options {
@@ -211,15 +215,8 @@ impl io::Write for Stdout {
     }
 }
 
-#[derive(Debug, thiserror::Error)]
-#[error("--trace {}: cannot write: {error}", path.display())]
-struct TraceFileError {
-    path: PathBuf,
-    error: io::Error,
-}
-
-fn open_trace(path: &Path) -> Result<Trace, TraceFileError> {
-    let file = File::create(path).map_err(|error| TraceFileError {
+fn open_trace(path: &Path) -> Result<Trace, WriteError> {
+    let file = File::create(path).map_err(|error| WriteError {
         path: path.to_owned(),
         error,
     })?;
