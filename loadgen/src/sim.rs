@@ -109,11 +109,7 @@ fn abort(options: &SimOptions, seed: u64, problems: Vec<String>) -> Exit {
         preflight: problems,
         ..Findings::default()
     });
-    print_line(&seed_json(
-        decision_json(&decision, None),
-        seed,
-        &repeat_command(options, seed),
-    ));
+    print_seed_json(decision_json(&decision, None), options, seed);
     decision.exit
 }
 
@@ -197,7 +193,7 @@ fn run_single(
         return Ok(print_summary(&result, stored, decision));
     }
     let (output, exit) = summary_json(&result, stored, decision);
-    print_line(&seed_json(output, seed, &repeat_command(options, seed)));
+    print_seed_json(output, options, seed);
     Ok(exit)
 }
 
@@ -223,11 +219,11 @@ fn open_trace(path: &Path) -> Result<Trace, WriteError> {
     Ok(Trace::to(BufWriter::new(file)))
 }
 
-/// Adds the seed, and the command that repeats it, to the JSON of a verdict.
-fn seed_json(mut output: serde_json::Value, seed: u64, repeat: &str) -> String {
+/// Prints the JSON of a verdict, with the seed and the command that repeats it.
+fn print_seed_json(mut output: serde_json::Value, options: &SimOptions, seed: u64) {
     output["seed"] = seed.into();
-    output["command"] = repeat.into();
-    output.to_string()
+    output["command"] = repeat_command(options, seed).into();
+    print_line(&output.to_string());
 }
 
 /// Returns the shortest command that repeats the run with `seed`.

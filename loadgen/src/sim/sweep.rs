@@ -2,6 +2,7 @@
 
 use std::any::Any;
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -22,33 +23,19 @@ use scenario::internal::Scenario;
 use tokio::runtime::Runtime;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
-use super::{fleet_options, progress_ticker, repeat_command, seed_json};
+use super::{fleet_options, print_seed_json, progress_ticker, repeat_command};
 use crate::cli::{Seeds, SimOptions};
 use crate::text::pluralize;
 
 /// The run of one seed, or the decision if it panicked or did not start.
 type SeedOutcome = Result<Box<SimulationOutcome>, Decision>;
 
-/// The seeds that have not been run yet, shared by the worker threads.
-struct SeedQueue(Mutex<Option<Seeds>>);
-
-impl SeedQueue {
-    fn take(&self) -> Option<u64> {
-        let mut remaining = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let Seeds { first, last } = (*remaining)?;
-        *remaining = (first < last).then(|| Seeds {
-            first: first + 1,
-            last,
-        });
-        Some(first)
-    }
-}
-
 /// The data that the worker threads share.
 struct SweepInput {
     scenario: Scenario,
     options: Options,
-    queue: SeedQueue,
+    /// The seeds that have not been run yet.
+    queue: Mutex<RangeInclusive<u64>>,
 }
 
 /// Runs each seed, with one worker thread per CPU. Workers that run out of seeds lend their CPUs to
@@ -71,7 +58,7 @@ pub(super) fn run_sweep(
     let shared = Arc::new(SweepInput {
         scenario,
         options: fleet_options,
-        queue: SeedQueue(Mutex::new(Some(seeds))),
+        queue: Mutex::new(seeds.first..=seeds.last),
     });
     let (sender, mut results) = unbounded_channel();
     for _ in 0..runtime_threads() {
@@ -82,6 +69,7 @@ pub(super) fn run_sweep(
     drop(sender);
     let mut sweep = Sweep {
         options,
+        seeds,
         name,
         next: seeds.first,
         waiting: BTreeMap::new(),
@@ -90,10 +78,10 @@ pub(super) fn run_sweep(
         qualified: 0,
         first_qualified: None,
     };
-    let is_complete = runtime.block_on(sweep.follow(seeds, &mut results, &mut interrupts));
+    let is_complete = runtime.block_on(sweep.follow(&mut results, &mut interrupts));
     // Do not wait for runs in progress; they end with the process.
     runtime.shutdown_background();
-    sweep.finish(seeds, is_complete)
+    sweep.finish(is_complete)
 }
 
 /// Runs seeds until the queue is empty.
@@ -103,7 +91,8 @@ fn run_worker(input: &SweepInput, sender: &UnboundedSender<(u64, SeedOutcome)>) 
         options,
         queue,
     } = input;
-    while let Some(seed) = queue.take() {
+    let take_seed = || queue.lock().unwrap_or_else(PoisonError::into_inner).next();
+    while let Some(seed) = take_seed() {
         let mut scenario = scenario.clone();
         scenario.seed = seed;
         scenario.overrides.seed = Some(seed);
@@ -141,6 +130,7 @@ fn panic_message(panic: &(dyn Any + Send)) -> &str {
 /// Collects and reports the outcomes of a range of seeds.
 struct Sweep<'a> {
     options: &'a SimOptions,
+    seeds: Seeds,
     name: String,
     /// The next seed to report. Seeds are reported in order.
     next: u64,
@@ -160,7 +150,6 @@ impl Sweep<'_> {
     /// the sweep early.
     async fn follow(
         &mut self,
-        seeds: Seeds,
         results: &mut UnboundedReceiver<(u64, SeedOutcome)>,
         interrupts: &mut Interrupts,
     ) -> bool {
@@ -182,14 +171,17 @@ impl Sweep<'_> {
                     }
                     None => return true,
                 },
-                _ = ticks.tick() => {
-                    let completed = self.next - seeds.first;
-                    let failed = completed - self.findings.held;
-                    let progress = format_progress(completed, seeds);
-                    output::progress(&format!("{progress}, {failed} did not pass"));
-                }
+                _ = ticks.tick() => output::progress(&self.progress()),
             }
         }
+    }
+
+    fn progress(&self) -> String {
+        let Seeds { first, last } = self.seeds;
+        let total = pluralize((last - first).saturating_add(1), "seed");
+        let completed = self.next - first;
+        let failed = completed - self.findings.held;
+        format!("{} of {total}, {failed} did not pass", grouped(completed))
     }
 
     fn record(&mut self, seed: u64, outcome: SeedOutcome) {
@@ -202,18 +194,15 @@ impl Sweep<'_> {
             Err(decision) => (decision, Vec::new(), None),
         };
         // Store the result of the first failing seed only.
-        let stored = match (decision.exit, result) {
-            (Exit::Held, _) | (_, None) => None,
-            (_, Some(_)) if self.has_result => None,
-            (_, Some(result)) => Some(self.store_result(seed, &result)),
-        };
-        let repeat = repeat_command(self.options, seed);
+        let file = result
+            .filter(|_| decision.exit != Exit::Held && !self.has_result)
+            .and_then(|result| self.store_result(seed, &result));
         if self.options.json {
-            let file = stored.flatten();
             let output = decision_json(&decision, file.as_deref());
-            print_line(&seed_json(output, seed, &repeat));
+            print_seed_json(output, self.options, seed);
         } else if decision.exit != Exit::Held {
             let line = decision.line().unwrap_or_default();
+            let repeat = repeat_command(self.options, seed);
             print_line(&format!("seed {seed}: {line}; again: {repeat}"));
         }
         if decision.exit == Exit::Held && !caveats.is_empty() {
@@ -242,14 +231,9 @@ impl Sweep<'_> {
     }
 
     /// Prints the overall verdict and returns the exit code.
-    fn finish(mut self, seeds: Seeds, is_complete: bool) -> Exit {
-        let completed = self.next - seeds.first;
+    fn finish(mut self, is_complete: bool) -> Exit {
         if !is_complete {
-            let failed = completed - self.findings.held;
-            let message = format!(
-                "interrupted: {}, {failed} did not pass",
-                format_progress(completed, seeds)
-            );
+            let message = format!("interrupted: {}", self.progress());
             self.findings.interrupted.push(message);
         }
         let mut decision = record::verdict::decide_runs(&self.findings);
@@ -273,9 +257,4 @@ impl Sweep<'_> {
         }
         decision.exit
     }
-}
-
-fn format_progress(completed: u64, Seeds { first, last }: Seeds) -> String {
-    let total = (last - first).saturating_add(1);
-    format!("{} of {}", grouped(completed), pluralize(total, "seed"))
 }
