@@ -4,10 +4,9 @@ use console::Usage;
 use console::output::print_line;
 use console::read::load_scenario_strictly;
 use record::Exit;
-use record::timeline::Unavailable;
-use scenario::PortalKind;
 
 use crate::cli::CheckOptions;
+use crate::explain::obstacles;
 use crate::text::pluralize;
 
 pub(crate) fn check(options: CheckOptions) -> Result<Exit, Usage> {
@@ -23,10 +22,7 @@ pub(crate) fn check(options: CheckOptions) -> Result<Exit, Usage> {
                     "expectation",
                 );
                 print_line(&format!("{file}: valid: {agents}, {expected}"));
-                for reason in scenario
-                    .obstacles(PortalKind::Embedded, &Unavailable::new())
-                    .reasons()
-                {
+                for reason in obstacles(&scenario) {
                     print_line(&format!("{file}: will end in NO_DATA: {reason}"));
                 }
                 let mut warnings = scenario.fault_warnings();

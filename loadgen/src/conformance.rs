@@ -170,7 +170,7 @@ fn check_portal(options: PortalOptions) -> Result<Exit, Usage> {
         )));
     }
 
-    let Some(table) = Table::select(&mut cases, &ids, options.output, |case| Row {
+    let Some(mut table) = Table::select(&mut cases, &ids, options.output, |case| Row {
         id: case.id,
         basis: case.basis,
         rule: case.rule,
@@ -178,7 +178,7 @@ fn check_portal(options: PortalOptions) -> Result<Exit, Usage> {
     }) else {
         return Ok(Exit::Held);
     };
-    let table = table.with_declarations(declarations.clone());
+    table.declarations.clone_from(&declarations);
 
     let listener = match create_listener() {
         Ok(listener) => listener,

@@ -143,7 +143,7 @@ fn to_lines(scenario: &Scenario, forecast: &Forecast, resources: &ResourcePlan) 
     lines
 }
 
-fn obstacles(scenario: &Scenario) -> Vec<String> {
+pub(crate) fn obstacles(scenario: &Scenario) -> Vec<String> {
     scenario
         .obstacles(PortalKind::Embedded, &Unavailable::new())
         .reasons()

@@ -105,7 +105,7 @@ pub(super) fn check(options: Options) -> Result<Exit, Usage> {
         cases.retain(|it| !it.is_generated);
         not_covered.push_str("; the generated cases, which need --command");
     }
-    let Some(table) = Table::select(&mut cases, &ids, options.output, |case| Row {
+    let Some(mut table) = Table::select(&mut cases, &ids, options.output, |case| Row {
         id: case.id,
         basis: case.basis,
         rule: case.rule,
@@ -113,7 +113,7 @@ pub(super) fn check(options: Options) -> Result<Exit, Usage> {
     }) else {
         return Ok(Exit::Held);
     };
-    let mut table = table.with_declarations(declarations);
+    table.declarations = declarations;
 
     if has_command && cases.len() > 1 && listen.port() != 0 {
         return Err(Usage(

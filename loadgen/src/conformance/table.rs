@@ -67,7 +67,7 @@ struct Entry {
 pub(super) struct Table {
     pub(super) coverage: Option<Coverage>,
     pub(super) is_interrupted: bool,
-    declarations: Declarations,
+    pub(super) declarations: Declarations,
     options: OutputArgs,
     cases: Vec<Row>,
     entries: Vec<Entry>,
@@ -115,11 +115,9 @@ impl Table {
         })
     }
 
-    pub(super) fn with_declarations(self, declarations: Declarations) -> Self {
-        Self {
-            declarations,
-            ..self
-        }
+    /// The cases that have an outcome.
+    fn results(&self) -> impl Iterator<Item = (&Row, &Entry)> {
+        self.cases.iter().zip(&self.entries)
     }
 
     /// Records the outcome of a case, and prints those whose turn has come.
@@ -162,7 +160,7 @@ impl Table {
     fn decide(&self) -> Decision {
         let mut expected = ExpectedFailures::new(&self.declarations.cases);
         let mut counted = Vec::new();
-        for (case, entry) in self.cases.iter().zip(&self.entries) {
+        for (case, entry) in self.results() {
             let verdict = entry.verdict();
             if expected.record(case.id, verdict).is_none() || verdict != Verdict::Fail {
                 counted.push(entry.outcome.check.clone());
@@ -174,9 +172,7 @@ impl Table {
             decision.exit = Exit::Held;
         }
         let cannot_enroll = self
-            .cases
-            .iter()
-            .zip(&self.entries)
+            .results()
             .any(|(case, entry)| case.id == "enroll" && entry.verdict() == Verdict::Fail);
         if decision.exit == Exit::Held && cannot_enroll {
             decision.exit = Exit::NothingToJudge;
@@ -219,10 +215,9 @@ impl Table {
     pub(super) fn conclude(self, not_covered: &str) -> Exit {
         assert_eq!(self.cases.len(), self.entries.len(), "a case has panicked");
         let mut decision = self.decide();
-        let results = || self.cases.iter().zip(&self.entries);
 
         if let Some(path) = &self.options.junit {
-            let tests = results().map(|(case, entry)| {
+            let tests = self.results().map(|(case, entry)| {
                 (
                     format!("{}: {}", case.id, case.summary),
                     entry.junit_verdict(),
@@ -241,7 +236,8 @@ impl Table {
             output["not_covered"] = json!(not_covered);
             output["coverage"] = json!(self.coverage);
             output["report"] = json!(report.as_ref().map(|it| it.to_string_lossy()));
-            output["cases"] = results()
+            output["cases"] = self
+                .results()
                 .map(|(case, entry)| {
                     let mut row = entry.with_finding(case, json!(case));
                     row["status"] = json!(entry.status());
@@ -271,20 +267,16 @@ impl Table {
         if self.entries.iter().all(|it| it.har.is_none()) && !directory.join(REPORT_FILE).exists() {
             return None;
         }
-        let cases = self
-            .cases
-            .iter()
-            .zip(&self.entries)
-            .map(|(case, entry)| CaseReport {
-                id: case.id,
-                requirement: format!("{} ({})", case.summary, case.rule),
-                status: entry.status(),
-                details: entry.details(case),
-                evidence: entry
-                    .har
-                    .as_ref()
-                    .map(|_| (har_name(case, 1), &entry.outcome.exchanges[..])),
-            });
+        let cases = self.results().map(|(case, entry)| CaseReport {
+            id: case.id,
+            requirement: format!("{} ({})", case.summary, case.rule),
+            status: entry.status(),
+            details: entry.details(case),
+            evidence: entry
+                .har
+                .as_ref()
+                .map(|_| (har_name(case, 1), &entry.outcome.exchanges[..])),
+        });
         let verdict = match decision.exit {
             Exit::Held => Verdict::Pass,
             Exit::NotHeld => Verdict::Fail,
