@@ -1,6 +1,7 @@
 //! Fits text to the terminal's width.
 
-use std::io::{self, IsTerminal};
+use std::io::IsTerminal;
+use std::os::fd::AsFd;
 
 use agent_drive::secrets::scrub;
 use terminal_size::{Width, terminal_size_of};
@@ -26,18 +27,9 @@ pub(crate) enum Layout {
 }
 
 impl Layout {
-    pub(crate) fn of_stdout() -> Self {
-        Self::of(
-            io::stdout().is_terminal(),
-            terminal_size_of(io::stdout()).map(|it| it.0),
-        )
-    }
-
-    pub(crate) fn of_stderr() -> Self {
-        Self::of(
-            io::stderr().is_terminal(),
-            terminal_size_of(io::stderr()).map(|it| it.0),
-        )
+    pub(crate) fn of_stream(stream: impl IsTerminal + AsFd) -> Self {
+        let width = terminal_size_of(stream.as_fd()).map(|it| it.0);
+        Self::of(stream.is_terminal(), width)
     }
 
     fn of(is_terminal: bool, width: Option<Width>) -> Self {

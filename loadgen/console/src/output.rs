@@ -88,7 +88,7 @@ pub(crate) fn print_wrapped_diagnostic(line: &str) {
     // The dashboard wraps its log itself.
     let layout = match *lock_buffer() {
         Some(_) => Layout::Pipe,
-        None => Layout::of_stderr(),
+        None => Layout::of_stream(io::stderr()),
     };
     for row in layout.rows(line, WRAP_INDENT) {
         print_diagnostic(&row);
@@ -159,7 +159,7 @@ pub fn print_line(line: &str) {
 
 /// Like [`print_line`], wrapped between words in a terminal.
 pub(crate) fn print_wrapped_line(line: &str) {
-    for row in Layout::of_stdout().rows(line, WRAP_INDENT) {
+    for row in Layout::of_stream(io::stdout()).rows(line, WRAP_INDENT) {
         print_line(&row);
     }
 }

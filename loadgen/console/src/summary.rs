@@ -1,5 +1,6 @@
 //! The text with which a run ends, in its compact and its full form.
 
+use std::io;
 use std::sync::OnceLock;
 
 use clap::{Args, ValueEnum};
@@ -56,7 +57,7 @@ pub fn print_summary(
     saved: Option<SavedResult>,
     mut decision: Decision,
 ) -> Exit {
-    let layout = Layout::of_stdout();
+    let layout = Layout::of_stream(io::stdout());
     let print = |lines: Vec<String>| lines.iter().for_each(|line| print_line(line));
     if is_compact() {
         for note in result.notes.difference(&result.details.routine_notes) {
