@@ -432,7 +432,7 @@ impl Limit<Share> {
     }
 }
 
-fn request(endpoint: Option<Endpoint>) -> String {
+pub(super) fn request(endpoint: Option<Endpoint>) -> String {
     match endpoint {
         Some(endpoint) => format!("{} request", endpoint.label()),
         None => "request".to_owned(),

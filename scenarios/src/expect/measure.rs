@@ -506,10 +506,8 @@ impl Expected {
             Expected::Throughput {
                 outcomes: selected, ..
             } if completed > 0 => {
-                let counted = outcomes.iter().filter(|(it, _)| selected.contains(*it));
-                window
-                    .rate(counted.map(|(_, count)| count).sum())
-                    .map(Quantity::PerSecond)
+                let rate = window.rate(selected.count_in(outcomes));
+                rate.map(Quantity::PerSecond)
             }
             Expected::Retries { at_most, .. } => {
                 // Without a success, the first one needs at least one more request. That lower
@@ -708,8 +706,7 @@ pub(super) fn completed(outcomes: &ByLabel<Outcome, u64>) -> u64 {
 }
 
 pub(super) fn successes(outcomes: &ByLabel<Outcome, u64>) -> u64 {
-    let succeeded = outcomes.iter().filter(|(outcome, _)| outcome.is_success());
-    succeeded.map(|(_, count)| count).sum()
+    Outcomes::Successes.count_in(outcomes)
 }
 
 /// The time of the first offender, if the limit is `allowed`. If the limit tolerates some offenders, the first one does not mark the

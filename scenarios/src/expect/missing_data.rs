@@ -4,6 +4,7 @@ use protocol::endpoint::Endpoint;
 use record::series::Gauge;
 use record::{Evaluation, Verdict};
 
+use super::describe::request;
 use super::expectation::{Expectation, Expected, Outcomes};
 use super::measure::{completed, successes};
 use super::{Evidence, Time};
@@ -121,17 +122,10 @@ impl Expectation {
         fixed.to_owned()
     }
 
-    fn request_noun(&self) -> String {
-        match self.expected.endpoint() {
-            Some(endpoint) => format!("{} request", endpoint.label()),
-            None => "request".to_owned(),
-        }
-    }
-
     /// For an expectation that needs requests with `outcome`, or else successful ones.
     fn missing_outcome(&self, outcome: Option<Outcomes>, evidence: &Evidence<'_>) -> String {
         let counts = self.expected.outcome_counts(evidence).unwrap_or_default();
-        let request = self.request_noun();
+        let request = request(self.expected.endpoint());
         match outcome {
             _ if completed(&counts) == 0 => self.missing_requests(evidence),
             Some(outcome) if !outcome.is_success() || successes(&counts) > 0 => format!(
@@ -178,6 +172,6 @@ impl Expectation {
         if follows_sync && !has_only_failures && may_lack_syncs {
             remedy += ", and let the agents sync afterwards";
         }
-        format!("no {} ended; {remedy}", self.request_noun())
+        format!("no {} ended; {remedy}", request(endpoint))
     }
 }

@@ -549,16 +549,9 @@ fn draw(seed: u64, purpose: DrawPurpose, target_key: TargetKey, number: u64) -> 
 }
 
 /// The limit of [`RULES_MAX`] rules has been reached.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("there are {RULES_MAX} fault rules; clear some first")]
 pub struct TooManyRules;
-
-impl std::error::Error for TooManyRules {}
-
-impl fmt::Display for TooManyRules {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "there are {RULES_MAX} fault rules; clear some first")
-    }
-}
 
 impl fmt::Display for FaultId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use record::Micros;
 use record::evaluation::grouped;
-use record::internal::describe_offset;
+use record::internal::{describe_offset, pluralize};
 
 use super::catalog::Fault;
 use super::catalog::{
@@ -110,7 +110,7 @@ fn effect(fault: &Fault) -> String {
                 ResponsePart::Head => "response headers",
                 ResponsePart::Body => "response body",
             };
-            let piece = bytes(slow.bytes);
+            let piece = pluralize(slow.bytes, "byte");
             let every = span(slow.every);
             return format!("slow {part} ({piece} every {every})");
         }
@@ -228,15 +228,8 @@ fn position(cut: Cut) -> String {
         Cut::Before => "before processing".to_owned(),
         Cut::After => "after processing".to_owned(),
         Cut::Anywhere => "at a random point of the response".to_owned(),
-        Cut::Byte(count) => format!("after {} of the response", bytes(count)),
+        Cut::Byte(count) => format!("after {} of the response", pluralize(count, "byte")),
         Cut::Part(share) => format!("after {share} of the response"),
-    }
-}
-
-fn bytes(count: u64) -> String {
-    match count {
-        1 => "1 byte".to_owned(),
-        _ => format!("{} bytes", grouped(count)),
     }
 }
 

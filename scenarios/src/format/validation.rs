@@ -269,15 +269,6 @@ pub(crate) fn sanitize(text: &str) -> String {
     escaped
 }
 
-/// The largest character boundary up to `offset`. The parser's offsets may be past the end or inside a character.
-fn boundary(text: &str, offset: usize) -> usize {
-    let mut offset = offset.min(text.len());
-    while !text.is_char_boundary(offset) {
-        offset -= 1;
-    }
-    offset
-}
-
 /// Describes the first invisible character of `text`, such as `U+00A0 (no-break space)`. Spaces, tabs and line breaks do not
 /// count.
 pub fn describe_invisible(text: &str) -> Option<String> {
@@ -288,8 +279,9 @@ pub fn describe_invisible(text: &str) -> Option<String> {
 fn invisible_near(text: &str, span: &Range<usize>, whole_line: bool) -> Option<String> {
     // Many errors can share one long line.
     const REACH: usize = 200;
-    let start = boundary(text, span.start);
-    let after = &text[start..boundary(text, start + REACH)];
+    // The parser's offsets may be past the end or inside a character.
+    let start = text.floor_char_boundary(span.start);
+    let after = &text[start..text.floor_char_boundary(start + REACH)];
     if !whole_line {
         let value = after.get(..span.len()).unwrap_or(after);
         // An error about a table or an array is not caused by the strings in it.
@@ -297,7 +289,8 @@ fn invisible_near(text: &str, span: &Range<usize>, whole_line: bool) -> Option<S
     }
     // A byte order mark is valid at the start of the file.
     let first = text.len() - text.strip_prefix('\u{feff}').unwrap_or(text).len();
-    let before = text.get(boundary(text, start.saturating_sub(REACH)).max(first)..start);
+    let earliest = text.floor_char_boundary(start.saturating_sub(REACH));
+    let before = text.get(earliest.max(first)..start);
     let after = text
         .get(start.max(first)..start + after.len())
         .unwrap_or_default();
@@ -324,7 +317,7 @@ impl<'a> Cursor<'a> {
     }
 
     fn advance_to(&mut self, offset: usize) -> SourceLocation {
-        let offset = boundary(self.text, offset);
+        let offset = self.text.floor_char_boundary(offset);
         for char in self.text[self.offset..offset].chars() {
             (self.line, self.column) = match char {
                 '\n' => (self.line + 1, 1),

@@ -5,25 +5,17 @@ use std::collections::BTreeMap;
 
 use protocol::pbx::operation::OperationKind;
 use record::evaluation::Evaluation;
-use record::label::Label as _;
 use record::timeline::{Capability, Unavailable};
 use record::verdict::Verdict;
 
 use crate::checks::invariants::InvariantId;
 use crate::checks::invariants::PortalKind;
 use crate::expect::expectation::{Expectation, Expected};
-use crate::format::form::leaf::{duration_text, impl_keyword};
+use crate::format::form::leaf::{duration_text, impl_keyword, labels};
 use crate::scenario::validated::Scenario;
 use crate::timeline::entry::Action;
 
-impl_keyword!(
-    Capability,
-    "capability",
-    Capability::all()
-        .iter()
-        .map(|it| (it.label(), *it))
-        .collect()
-);
+impl_keyword!(Capability, "capability", labels());
 
 /// A scenario together with the capabilities that its target lacks.
 #[derive(Debug, Clone, Copy)]

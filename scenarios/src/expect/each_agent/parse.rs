@@ -15,7 +15,7 @@ use crate::expect::outcomes::Outcomes;
 use crate::expect::parse_limit::check_nonzero_share;
 use crate::expect::time_range::report_after_end;
 use crate::expect::written::read_line;
-use crate::format::form::leaf::{Count, Name, Positive, impl_keyword};
+use crate::format::form::leaf::{Count, Name, Positive, impl_keyword, labels};
 use crate::format::form::synonyms::with_synonyms;
 use crate::format::form::time::{EndTime, StartTime};
 use crate::format::form::{
@@ -374,10 +374,10 @@ fn suggest_table(word: &str) -> Option<Suggestion> {
     let table = match word {
         "update" | "updates" | "updated" => "{ agent_version = \"VERSION\" }".to_owned(),
         _ if is_version => format!("{{ agent_version = \"{}\" }}", sanitize(word)),
-        _ if DocumentResult::ALL.iter().any(|it| it.as_str() == word) => {
+        _ if DocumentResult::from_label(word).is_some() => {
             format!("{{ document = \"{word}\" }}")
         }
-        _ if EventState::ALL.iter().any(|it| it.as_str() == word) => {
+        _ if EventState::from_label(word).is_some() => {
             format!("{{ operation = \"{word}\" }}")
         }
         _ => return None,
@@ -450,21 +450,9 @@ impl FromToml for OperationPattern {
     }
 }
 
-impl_keyword!(
-    DocumentResult,
-    "document result",
-    Self::ALL.iter().map(|it| (it.as_str(), *it)).collect()
-);
-impl_keyword!(
-    ApiState,
-    "API state",
-    Self::ALL.iter().map(|it| (it.as_str(), *it)).collect()
-);
-impl_keyword!(
-    EventState,
-    "operation state",
-    Self::ALL.iter().map(|it| (it.as_str(), *it)).collect()
-);
+impl_keyword!(DocumentResult, "document result", labels());
+impl_keyword!(ApiState, "API state", labels());
+impl_keyword!(EventState, "operation state", labels());
 impl_keyword!(
     Reason,
     "reason",

@@ -352,10 +352,8 @@ impl Walk<'_> {
         }
         if let Some(code) = code_named(&name) {
             let message = format!("`{code}` is a code of the fault `problem`");
-            return (
-                message,
-                self.like(&format!("fault = {{ problem = {{ code = \"{code}\" }} }}")),
-            );
+            let example = format!("fault = {}", long_problem(code));
+            return (message, self.like(&example));
         }
         // The value of a fault in place of its name, such as `expired` for `tls`.
         for (key, schema) in faults.keys() {

@@ -122,26 +122,14 @@ macro_rules! impl_keyword {
 pub(crate) use impl_keyword;
 
 impl_keyword!(Endpoint, <Endpoint as Label>::WHAT, labels());
-impl_keyword!(
-    ProblemCode,
-    "problem code",
-    ProblemCode::ALL.iter().map(|c| (c.as_str(), *c)).collect()
-);
+impl_keyword!(ProblemCode, "problem code", labels());
 impl_keyword!(OperationEnd, <OperationEnd as Label>::WHAT, labels());
 impl_keyword!(HttpClient, <HttpClient as Label>::WHAT, labels());
 impl_keyword!(Gauge, "state", labels());
 impl_keyword!(Protocol, <Protocol as Label>::WHAT, labels());
 impl_keyword!(ServerSelector, "server", ServerSelector::ALL.to_vec());
-impl_keyword!(
-    Step,
-    "step",
-    Step::ALL.iter().map(|s| (s.as_str(), *s)).collect()
-);
-impl_keyword!(
-    Weekday,
-    "weekday",
-    Weekday::ALL.iter().map(|d| (d.as_str(), *d)).collect()
-);
+impl_keyword!(Step, "step", labels());
+impl_keyword!(Weekday, "weekday", labels());
 impl_keyword!(
     OperationKind,
     "operation kind",
@@ -160,10 +148,7 @@ impl_keyword!(
 );
 
 pub(crate) fn keywords_schema<K: Keyword>() -> Value {
-    let keywords: Vec<_> = K::keywords()
-        .into_iter()
-        .map(|(keyword, _)| keyword)
-        .collect();
+    let keywords: Vec<&str> = K::keywords().iter().map(|(keyword, _)| *keyword).collect();
     json!({ "enum": keywords })
 }
 
