@@ -6,11 +6,13 @@ use protocol::endpoint::Endpoint;
 use record::series::FULL_RESOLUTION_MAX;
 
 use super::expectation::{Expectation, Expected, Outcomes};
-use super::parse_limit::{Bounded, check_can_fail, check_nonzero_share, exactly_one, parse_limit};
+use super::parse_limit::{
+    Bounded, any_limit, check_can_fail, check_nonzero_share, exactly_one, min_or_max, parse_limit,
+};
 use super::shared_keys::SharedKeys;
 use super::time_range::report_after_end;
 use super::written::WrittenExpectation;
-use super::{PeakLimit, Time, TimeRange};
+use super::{Limit, PeakLimit, Time, TimeRange};
 use crate::format::form::leaf::{Count, Percentile, Positive, Span, duration_text, impl_keyword};
 use crate::format::form::{Located, Reader, Slot};
 use crate::format::raw;
@@ -138,13 +140,8 @@ impl Expected {
             }
             Raw::Count(spec) => {
                 let during = TimeRange::from_raw(spec.from, spec.to, schedule, reader);
-                let limit = parse_limit(
-                    location,
-                    Some(spec.at_least),
-                    Some(spec.at_most),
-                    Some(spec.exactly),
-                    reader,
-                );
+                let keys = any_limit(spec.at_least, spec.at_most, spec.exactly);
+                let limit = parse_limit(location, keys, reader);
                 Expected::Count {
                     endpoint: spec.endpoint.optional()?,
                     outcome: spec.outcome.value()?,
@@ -154,13 +151,7 @@ impl Expected {
             }
             Raw::Share(spec) => {
                 let during = TimeRange::from_raw(spec.from, spec.to, schedule, reader);
-                let limit = parse_limit(
-                    location,
-                    Some(spec.at_least),
-                    Some(spec.at_most),
-                    None,
-                    reader,
-                );
+                let limit = parse_limit(location, min_or_max(spec.at_least, spec.at_most), reader);
                 Expected::Share {
                     endpoint: spec.endpoint.value()?,
                     outcome: spec.outcome.value()?,
@@ -170,13 +161,7 @@ impl Expected {
             }
             Raw::Throughput(spec) => {
                 let during = TimeRange::from_raw(spec.from, spec.to, schedule, reader);
-                let limit = parse_limit(
-                    location,
-                    Some(spec.at_least),
-                    Some(spec.at_most),
-                    None,
-                    reader,
-                );
+                let limit = parse_limit(location, min_or_max(spec.at_least, spec.at_most), reader);
                 Expected::Throughput {
                     endpoint: spec.endpoint.value()?,
                     outcomes: spec.outcome.map(|it| it.0).or(Outcomes::Successes)?,
@@ -184,15 +169,14 @@ impl Expected {
                     during: during?,
                 }
             }
-            Raw::Enrolled(spec) => Expected::Enrolled {
-                limit: parse_limit(
-                    location,
-                    Some(spec.at_least),
-                    None,
-                    Some(spec.exactly),
-                    reader,
-                )?,
-            },
+            Raw::Enrolled(spec) => {
+                let keys = vec![
+                    ("at_least", spec.at_least.map(Limit::AtLeast)),
+                    ("exactly", spec.exactly.map(Limit::Exactly)),
+                ];
+                let limit = parse_limit(location, keys, reader)?;
+                Expected::Enrolled { limit }
+            }
             Raw::Convergence(spec) => {
                 check_nonzero_share(&spec.share, reader);
                 Expected::Convergence {
@@ -224,13 +208,8 @@ impl Expected {
             }
             Raw::Operations(spec) => {
                 let spec = *spec;
-                let limit = parse_limit(
-                    location,
-                    Some(spec.at_least),
-                    Some(spec.at_most),
-                    Some(spec.exactly),
-                    reader,
-                );
+                let keys = any_limit(spec.at_least, spec.at_most, spec.exactly);
+                let limit = parse_limit(location, keys, reader);
                 Expected::Operations {
                     kind: spec.kind.value()?,
                     state: spec.state.value()?,
@@ -238,13 +217,8 @@ impl Expected {
                 }
             }
             Raw::Updated(spec) => {
-                let limit = parse_limit(
-                    location,
-                    Some(spec.at_least),
-                    Some(spec.at_most),
-                    Some(spec.exactly),
-                    reader,
-                );
+                let keys = any_limit(spec.at_least, spec.at_most, spec.exactly);
+                let limit = parse_limit(location, keys, reader);
                 Expected::Updated {
                     to: spec.to.value()?,
                     limit: limit?,
@@ -266,13 +240,7 @@ impl Expected {
             Raw::Agents(spec) => {
                 check_seconds(location, duration, reader);
                 let during = TimeRange::from_raw(spec.from, spec.to, schedule, reader);
-                let limit = parse_limit(
-                    location,
-                    Some(spec.at_least),
-                    Some(spec.at_most),
-                    None,
-                    reader,
-                );
+                let limit = parse_limit(location, min_or_max(spec.at_least, spec.at_most), reader);
                 Expected::Agents {
                     state: spec.state.value()?,
                     limit: limit?,

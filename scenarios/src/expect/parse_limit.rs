@@ -10,23 +10,16 @@ use crate::format::raw;
 use crate::format::validation::{Suggestion, sanitize, suggest};
 use crate::setup::share::Share;
 
-/// Returns the single limit that is set. An argument is `None` if the expectation has no such key.
+/// The keys with which a kind of expectation can set its limit, each with its value.
+type LimitKeys<T> = Vec<(&'static str, Slot<Limit<T>>)>;
+
+/// Returns the single limit that is set.
 pub(super) fn parse_limit<T: Bounded>(
     location: &Located<()>,
-    at_least: Option<Slot<T>>,
-    at_most: Option<Slot<T>>,
-    exactly: Option<Slot<T>>,
+    keys: LimitKeys<T>,
     reader: &mut Reader,
 ) -> Option<Limit<T>> {
-    let keys = [
-        ("at_least", at_least.map(|slot| slot.map(Limit::AtLeast))),
-        ("at_most", at_most.map(|slot| slot.map(Limit::AtMost))),
-        ("exactly", exactly.map(|slot| slot.map(Limit::Exactly))),
-    ];
-    let keys = keys
-        .into_iter()
-        .filter_map(|(key, slot)| Some((key, slot?)));
-    let limit = exactly_one(location, keys.collect(), reader)?;
+    let limit = exactly_one(location, keys, reader)?;
     let always_passes = match &limit {
         Limit::AtLeast(min) => min.is_min(),
         Limit::AtMost(max) => max.is_max(),
@@ -34,6 +27,21 @@ pub(super) fn parse_limit<T: Bounded>(
     };
     check_can_fail(always_passes, location, reader);
     Some(limit)
+}
+
+/// The keys `at_least` and `at_most`.
+pub(super) fn min_or_max<T>(at_least: Slot<T>, at_most: Slot<T>) -> LimitKeys<T> {
+    vec![
+        ("at_least", at_least.map(Limit::AtLeast)),
+        ("at_most", at_most.map(Limit::AtMost)),
+    ]
+}
+
+/// The keys `at_least`, `at_most` and `exactly`.
+pub(super) fn any_limit<T>(at_least: Slot<T>, at_most: Slot<T>, exactly: Slot<T>) -> LimitKeys<T> {
+    let mut keys = min_or_max(at_least, at_most);
+    keys.push(("exactly", exactly.map(Limit::Exactly)));
+    keys
 }
 
 /// Reports a minimum share of zero.
