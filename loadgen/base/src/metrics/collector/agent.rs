@@ -285,7 +285,7 @@ impl AgentViolations {
     /// Records a violation of condition `number` at the time `at`, and returns its duration for the
     /// caller to update.
     #[cold]
-    pub(super) fn record(&mut self, number: usize, at: Micros) -> &mut Micros {
+    fn record(&mut self, number: usize, at: Micros) -> &mut Micros {
         let position = self
             .0
             .iter()
@@ -305,6 +305,18 @@ impl AgentViolations {
         &mut violation.duration
     }
 
+    /// Records a single violation. The longest one counts.
+    pub(super) fn record_event(&mut self, number: usize, at: Micros, duration: Micros) {
+        let longest = self.record(number, at);
+        *longest = duration.max(*longest);
+    }
+
+    /// Records one more second in a state that violates the condition.
+    pub(super) fn record_second(&mut self, number: usize, at: Micros) {
+        let total = self.record(number, at);
+        *total = *total + Micros::from_seconds(1);
+    }
+
     /// Checks an event against each condition. `measure` returns the start and the duration of the
     /// violation, if there is one.
     pub(super) fn check(
@@ -314,8 +326,7 @@ impl AgentViolations {
     ) {
         for (number, condition) in conditions.iter().enumerate() {
             if let Some((since, duration)) = measure(&condition.of) {
-                let longest = self.record(number, since);
-                *longest = duration.max(*longest);
+                self.record_event(number, since, duration);
             }
         }
     }

@@ -121,12 +121,8 @@ impl Cohort {
                     continue;
                 }
             }
-            let longest = self
-                .violations
-                .entry(index)
-                .or_default()
-                .record(number, request.ended);
-            *longest = duration.max(*longest);
+            let violations = self.violations.entry(index).or_default();
+            violations.record_event(number, request.ended, duration);
         }
     }
 }
@@ -218,12 +214,8 @@ impl MetricsCollector {
                 }
                 for (number, violating) in violating.iter().enumerate() {
                     if violating.is_some_and(|(state, value)| matches(state) == value) {
-                        let duration = cohort
-                            .violations
-                            .entry(index)
-                            .or_default()
-                            .record(number, at);
-                        *duration = *duration + Micros::from_seconds(1);
+                        let violations = cohort.violations.entry(index).or_default();
+                        violations.record_second(number, at);
                     }
                 }
             }

@@ -81,8 +81,7 @@ impl MetricsCollector {
             };
             let agents = self.agents.iter_mut();
             for agent in agents.filter(|agent| agent.matches_gauge(state) == violating_value) {
-                let duration = agent.violations.record(number, at);
-                *duration = *duration + Micros::from_seconds(1);
+                agent.violations.record_second(number, at);
             }
         }
     }
