@@ -5,7 +5,7 @@ use std::time::Duration;
 use agent_drive::secrets::scrub;
 use console::output::one_line;
 use record::requests::Row;
-use record::{Evaluation, Micros, Quantity};
+use record::{Evaluation, Quantity};
 
 use crate::Verdict;
 
@@ -49,16 +49,15 @@ pub struct Expectation {
 
 impl Requests {
     pub(crate) fn new(row: &Row) -> Self {
-        let duration = |time: Micros| Duration::from_micros(time.0);
         Self {
             count: row.requests,
             rate: row.rate,
             successes: row.successes,
             errors: row.errors,
-            p50: row.response.map(|it| duration(it.p50)),
-            p95: row.response.map(|it| duration(it.p95)),
-            p99: row.response.map(|it| duration(it.p99)),
-            max: row.response.map(|it| duration(it.max)),
+            p50: row.response.map(|it| it.p50.into()),
+            p95: row.response.map(|it| it.p95.into()),
+            p99: row.response.map(|it| it.p99.into()),
+            max: row.response.map(|it| it.max.into()),
         }
     }
 }

@@ -8,7 +8,7 @@
 use record::result::{IndexRange, Protocol};
 use scenario::Population;
 use scenario::fault::FaultSite;
-use scenario::internal::{Action, Fault, Injection, Scenario};
+use scenario::internal::{Fault, Injection, Scenario};
 
 use super::PARTITION_AGENTS;
 use crate::plan::population::split;
@@ -63,17 +63,7 @@ fn hosts_share_state(scenario: &Scenario) -> bool {
         let fault = &injection.rule.fault;
         fault.site() == FaultSite::Connection && *fault != Fault::Refuse
     };
-    let portal = &scenario.portal;
-    portal.check_in_keys
-        || portal
-            .profile
-            .initial_rules(portal.chance)
-            .iter()
-            .any(counts_connections)
-        || scenario
-            .timeline
-            .iter()
-            .any(|entry| matches!(&entry.action, Action::Inject(it) if counts_connections(it)))
+    scenario.portal.check_in_keys || scenario.fault_rules().iter().any(counts_connections)
 }
 
 #[cfg(test)]

@@ -123,6 +123,7 @@ fn clock_message(has_own_clock: bool) -> &'static str {
     }
 }
 
+#[derive(Default)]
 struct NodeProbe {
     /// How much of the stand-in node the agent uses.
     node_use: NodeUse,
@@ -132,10 +133,7 @@ struct NodeProbe {
 
 async fn probe_node(scenario: &Scenario, probe: &Probe) -> NodeProbe {
     if !scenario.needs_node() {
-        return NodeProbe {
-            node_use: NodeUse::None,
-            fails_snapshots: false,
-        };
+        return NodeProbe::default();
     }
     let node_use = probe
         .node_use(scenario.needs_api())
