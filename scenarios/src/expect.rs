@@ -60,6 +60,7 @@ pub use self::expectation::Time;
 pub use self::limit::{Headcount, Limit, PeakLimit};
 pub(crate) use self::omission::Omission;
 pub use self::time_range::TimeRange;
+pub(crate) use self::time_range::from_start;
 #[expect(clippy::disallowed_types, reason = "released path")]
 pub use crate::deprecated::expect::{Expectation, Expected};
 pub use crate::deprecated::in_expect::*;

@@ -1,9 +1,9 @@
 //! A clock that jumps before the agents have started is only a constant offset to them.
 
-use record::micros::Window;
 use record::series::Gauge;
 use record::{Micros, RunResult};
 
+use crate::expect::from_start;
 use crate::scenario::validated::Scenario;
 use crate::timeline::entry::{Action, TimelineEntry};
 
@@ -32,10 +32,7 @@ impl Scenario {
                 .and_then(|name| result.fleet.populations.get(name));
             let series =
                 population.map_or(&result.series, |population| &population.requests.series);
-            let until_then = Window {
-                from: Micros::ZERO,
-                until: at + Micros::from_seconds(series.width_seconds() + 1),
-            };
+            let until_then = from_start(at + Micros::from_seconds(series.width_seconds() + 1));
             let enrolled = series
                 .shares_during(until_then, Gauge::Enrolled)
                 .reduce(f64::max)?;

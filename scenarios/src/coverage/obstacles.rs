@@ -88,12 +88,8 @@ impl Scenario {
     /// Describes each statistical expectation that cannot be decided with so few agents.
     pub(crate) fn too_few_agents(&self) -> Vec<Reason> {
         let describe = |expectation: &Expectation| {
-            let populations = self.populations.iter().filter(|population| {
-                expectation
-                    .population
-                    .as_ref()
-                    .is_none_or(|name| *name == population.name)
-            });
+            let all = self.populations.iter();
+            let populations = all.filter(|it| expectation.includes(&it.name));
             let agents: u64 = populations.clone().map(|population| population.count).sum();
             let rates = populations
                 .map(|population| population.count as f64 / (INTERVAL_SECONDS * population.tempo));
@@ -161,11 +157,7 @@ impl Scenario {
     pub(crate) fn unmatched_selector(&self, expectation: &Expectation) -> Option<String> {
         let range = expectation.agent_version.as_ref()?;
         let has_versions = self.populations.iter().any(|population| {
-            population.protocol == Protocol::Pbx
-                && expectation
-                    .population
-                    .as_ref()
-                    .is_none_or(|name| *name == population.name)
+            population.protocol == Protocol::Pbx && expectation.includes(&population.name)
         });
         if !has_versions {
             return Some(format!(

@@ -113,10 +113,7 @@ impl Scenario {
     ) {
         for (expectation, evaluation) in self.expect.iter().zip(evaluations) {
             let is_selected = |operations: &&StalledOperations| {
-                expectation
-                    .population
-                    .as_ref()
-                    .is_none_or(|name| *name == operations.population)
+                expectation.includes(&operations.population)
                     && match &expectation.expected {
                         Expected::Operations { kind, .. } => kind.as_str() == operations.kind,
                         other => matches!(other, Expected::Results { .. }),

@@ -8,6 +8,8 @@ use record::micros::Window;
 use record::series::Gauge;
 use record::{Micros, Outcome, RunResult, requests};
 
+use crate::expect::from_start;
+
 /// An endpoint is named if at least this share and this number of its requests failed.
 const FAILED_SHARE: f64 = 0.05;
 const FAILED_COUNT: u64 = 10;
@@ -127,10 +129,7 @@ fn failed_requests(result: &RunResult) -> Option<String> {
 
 /// The share of the fleet whose latest request had failed, for each bucket of the time series.
 fn failing_shares(result: &RunResult) -> Vec<f64> {
-    let run = Window {
-        from: Micros::ZERO,
-        ..result.run.window
-    };
+    let run = from_start(result.run.window.until);
     let shares = |gauge| result.series.shares_during(run, gauge);
     shares(Gauge::BackingOff)
         .zip(shares(Gauge::ToldToWait))

@@ -9,20 +9,18 @@ use protocol::limits::{LEASE_MARGIN_MS, LEASE_TIME_SCALE_MIN};
 use record::evaluation::grouped;
 use record::internal::{CpuPressure, Details};
 use record::latencies::LatencyKind;
-use record::micros::{Micros, Window};
+use record::micros::Micros;
 use record::result::{InvariantReport, RunResult};
 
 use super::overload::SHORTAGES;
 use crate::checks::invariants::InvariantId;
+use crate::expect::from_start;
 use crate::scenario::validated::Scenario;
 
 impl Scenario {
     /// Warns that the whole run's latencies are not the portal's. Lateness in the warm-up does not affect the verdict.
     pub(super) fn late_warm_up(&self, result: &RunResult) -> Option<String> {
-        let warm_up = Window {
-            from: Micros::ZERO,
-            until: result.run.window.from,
-        };
+        let warm_up = from_start(result.run.window.from);
         let latencies = result.series.latencies();
         let lateness = latencies.quantile(LatencyKind::Lateness, warm_up, 0.99)?;
         (lateness > Micros::from(self.generator.lateness_p99_at_most)).then(|| {

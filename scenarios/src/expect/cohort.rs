@@ -4,12 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 use record::fleet::PopulationMetrics;
-use record::micros::{Micros, Window};
 use record::outcome::Outcome;
 use record::series::Gauge;
 
 use super::expectation::{Expectation, Expected, Outcomes};
-use super::{Evidence, Limit};
+use super::{Evidence, Limit, from_start};
 use crate::scenario::validated::Scenario;
 
 impl Expectation {
@@ -91,10 +90,7 @@ impl Expectation {
 
     /// Whether it is about the states of versions that no agent had reported by the end of its time range.
     pub(crate) fn selected_nobody(&self, evidence: &Evidence<'_>) -> bool {
-        let so_far = Window {
-            from: Micros::ZERO,
-            ..self.expected.window(evidence.window)
-        };
+        let so_far = from_start(self.expected.window(evidence.window).until);
         // A cohort counts the agents with other versions as waiting.
         self.agent_version.is_some()
             && matches!(self.expected, Expected::Agents { .. })

@@ -6,8 +6,8 @@ use record::micros::Window;
 use record::series::Gauge;
 use record::{Endpoint, Evaluation, Micros, Outcome, Verdict};
 
-use super::Time;
 use super::expectation::{Expectation, Expected, Outcomes};
+use super::{Time, from_start};
 use crate::scenario::validated::Scenario;
 
 impl Scenario {
@@ -45,10 +45,7 @@ impl Scenario {
                 index,
                 measure: Measure::FailedCheck(self.checks[index - self.expect.len()].name.clone()),
                 endpoint: None,
-                window: Window {
-                    from: Micros::ZERO,
-                    until: Micros(u64::MAX),
-                },
+                window: from_start(Micros(u64::MAX)),
                 population: None,
                 violators: Vec::new(),
             }),

@@ -20,22 +20,7 @@ impl Expectation {
             // A reaction may come after the time range.
             Expected::EachAgent(_) => None,
             Expected::Recovery { after, within, .. } => Some(*after + *within),
-            Expected::Latency { .. }
-            | Expected::Count { .. }
-            | Expected::CountPerAgent { .. }
-            | Expected::Share { .. }
-            | Expected::Throughput { .. }
-            | Expected::Enrolled { .. }
-            | Expected::Convergence { .. }
-            | Expected::Staleness { .. }
-            | Expected::SyncDeficit { .. }
-            | Expected::Operations { .. }
-            | Expected::Updated { .. }
-            | Expected::Results { .. }
-            | Expected::Agents { .. }
-            | Expected::Retries { .. }
-            | Expected::Peak { .. }
-            | Expected::DuplicateIdentities { .. } => expected.during().to,
+            _ => expected.during().to,
         };
         if until.is_some_and(|until| until <= step.at) {
             return false;

@@ -6,7 +6,7 @@ use record::label::Label as _;
 use record::micros::Micros;
 use record::outcome::Outcome;
 
-use super::expectation::{Expected, Outcomes};
+use super::expectation::{Coverage, Expected, Outcomes};
 use super::{Evidence, Headcount, Limit, PeakLimit, Time};
 use crate::setup::share::Share;
 
@@ -368,23 +368,8 @@ impl Expected {
                     window.until.format_elapsed()
                 )
             }
-            Expected::Enrolled { .. }
-            | Expected::Operations { .. }
-            | Expected::Updated { .. }
-            | Expected::Results { .. }
-            | Expected::DuplicateIdentities { .. } => "at the end".to_owned(),
-            Expected::Latency { .. }
-            | Expected::Count { .. }
-            | Expected::CountPerAgent { .. }
-            | Expected::Share { .. }
-            | Expected::Throughput { .. }
-            | Expected::Convergence { .. }
-            | Expected::Staleness { .. }
-            | Expected::SyncDeficit { .. }
-            | Expected::Agents { .. }
-            | Expected::Retries { .. }
-            | Expected::Peak { .. }
-            | Expected::EachAgent(_) => "whole run".to_owned(),
+            _ if self.coverage() == Coverage::End => "at the end".to_owned(),
+            _ => "whole run".to_owned(),
         }
     }
 }

@@ -42,6 +42,11 @@ impl Expectation {
         self.shown_as.as_deref().or(self.title.as_deref())
     }
 
+    /// Whether its scope includes the population with this name.
+    pub(crate) fn includes(&self, population: &str) -> bool {
+        self.population.as_ref().is_none_or(|it| it == population)
+    }
+
     /// An expectation about the whole fleet that gets no allowance for a small one.
     pub(crate) fn plain(expected: Expected) -> Self {
         Self {
@@ -174,6 +179,19 @@ pub enum Time {
     Response,
 }
 
+/// The part of a run that a kind of expectation covers, unless its time range says otherwise.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Coverage {
+    /// A period of its own, or else the measurement window.
+    Window,
+    /// The whole run, including the warm-up.
+    Run,
+    /// The time after each document.
+    Documents,
+    /// The state at the end.
+    End,
+}
+
 impl Expected {
     /// The only endpoint that is measured, if there is one.
     pub(crate) fn endpoint(&self) -> Option<Endpoint> {
@@ -250,9 +268,7 @@ impl Expected {
         }
     }
 
-    /// Whether the measured value covers only part of the run, for example because it excludes the
-    /// warm-up.
-    pub(super) fn covers_partial_run(&self) -> bool {
+    pub(super) fn coverage(&self) -> Coverage {
         match self {
             Expected::Latency { .. }
             | Expected::Share { .. }
@@ -261,17 +277,27 @@ impl Expected {
             | Expected::Agents { .. }
             | Expected::Recovery { .. }
             | Expected::Retries { .. }
-            | Expected::Peak { .. } => true,
-            Expected::Count { during, .. }
-            | Expected::CountPerAgent { during, .. }
-            | Expected::Staleness { during, .. } => !during.is_unbounded(),
-            Expected::Convergence { .. }
-            | Expected::Enrolled { .. }
+            | Expected::Peak { .. } => Coverage::Window,
+            Expected::Count { .. }
+            | Expected::CountPerAgent { .. }
+            | Expected::Staleness { .. }
+            | Expected::EachAgent(_) => Coverage::Run,
+            Expected::Convergence { .. } => Coverage::Documents,
+            Expected::Enrolled { .. }
             | Expected::Operations { .. }
             | Expected::Updated { .. }
             | Expected::Results { .. }
-            | Expected::DuplicateIdentities { .. }
-            | Expected::EachAgent(_) => false,
+            | Expected::DuplicateIdentities { .. } => Coverage::End,
+        }
+    }
+
+    /// Whether the measured value covers only part of the run, for example because it excludes the
+    /// warm-up.
+    pub(super) fn covers_partial_run(&self) -> bool {
+        match self {
+            // Its time range limits only the triggers.
+            Expected::EachAgent(_) => false,
+            _ => self.coverage() == Coverage::Window || !self.during().is_unbounded(),
         }
     }
 }

@@ -22,10 +22,10 @@ use record::series::Gauge;
 use record::statistics::Peak;
 use record::worst::WorstAgents;
 
-use super::expectation::{Expected, Outcomes};
+use super::expectation::{Coverage, Expected, Outcomes};
 use super::significance::BusiestSecond;
 use super::slow_agents::SlowRequests;
-use super::{Evidence, Limit, PeakLimit, Time};
+use super::{Evidence, Limit, PeakLimit, Time, from_start};
 
 impl Expected {
     /// The measured value, or `None` without data.
@@ -409,13 +409,10 @@ impl Expected {
             _ => return None,
         };
 
-        let during = match self {
+        let during = match self.coverage() {
             _ if !self.during().is_unbounded() => Period::Part(self.window(window)),
-            Expected::Count { .. }
-            | Expected::CountPerAgent { .. }
-            | Expected::Staleness { .. }
-            | Expected::Convergence { .. } => Period::Run,
-            _ => Period::Window,
+            Coverage::Run | Coverage::Documents => Period::Run,
+            Coverage::Window | Coverage::End => Period::Window,
         };
         Some(ViolationRule {
             endpoint: self.endpoint(),
@@ -632,28 +629,9 @@ impl Expected {
 
     /// The period that the measured value covers, given the measurement `window`.
     pub(crate) fn window(&self, window: Window) -> Window {
-        self.during().resolve(match self {
-            Expected::Count { .. }
-            | Expected::CountPerAgent { .. }
-            | Expected::Staleness { .. }
-            | Expected::EachAgent(_) => Window {
-                from: Micros::ZERO,
-                ..window
-            },
-            Expected::Latency { .. }
-            | Expected::Share { .. }
-            | Expected::Throughput { .. }
-            | Expected::Enrolled { .. }
-            | Expected::Convergence { .. }
-            | Expected::SyncDeficit { .. }
-            | Expected::Operations { .. }
-            | Expected::Updated { .. }
-            | Expected::Results { .. }
-            | Expected::Recovery { .. }
-            | Expected::Agents { .. }
-            | Expected::Retries { .. }
-            | Expected::Peak { .. }
-            | Expected::DuplicateIdentities { .. } => window,
+        self.during().resolve(match self.coverage() {
+            Coverage::Run => from_start(window.until),
+            Coverage::Window | Coverage::Documents | Coverage::End => window,
         })
     }
 

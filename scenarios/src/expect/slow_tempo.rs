@@ -11,13 +11,12 @@ use std::time::Duration;
 use protocol::endpoint::Endpoint;
 use record::agents::AgentName;
 use record::internal::pluralize;
-use record::micros::Window;
 use record::{Evaluation, Micros, Verdict};
 
 use super::each_agent::{Timing, Trigger};
 use super::expectation::{Expectation, Expected};
 use super::measure::{completed, successes};
-use super::{Evidence, Limit, PeakLimit};
+use super::{Evidence, Limit, PeakLimit, from_start};
 use crate::fault::RuleDuration;
 use crate::fault::effects::Symptom;
 use crate::fault::rule::FaultRule;
@@ -337,10 +336,7 @@ impl<'a> Outlook<'a> {
     /// and no passing fault can have caused that.
     fn meets_observed_outage(&self, expectation: &Expectation, evidence: &Evidence<'_>) -> bool {
         expectation.within_population(evidence, |evidence| {
-            let run = Window {
-                from: Micros::ZERO,
-                ..evidence.window
-            };
+            let run = from_start(evidence.window.until);
             let mut from = run.from;
             let mut failures = 0;
             for step in evidence.series.steps(run) {

@@ -92,6 +92,14 @@ impl TimeRange {
     }
 }
 
+/// The window from the start of the run, including the warm-up.
+pub(crate) fn from_start(until: Micros) -> Window {
+    Window {
+        from: Micros::ZERO,
+        until,
+    }
+}
+
 /// Reports a time that is not before the end of the run.
 pub(super) fn report_after_end(
     location: &Located<()>,

@@ -8,6 +8,7 @@ use record::internal::Cause;
 use record::micros::Window;
 use record::{Micros, Outcome, RunResult};
 
+use crate::expect::from_start;
 use crate::fault::catalog::Fault;
 use crate::fault::lifetime::lifetimes;
 use crate::fault::properties::ResponseChange;
@@ -111,10 +112,7 @@ impl Scenario {
 
     /// The rejections that a correct portal sends to nodes which the scenario sets up wrongly.
     fn effects_of_populations(&self, end: Micros) -> Vec<Cause> {
-        let whole_run = Window {
-            from: Micros::ZERO,
-            until: end,
-        };
+        let whole_run = from_start(end);
         let setting = |name: &str, outcomes: &[Outcome], applies: &dyn Fn(&Population) -> bool| {
             let populations = self.populations.iter().filter(|it| applies(it));
             Cause {

@@ -26,10 +26,7 @@ impl Expectation {
     pub fn covers(&self, population: &Population) -> bool {
         let patterns = self.each_agent().into_iter().flat_map(EachAgent::patterns);
         let mut protocols = patterns.filter_map(RequestPattern::protocol);
-        self.population
-            .as_ref()
-            .is_none_or(|name| *name == population.name)
-            && protocols.all(|it| it == population.protocol)
+        self.includes(&population.name) && protocols.all(|it| it == population.protocol)
     }
 }
 
