@@ -55,6 +55,7 @@ mod time_range;
 pub(crate) mod written;
 
 pub(crate) use self::budget::RATE_MARGIN;
+pub(crate) use self::evaluate::withdraw_value;
 pub use self::evidence::Evidence;
 pub use self::expectation::Time;
 pub use self::limit::{Headcount, Limit, PeakLimit};

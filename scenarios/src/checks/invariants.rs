@@ -128,22 +128,15 @@ impl Scenario {
 
     /// Whether the scenario exercises an invariant, or `None` if only the run can show that.
     pub fn exercises(&self, invariant: InvariantId, portal: PortalKind) -> Option<bool> {
-        let mut steps = self.timeline.iter().map(|entry| &entry.action);
-        let has_pbx_agents = self
-            .populations
-            .iter()
-            .any(|it| it.protocol == Protocol::Pbx);
+        let mut steps = self.actions();
         Some(match (invariant.0.definition().needs, portal) {
             (Precondition::Event(..), _) => return None,
             (Precondition::PbxAgents, _) | (Precondition::Enrollments, PortalKind::Embedded) => {
-                has_pbx_agents
+                self.has_protocol(Protocol::Pbx)
             }
             // Agents may already be enrolled there, and steps may be skipped.
             (_, PortalKind::Foreign) => false,
-            (Precondition::Secrets, _) => {
-                self.portal.document.is_some()
-                    || steps.any(|action| matches!(action, Action::SetDocument { .. }))
-            }
+            (Precondition::Secrets, _) => self.sets_document(),
             (Precondition::Operations, _) => {
                 steps.any(|action| matches!(action, Action::Operation(_)))
             }

@@ -164,16 +164,8 @@ impl Scenario {
                 "there are never any {range}, because check-in agents report no version; remove `agent_version`"
             ));
         }
-        let first = self
-            .processes
-            .agent_version
-            .clone()
-            .unwrap_or_else(|| self.first_agent_version());
-        let can_match = range.contains(&first)
-            || self
-                .releases()
-                .any(|release| range.contains(&release.agent_version));
-        (!can_match).then(|| format!(
+        let first = self.starting_version();
+        (!self.has_version_in(range)).then(|| format!(
             "there are never any {range}, because they start with {first} and no `release` step has such a version; change `agent_version`"
         ))
     }
@@ -181,10 +173,10 @@ impl Scenario {
     /// Describes the 426s after which no agent can update. A scenario may intend that.
     pub fn unpublished_releases(&self) -> Vec<String> {
         let mut warnings = Vec::new();
-        for injection in self.actions().filter_map(|action| match action {
-            Action::Inject(injection) => Some(injection),
-            _ => None,
-        }) {
+        for action in self.actions() {
+            let Action::Inject(injection) = action else {
+                continue;
+            };
             let fault = &injection.rule.fault;
             if let Fault::Problem(problem) = fault
                 && problem.code == ProblemCode::ProtocolTooOld
@@ -269,18 +261,7 @@ impl Scenario {
     }
 
     fn has_documents(&self) -> bool {
-        self.portal.document.is_some()
-            || self
-                .populations
-                .iter()
-                .any(|population| population.protocol == Protocol::CheckIn)
-            || self
-                .actions()
-                .any(|action| matches!(action, Action::SetDocument { .. }))
-    }
-
-    fn actions(&self) -> impl Iterator<Item = &Action> {
-        self.timeline.iter().map(|step| &step.action)
+        self.sets_document() || self.has_protocol(Protocol::CheckIn)
     }
 
     fn has_fault(&self, matches: impl Fn(&Fault) -> bool) -> bool {

@@ -217,7 +217,7 @@ impl Scenario {
             ),
             ("check_in_keys", portal.check_in_keys, Protocol::CheckIn),
         ] {
-            if is_set && self.populations.iter().all(|it| it.protocol != protocol) {
+            if is_set && !self.has_protocol(protocol) {
                 unused.push(UnusedSetting {
                     name: format!("`portal.{key}`"),
                     reason: format!(
@@ -261,10 +261,7 @@ impl Scenario {
             .contains(&setting.step);
         // An external target may queue operations by itself.
         let may_run = portal == PortalKind::Foreign
-            || self
-                .timeline
-                .iter()
-                .any(|it| setting.is_queued_by(&it.action))
+            || self.actions().any(|it| setting.is_queued_by(it))
             || self.may_cause_operation(is_rotation);
         (!may_run).then(|| {
             "no operation for that population has this step; add an `operation` step, or remove the setting".to_owned()

@@ -16,7 +16,6 @@ use record::{Evaluation, Fleet, Outcome, RunResult, Verdict};
 
 use crate::expect::expectation::Expected;
 use crate::scenario::validated::Scenario;
-use crate::timeline::entry::Action;
 
 impl Scenario {
     /// Completes the failed `evaluations`, and removes all other histories from `result`. A shard keeps them for the merge.
@@ -136,13 +135,12 @@ impl Scenario {
 
     /// Names a document by the time at which it was set. Each protocol numbers its own, from 0.
     fn document_name(&self, number: usize, result: &RunResult) -> Option<String> {
-        let has = |protocol| self.populations.iter().any(|it| it.protocol == protocol);
         let kinds = [
             (
                 Capability::Document,
-                has(Protocol::Pbx) && self.portal.document.is_some(),
+                self.has_protocol(Protocol::Pbx) && self.portal.document.is_some(),
             ),
-            (Capability::Site, has(Protocol::CheckIn)),
+            (Capability::Site, self.has_protocol(Protocol::CheckIn)),
         ];
         let names = kinds.into_iter().filter_map(|(kind, has_initial)| {
             let steps = self
@@ -172,10 +170,8 @@ impl Scenario {
         result: &RunResult,
     ) -> Option<String> {
         let running = fleet.not_updated.get(version.as_str())?.versions();
-        let release = self.timeline.iter().find_map(|entry| match &entry.action {
-            Action::Release(release) if release.agent_version == *version => Some(&release.version),
-            _ => None,
-        });
+        let release = self.releases().find(|it| it.agent_version == *version);
+        let release = release.map(|it| &it.version);
         let was_attempted = fleet.updated.contains_key(version.as_str());
         let has_updates = fleet.updated.get(version.as_str()) > Some(&0);
         let was_demanded =

@@ -12,6 +12,7 @@ use record::{Evaluation, Label as _, Outcome, RunResult, Verdict, invariant, sum
 use super::describe_violations;
 use crate::checks::response_checks::ResponseCheck;
 use crate::expect::expectation::{Expectation, Expected};
+use crate::expect::withdraw_value;
 
 /// Collects the outcomes of a run's checks.
 pub(crate) struct Outcomes<'a> {
@@ -151,10 +152,7 @@ impl<'a> Outcomes<'a> {
         };
         let value = evaluation.formatted_value().unwrap_or_default();
         evaluation.place = format!("{value}, an expected failure: {reason}");
-        evaluation.verdict = Verdict::Skipped;
-        evaluation.figure = None;
-        evaluation.of = None;
-        evaluation.broke = None;
+        withdraw_value(evaluation, Verdict::Skipped);
         true
     }
 

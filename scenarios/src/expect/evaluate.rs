@@ -150,20 +150,14 @@ impl Expectation {
         if let Some(worst) = self.worst_repetition(|it| it.evaluate_cut_short(evidence)) {
             return worst;
         }
-        let evaluation = self.evaluate(evidence);
+        let mut evaluation = self.evaluate(evidence);
         let now = evidence.window.until;
         let is_pending =
             self.expected.is_pending(now) && !self.expected.is_failure_final(&evaluation, now);
-        match evaluation.verdict {
-            Verdict::Fail if is_pending => Evaluation {
-                verdict: Verdict::NoData,
-                figure: None,
-                of: None,
-                broke: None,
-                ..evaluation
-            },
-            _ => evaluation,
+        if evaluation.verdict == Verdict::Fail && is_pending {
+            withdraw_value(&mut evaluation, Verdict::NoData);
         }
+        evaluation
     }
 
     /// Evaluates a running test. The verdict is `fail` only once the expectation can no longer
@@ -207,6 +201,14 @@ impl Expectation {
         }
         evaluation
     }
+}
+
+/// Gives an evaluation a verdict that has no measured value and no violation.
+pub(crate) fn withdraw_value(evaluation: &mut Evaluation, verdict: Verdict) {
+    evaluation.verdict = verdict;
+    evaluation.figure = None;
+    evaluation.of = None;
+    evaluation.broke = None;
 }
 
 impl Expected {

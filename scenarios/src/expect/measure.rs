@@ -615,16 +615,8 @@ impl Expected {
             return None;
         };
         let peak = self.peak(self.window(evidence.window), evidence)?;
-        Some(match at_most {
-            PeakLimit::Times(times, _) => BusiestSecond {
-                limit: *times,
-                baseline: peak.mean_per_second,
-            },
-            PeakLimit::OfFleet(share) => BusiestSecond {
-                limit: share.get(),
-                baseline: evidence.remaining_agents() as f64,
-            },
-        })
+        let agents = evidence.remaining_agents();
+        Some(BusiestSecond::new(*at_most, peak.mean_per_second, agents))
     }
 
     /// The period that the measured value covers, given the measurement `window`.

@@ -34,6 +34,15 @@ impl BusiestSecond {
     /// The probability of exceeding `DEVIATIONS` in a normal distribution.
     const TAIL: f64 = 3.2e-5;
 
+    /// The limit for `agents` that send `rate` requests per second on average.
+    pub(super) fn new(at_most: PeakLimit, rate: f64, agents: u64) -> Self {
+        let (limit, baseline) = match at_most {
+            PeakLimit::Times(times, _) => (times, rate),
+            PeakLimit::OfFleet(share) => (share.get(), agents as f64),
+        };
+        Self { limit, baseline }
+    }
+
     /// Whether the allowance would exceed the limit itself, in which case a higher peak is
     /// inconclusive.
     fn has_too_few_requests(self) -> bool {
@@ -97,16 +106,12 @@ impl Expected {
         measured: Option<Quantity>,
         bound: Bound,
     ) -> Option<String> {
-        let written = match self {
-            Expected::Peak {
-                at_most: PeakLimit::Times(times, _),
-                ..
-            } => Quantity::Ratio(*times),
-            Expected::Peak {
-                at_most: PeakLimit::OfFleet(share),
-                ..
-            } => Quantity::Share(share.get()),
-            _ => return None,
+        let Expected::Peak { at_most, .. } = self else {
+            return None;
+        };
+        let written = match at_most {
+            PeakLimit::Times(times, _) => Quantity::Ratio(*times),
+            PeakLimit::OfFleet(share) => Quantity::Share(share.get()),
         };
         let measured = measured?;
         (bound.holds(measured) && !Bound::AtMost(written).holds(measured)).then(|| {
@@ -125,16 +130,7 @@ impl Expected {
         let Expected::Peak { at_most, .. } = self else {
             return None;
         };
-        let busiest = match at_most {
-            PeakLimit::Times(times, _) => BusiestSecond {
-                limit: *times,
-                baseline: rate,
-            },
-            PeakLimit::OfFleet(share) => BusiestSecond {
-                limit: share.get(),
-                baseline: agents as f64,
-            },
-        };
+        let busiest = BusiestSecond::new(*at_most, rate, agents);
         if !busiest.has_too_few_requests() || busiest.plausible_requests(agents).is_some() {
             return None;
         }

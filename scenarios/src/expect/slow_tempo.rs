@@ -16,7 +16,7 @@ use record::{Evaluation, Micros, Verdict};
 use super::each_agent::{Timing, Trigger};
 use super::expectation::{Expectation, Expected};
 use super::measure::{completed, successes};
-use super::{Evidence, Limit, PeakLimit, from_start};
+use super::{Evidence, Limit, PeakLimit, from_start, withdraw_value};
 use crate::fault::RuleDuration;
 use crate::fault::effects::Symptom;
 use crate::fault::rule::FaultRule;
@@ -417,10 +417,7 @@ impl Scenario {
             "{measured}{}; the scenario may be too short at this tempo",
             evaluation.place
         );
-        evaluation.verdict = Verdict::NoData;
-        evaluation.figure = None;
-        evaluation.of = None;
-        evaluation.broke = None;
+        withdraw_value(evaluation, Verdict::NoData);
         true
     }
 

@@ -12,6 +12,7 @@ use serde_json::Value;
 use record::internal::Declarations;
 use record::micros::{Micros, Window};
 use record::offenders::ViolationRule;
+use record::result::Protocol;
 use record::timeline::Capability;
 
 pub use self::overrides::{Adjustments, Overrides};
@@ -151,6 +152,21 @@ impl Scenario {
             .iter()
             .map(|population| population.count)
             .sum()
+    }
+
+    pub(crate) fn has_protocol(&self, protocol: Protocol) -> bool {
+        self.populations.iter().any(|it| it.protocol == protocol)
+    }
+
+    /// The action of each step of the timeline.
+    pub(crate) fn actions(&self) -> impl Iterator<Item = &Action> {
+        self.timeline.iter().map(|step| &step.action)
+    }
+
+    /// Whether agents of `pbx-agent` get a document, at the start or from a step.
+    pub(crate) fn sets_document(&self) -> bool {
+        let is_document = |action: &Action| matches!(action, Action::SetDocument { .. });
+        self.portal.document.is_some() || self.actions().any(is_document)
     }
 
     /// The name under which `population` has separate metrics, if an expectation names it.

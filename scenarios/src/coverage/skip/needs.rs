@@ -58,10 +58,7 @@ impl Scenario {
 
     /// Whether a step is skipped unless the processes use the stand-in Kubernetes API.
     pub fn needs_api(&self) -> bool {
-        let mut reasons = self
-            .timeline
-            .iter()
-            .map(|it| self.processes.step(&it.action));
+        let mut reasons = self.actions().map(|it| self.processes.step(it));
         reasons.any(|reason| reason == Some(NEEDS_API))
     }
 
@@ -124,10 +121,7 @@ impl Scenario {
 
     /// Names the changes of a clock that only the portal emulates. That is equivalent only for a constant offset.
     pub(crate) fn untested_clock_changes(&self) -> Option<String> {
-        let is_cleared = self
-            .timeline
-            .iter()
-            .any(|it| matches!(it.action, Action::Clear(_)));
+        let is_cleared = self.actions().any(|it| matches!(it, Action::Clear(_)));
         let changing = self.process_rules().filter(|(step, rule)| {
             let is_permanent = (step.at + rule.when.after).is_zero()
                 && step.once.is_none()

@@ -11,6 +11,7 @@ use record::verdict::Verdict;
 use crate::checks::invariants::InvariantId;
 use crate::checks::invariants::PortalKind;
 use crate::expect::expectation::{Expectation, Expected};
+use crate::expect::withdraw_value;
 use crate::format::form::leaf::{duration_text, impl_keyword, labels};
 use crate::scenario::validated::Scenario;
 use crate::timeline::entry::Action;
@@ -93,8 +94,8 @@ impl<'a> Skips<'_, 'a> {
         }
         let mut needs: Vec<_> = action.capability().into_iter().collect();
         if let Some(needed) = action.needed_release() {
-            let mut steps = self.scenario.timeline.iter();
-            let is_new = steps.any(|step| publishes(&step.action, needed));
+            let mut releases = self.scenario.releases();
+            let is_new = releases.any(|release| release.version.as_str() == needed);
             needs.extend(is_new.then_some(Capability::Release));
             needs.push(Capability::ReleaseKey);
         }
@@ -173,7 +174,7 @@ impl<'a> Skips<'_, 'a> {
             return Some(Skip::required(reason));
         }
         let step = |capability| {
-            let actions = self.scenario.timeline.iter().map(|step| &step.action);
+            let actions = self.scenario.actions();
             actions
                 .filter(|action| action.capability() == Some(capability))
                 .find_map(|action| self.step(action))
@@ -314,10 +315,7 @@ impl<'a> Skip<'a> {
 
     /// Replaces the verdict of `evaluation` with `skipped`.
     pub fn apply(self, evaluation: &mut Evaluation) {
-        evaluation.verdict = Verdict::Skipped;
-        evaluation.figure = None;
-        evaluation.of = None;
-        evaluation.broke = None;
+        withdraw_value(evaluation, Verdict::Skipped);
         self.reason.clone_into(&mut evaluation.place);
     }
 }
@@ -338,9 +336,4 @@ fn join_reasons(skips: &[Skip<'_>]) -> String {
     let needs = (!needs.is_empty()).then(|| format!("needs {}", needs.join(" and ")));
     others.extend(needs.as_deref());
     others.join("; ")
-}
-
-/// Whether `action` publishes the release `version`.
-fn publishes(action: &Action, version: &str) -> bool {
-    matches!(action, Action::Release(release) if release.version.as_str() == version)
 }

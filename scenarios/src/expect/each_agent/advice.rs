@@ -8,6 +8,7 @@ use record::{Evaluation, Micros, Verdict};
 use super::{EachAgent, Trigger};
 use crate::coverage::obstacles::INTERVAL_SECONDS;
 use crate::expect::expectation::Expectation;
+use crate::expect::withdraw_value;
 use crate::scenario::validated::Scenario;
 
 impl Scenario {
@@ -95,9 +96,7 @@ impl Scenario {
             verdict => verdict == Verdict::NoData,
         };
         if shows_nothing && let Some(reason) = self.missing_reaction_version(expectation) {
-            evaluation.verdict = Verdict::NoData;
-            evaluation.figure = None;
-            evaluation.of = None;
+            withdraw_value(evaluation, Verdict::NoData);
             evaluation.place = reason;
         }
     }

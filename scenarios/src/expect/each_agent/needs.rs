@@ -155,9 +155,15 @@ impl Scenario {
         Some(format!("there are never any {range}; {remedy}"))
     }
 
-    fn has_version_in(&self, range: &VersionRange) -> bool {
-        let first = self.processes.agent_version.clone();
-        range.contains(&first.unwrap_or_else(|| self.first_agent_version()))
+    /// The version with which the agents start, which may be that of an agent process.
+    pub(crate) fn starting_version(&self) -> AgentVersion {
+        let of_processes = self.processes.agent_version.clone();
+        of_processes.unwrap_or_else(|| self.first_agent_version())
+    }
+
+    /// Whether agents start with a version in the range, or a release has one.
+    pub(crate) fn has_version_in(&self, range: &VersionRange) -> bool {
+        range.contains(&self.starting_version())
             || self.releases().any(|it| range.contains(&it.agent_version))
     }
 
