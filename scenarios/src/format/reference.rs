@@ -16,6 +16,7 @@ use self::section_examples::SECTION_EXAMPLES;
 use crate::expect::outcomes::Outcomes;
 use crate::format::form::FromToml as _;
 use crate::format::raw;
+use crate::format::short_forms::schema::is_rule;
 
 const SCENARIO_INTRODUCTION: &str = include_str!("reference/scenario_intro.md.in");
 
@@ -64,17 +65,11 @@ struct SharedSections {
 
 /// Documents the keys of a table, and then its nested tables.
 fn describe(page: &mut String, shared: &mut SharedSections, path: &str, table: &Value) {
-    let required = table["required"].as_array();
-    let is_required = |key: &str| required.is_some_and(|keys| keys.iter().any(|it| it == key));
-    let fields: Vec<_> = table["properties"]
-        .as_object()
-        .into_iter()
-        .flatten()
-        .collect();
+    let fields: Vec<_> = properties(table).collect();
     let title = if path.is_empty() { "Top level" } else { path };
     let rows = fields.iter().map(|(key, schema)| {
         // The short forms supply the default of `of`.
-        let star = if is_required(key) && *key != "of" {
+        let star = if is_required(table, key) && *key != "of" {
             " \\*"
         } else {
             ""
@@ -97,56 +92,29 @@ fn describe(page: &mut String, shared: &mut SharedSections, path: &str, table: &
 
 /// Documents the value at `path` if it is a table, an array of tables or a choice.
 fn describe_nested(page: &mut String, shared: &mut SharedSections, path: &str, schema: &Value) {
-    let schema = match &schema["items"] {
-        Value::Null => schema,
-        items => items,
-    };
-    if ["fault", "when"]
-        .iter()
-        .all(|key| schema["properties"].get(key).is_some())
-    {
+    let schema = element_of(schema);
+    if is_rule(schema) {
         start_section(page, path);
         page.push_str("\nThe value is a fault rule. [The fault reference](faults.md) lists its keys and all faults.\n");
         return;
     }
 
     if schema["properties"].is_object() {
-        if let Some((first, _)) = shared
-            .tables
-            .iter()
-            .find(|(_, fields)| *fields == schema["properties"])
-        {
-            write_repeated_section(page, path, first);
-            return;
+        if !refer_to_earlier(page, shared, path, &schema["properties"]) {
+            describe(page, shared, path, schema);
         }
-        let fields = schema["properties"].clone();
-        shared.tables.push((path.to_owned(), fields));
-        return describe(page, shared, path, schema);
+        return;
     }
 
     let is_table = |form: &&Value| form["properties"].is_object();
     let forms: Vec<&Value> = schema["oneOf"].as_array().into_iter().flatten().collect();
-    if !forms.iter().any(&is_table) {
+    if !forms.iter().any(&is_table) || refer_to_earlier(page, shared, path, &schema["oneOf"]) {
         return;
     }
-    if let Some((first, _)) = shared
-        .tables
-        .iter()
-        .find(|(_, known)| *known == schema["oneOf"])
-    {
-        write_repeated_section(page, path, first);
-        return;
-    }
-    shared
-        .tables
-        .push((path.to_owned(), schema["oneOf"].clone()));
 
     let rows = forms.iter().flat_map(|form| match form["const"].as_str() {
         Some(keyword) => vec![(format!("`\"{keyword}\"`"), help(form))],
-        None => form["properties"]
-            .as_object()
-            .into_iter()
-            .flatten()
+        None => properties(form)
             .map(|(key, value)| (format!("`{key} = {}`", example(value)), help(value)))
             .collect(),
     });
@@ -160,7 +128,7 @@ fn describe_nested(page: &mut String, shared: &mut SharedSections, path: &str, s
     );
 
     for form in forms.into_iter().filter(is_table) {
-        for (key, value) in form["properties"].as_object().into_iter().flatten() {
+        for (key, value) in properties(form) {
             describe_nested(page, shared, &format!("{path}.{key}"), value);
         }
     }
@@ -168,10 +136,7 @@ fn describe_nested(page: &mut String, shared: &mut SharedSections, path: &str, s
 
 /// Lists the allowed values of an enum, or links to their list. Returns an empty string for other types.
 fn allowed_values(shared: &mut SharedSections, key: &str, schema: &Value) -> String {
-    let schema = match &schema["items"] {
-        Value::Null => schema,
-        items => items,
-    };
+    let schema = element_of(schema);
     if let Some(list) = allowed_values_inline(schema) {
         return list;
     }
@@ -239,14 +204,39 @@ fn start_section(page: &mut String, title: &str) {
     }
 }
 
-/// Writes the section of a table that has the same keys as the one at the path `first`.
-fn write_repeated_section(page: &mut String, path: &str, first: &str) {
+/// If an earlier table has the same `fields`, writes a section that refers to it, and returns true. Otherwise remembers them.
+fn refer_to_earlier(
+    page: &mut String,
+    shared: &mut SharedSections,
+    path: &str,
+    fields: &Value,
+) -> bool {
+    let Some((first, _)) = shared.tables.iter().find(|(_, known)| known == fields) else {
+        shared.tables.push((path.to_owned(), fields.clone()));
+        return false;
+    };
     start_section(page, path);
     let anchor = first.replace('.', "");
     let _ = write!(
         page,
         "\nThe keys are the same as in [`{first}`](#{anchor}).\n"
     );
+    true
+}
+
+/// The keys of a table, each with the schema of its value.
+fn properties(table: &Value) -> impl Iterator<Item = (&String, &Value)> {
+    table["properties"].as_object().into_iter().flatten()
+}
+
+fn is_required(table: &Value, key: &str) -> bool {
+    let required = table["required"].as_array();
+    required.is_some_and(|keys| keys.iter().any(|it| it == key))
+}
+
+/// The schema of an array's elements. Any other schema stays as it is.
+fn element_of(schema: &Value) -> &Value {
+    schema.get("items").unwrap_or(schema)
 }
 
 fn write_heading(page: &mut String, title: &str) {

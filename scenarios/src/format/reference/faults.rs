@@ -6,7 +6,10 @@ use protocol::problem::ProblemCode;
 use serde_json::Value;
 
 use super::fault_examples::{FAULT_EXAMPLES, FaultExample};
-use super::{allowed_values_inline, example, help, write_heading, write_table, write_toml};
+use super::{
+    allowed_values_inline, example, help, is_required, properties, write_heading, write_table,
+    write_toml,
+};
 use crate::fault::catalog::Fault;
 use crate::fault::rule::{FaultRule, Injection, When};
 use crate::format::form::FromToml as _;
@@ -46,8 +49,7 @@ pub(super) fn kinds(choice: &Value) -> Vec<(&str, &Value)> {
     let mut kinds = Vec::new();
     for form in choice["oneOf"].as_array().into_iter().flatten() {
         kinds.extend(form["const"].as_str().map(|keyword| (keyword, form)));
-        let fields = form["properties"].as_object().into_iter().flatten();
-        kinds.extend(fields.map(|(key, value)| (key.as_str(), value)));
+        kinds.extend(properties(form).map(|(key, value)| (key.as_str(), value)));
     }
     kinds
 }
@@ -88,10 +90,8 @@ pub(super) fn values(name: &str, schema: &Value) -> Vec<(String, String)> {
 
 /// The keys of a table with their help text.
 fn field_rows(table: &Value) -> Vec<(String, String)> {
-    let required = table["required"].as_array();
-    let fields = table["properties"].as_object().into_iter().flatten();
     let row = |(key, schema): (&String, &Value)| {
-        let is_required = required.is_some_and(|keys| keys.iter().any(|it| it == key));
+        let is_required = is_required(table, key);
         let prefix = if is_required { "Required. " } else { "" };
         let values = allowed_values_inline(schema).unwrap_or_default();
         (
@@ -99,7 +99,7 @@ fn field_rows(table: &Value) -> Vec<(String, String)> {
             format!("{prefix}{}{values}", help(schema)),
         )
     };
-    fields.map(row).collect()
+    properties(table).map(row).collect()
 }
 
 impl FaultExample {

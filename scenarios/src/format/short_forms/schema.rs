@@ -15,7 +15,7 @@ pub(super) fn is_share(schema: &Value) -> bool {
     schema["type"] == "number" && schema["minimum"] == 0 && schema["maximum"] == 1
 }
 
-pub(super) fn is_rule(schema: &Value) -> bool {
+pub(crate) fn is_rule(schema: &Value) -> bool {
     has_keys(schema, ["fault", "when"])
 }
 

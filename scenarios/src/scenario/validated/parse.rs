@@ -123,16 +123,11 @@ impl Scenario {
         text: &str,
         overrides: impl Into<Adjustments>,
     ) -> Result<Self, ValidationErrors> {
-        Self::parse_within(
-            REDACTED_BYTES_MAX,
-            name,
-            text,
-            overrides,
-            Reader {
-                is_stored: true,
-                ..deferring_reader()
-            },
-        )
+        let reader = Reader {
+            is_stored: true,
+            ..deferring_reader()
+        };
+        Self::parse_within(REDACTED_BYTES_MAX, name, text, overrides, reader)
     }
 
     fn parse_within(
@@ -234,16 +229,12 @@ impl Scenario {
             Some(Some(portal)) => PortalSpec::from_raw(portal),
             None => None,
         };
-        let timeline = match raw.timeline.clone().optional() {
-            Some(entries) => {
-                let entries = entries.unwrap_or_default();
-                let profile = portal.as_ref().map(|portal| portal.profile);
-                let initial_rules =
-                    profile.map_or_else(Vec::new, |profile| profile.initial_rules(true));
-                parse_timeline(entries, &schedule, &index, &initial_rules, reader)
-            }
-            None => None,
-        };
+        let timeline = raw.timeline.clone().or(Vec::new()).and_then(|entries| {
+            let profile = portal.as_ref().map(|portal| portal.profile);
+            let initial_rules =
+                profile.map_or_else(Vec::new, |profile| profile.initial_rules(true));
+            parse_timeline(entries, &schedule, &index, &initial_rules, reader)
+        });
         if let (Some(duration), Some(timeline)) = (&duration, &timeline) {
             check_convergence(&raw.expect, timeline, duration, reader);
         }
@@ -261,13 +252,7 @@ impl Scenario {
             }
             (_, Slot::Invalid) => Slot::Invalid,
         };
-        let invariants = match listed.optional() {
-            Some(None) => Some(InvariantSet::Default),
-            Some(Some(numbers)) => Some(InvariantSet::Named(
-                numbers.into_iter().map(|at| at.value).collect(),
-            )),
-            None => None,
-        };
+        let invariants = listed.map(|list| InvariantSet::Named(BTreeSet::from_iter(values(list))));
 
         Some(Scenario {
             name: raw.name.value()?.0,
@@ -281,7 +266,7 @@ impl Scenario {
             expect: expect?,
             checks: checks?,
             declarations: Declarations::default(),
-            referees: invariants?,
+            referees: invariants.or(InvariantSet::Default)?,
             processes: Processes::default(),
             resolved_times: std::mem::take(&mut reader.resolved_times),
             optional: BTreeSet::from_iter(values(raw.optional.or(Vec::new())?)),

@@ -55,10 +55,7 @@ pub(super) fn shorter(draft: &Draft, has_deadline: bool) -> Vec<Edit> {
 pub(super) fn remove(draft: &mut Draft, end: Duration, length: Duration) {
     let mut pointers = expectation_times(draft);
     pointers.extend(["/duration", "/warm_up"].map(str::to_owned));
-    pointers
-        .extend((0..draft.steps()).flat_map(|index| {
-            ["at", "repeat/until"].map(|key| format!("/timeline/{index}/{key}"))
-        }));
+    pointers.extend(step_times(draft));
     pointers.retain(|it| draft.get(it).and_then(duration_of) >= Some(end));
     for (index, step) in draft.list("timeline").iter().enumerate() {
         if duration_of(&step["at"]) < Some(end) && fault_end(step) >= Some(end) {
@@ -76,6 +73,12 @@ pub(super) fn remove(draft: &mut Draft, end: Duration, length: Duration) {
 
 fn fault_end(step: &Value) -> Option<Duration> {
     Some(duration_of(&step["at"])? + duration_of(&step["do"]["inject"]["lasts"])?)
+}
+
+/// The JSON pointers at which steps may name a time of the run.
+fn step_times(draft: &Draft) -> impl Iterator<Item = String> {
+    (0..draft.steps())
+        .flat_map(|index| ["at", "repeat/until"].map(|key| format!("/timeline/{index}/{key}")))
 }
 
 /// The JSON pointers at which expectations may name a time of the run.
@@ -99,10 +102,7 @@ pub(super) fn make_absolute(draft: &mut Draft) {
     // With `each`, one time stands for several.
     pointers.retain(|it| draft.get(&it.replace("/after", "/each")) != Some(&Value::Bool(true)));
     pointers.push("/warm_up".to_owned());
-    pointers
-        .extend((0..draft.steps()).flat_map(|index| {
-            ["at", "repeat/until"].map(|key| format!("/timeline/{index}/{key}"))
-        }));
+    pointers.extend(step_times(draft));
     for pointer in pointers {
         if let Some(value) = draft.0.pointer_mut(&pointer)
             && let Some(Ok(relative)) = value.as_str().map(Relative::parse)
