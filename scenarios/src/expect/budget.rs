@@ -4,10 +4,10 @@
 //! exceeded it fails even if every remaining request succeeds.
 
 use record::micros::Micros;
-use record::outcome::Outcome;
 use record::verdict::Verdict;
 
 use super::expectation::{Expectation, Expected};
+use super::measure::completed;
 use super::{Evidence, Limit};
 
 /// Safety factor on the rate of the remaining requests, relative to the observed or the planned
@@ -58,7 +58,7 @@ impl Expected {
             }
             Expected::Share { outcome, limit, .. } => {
                 let outcomes = self.outcome_counts(evidence)?;
-                let total = outcomes.total() - outcomes[Outcome::Aborted];
+                let total = completed(&outcomes);
                 match limit {
                     Limit::AtMost(max) => (outcome.count_in(&outcomes), total, max.get()),
                     Limit::AtLeast(min) | Limit::Exactly(min) => (

@@ -90,13 +90,7 @@ impl Expected {
                 outcome,
                 limit,
                 ..
-            } => {
-                let subject = limit.map(Headcount::Count).with_noun(
-                    &format!("{} ends", request(*endpoint)),
-                    &format!("{} end", requests(*endpoint)),
-                );
-                format!("{subject} as `{outcome}`")
-            }
+            } => count_text(*limit, *endpoint, *outcome),
             Expected::Share {
                 endpoint,
                 outcome,
@@ -264,11 +258,8 @@ impl Expected {
                 at_most,
                 ..
             } => {
-                let subject = Limit::AtMost(Headcount::Count(*at_most)).with_noun(
-                    &format!("{} ends", request(*endpoint)),
-                    &format!("{} end", requests(*endpoint)),
-                );
-                format!("for each agent, {subject} as `{outcome}`")
+                let count = count_text(Limit::AtMost(*at_most), *endpoint, *outcome);
+                format!("for each agent, {count}")
             }
             Expected::Staleness {
                 percentile,
@@ -415,6 +406,15 @@ impl Limit<Share> {
             _ => None,
         }
     }
+}
+
+/// Such as ``at most 1 sync request ends as `ok` ``.
+fn count_text(limit: Limit<u64>, endpoint: Option<Endpoint>, outcome: Outcomes) -> String {
+    let subject = limit.map(Headcount::Count).with_noun(
+        &format!("{} ends", request(endpoint)),
+        &format!("{} end", requests(endpoint)),
+    );
+    format!("{subject} as `{outcome}`")
 }
 
 pub(super) fn request(endpoint: Option<Endpoint>) -> String {

@@ -10,10 +10,10 @@
 
 use record::evaluation::{Bound, Evaluation, Quantity};
 use record::micros::Window;
-use record::outcome::Outcome;
 use record::verdict::Verdict;
 
 use super::expectation::{Expectation, Expected};
+use super::measure::completed;
 use super::{Evidence, Limit, PeakLimit};
 use crate::setup::share::Share;
 
@@ -185,7 +185,7 @@ impl Expected {
             }
             Expected::Share { limit, .. } => {
                 let outcomes = self.outcome_counts(evidence)?;
-                let total = outcomes.total() - outcomes[Outcome::Aborted];
+                let total = completed(&outcomes);
                 (share?, total, limit.map(Share::get))
             }
             Expected::Agents { limit, .. } => (share?, agents, limit.map(Share::get)),

@@ -3,7 +3,7 @@
 use serde_json::Value;
 use toml::de::DeValue;
 
-use crate::format::form::{FromToml, Located, Node, Reader};
+use crate::format::form::{FromToml, Located, Node, Reader, values};
 use crate::format::validation::sanitize;
 
 /// One or more name patterns.
@@ -33,7 +33,7 @@ impl FromToml for NamePatterns {
             reader.report(node, "is empty: the rule would never trigger", None);
             return None;
         }
-        Some(Self(patterns.into_iter().map(|at| at.value).collect()))
+        Some(Self(values(patterns)))
     }
 
     fn schema() -> Value {

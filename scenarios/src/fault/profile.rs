@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::rule::Injection;
 use crate::format::form::leaf::impl_keyword;
-use crate::format::form::{FromToml as _, Located, form, syntax};
+use crate::format::form::{FromToml as _, Located, form, syntax, values};
 
 pub use crate::deprecated::in_fault_profile::*;
 
@@ -75,11 +75,7 @@ fn parse_rules(text: &str) -> Vec<Injection> {
     let parsed = syntax::with_tree(text, syntax::BYTES_MAX, &mut reader, Rules::read);
     let rules = parsed.and_then(|rules| rules.fault.value());
     debug_assert!(reader.errors.is_empty(), "{:?}", reader.errors);
-    rules
-        .unwrap_or_default()
-        .into_iter()
-        .map(|at| at.value)
-        .collect()
+    values(rules.unwrap_or_default())
 }
 
 /// Describes all profiles for users: the help text, the lines from `behaviour` about the portal and

@@ -182,10 +182,7 @@ impl<T> Slot<T> {
     }
 
     pub(crate) fn value(self) -> Option<T> {
-        match self {
-            Slot::Valid(located) => Some(located.value),
-            Slot::Absent | Slot::Invalid => None,
-        }
+        self.optional().flatten()
     }
 
     pub(crate) fn map<U>(self, convert: impl FnOnce(T) -> U) -> Slot<U> {
@@ -214,11 +211,7 @@ impl<T> Slot<T> {
 
     /// The value, `default` if the field is absent, or `None` if it is invalid.
     pub(crate) fn or(self, default: T) -> Option<T> {
-        match self {
-            Slot::Valid(at) => Some(at.value),
-            Slot::Absent => Some(default),
-            Slot::Invalid => None,
-        }
+        Some(self.optional()?.unwrap_or(default))
     }
 
     /// `Some(None)` if the field is absent, and `None` if it is invalid.

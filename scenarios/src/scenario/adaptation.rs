@@ -156,11 +156,7 @@ impl Scenario {
     /// # Errors
     /// If the run would be too long.
     pub fn use_real_time(&mut self) -> Result<(), String> {
-        let tempo = self
-            .populations
-            .iter()
-            .map(|it| it.tempo)
-            .fold(0.0, f64::max);
+        let tempo = self.largest_tempo();
         self.stretch_from(tempo)
             .map_err(|error| error.to_string())?;
         self.processes.written_tempo = Some(tempo);

@@ -141,9 +141,8 @@ impl DurationAdvice<'_> {
     /// The time at which all steps that the target performs have finished, and all deadlines have passed.
     fn time_needed(self, scenario: &Scenario) -> Duration {
         let skips = scenario.skips(self.unavailable);
-        let populations = scenario.populations.iter();
-        let tempo = populations.clone().map(|it| it.tempo).fold(0.0, f64::max);
-        let arrivals = populations.map(|it| it.arrival.length());
+        let tempo = scenario.largest_tempo();
+        let arrivals = scenario.populations.iter().map(|it| it.arrival.length());
         let all_started = arrivals.max().unwrap_or_default();
 
         let steps = scenario

@@ -154,6 +154,12 @@ impl Scenario {
             .sum()
     }
 
+    /// The tempo of the slowest population.
+    pub(crate) fn largest_tempo(&self) -> f64 {
+        let tempos = self.populations.iter().map(|it| it.tempo);
+        tempos.fold(0.0, f64::max)
+    }
+
     pub(crate) fn has_protocol(&self, protocol: Protocol) -> bool {
         self.populations.iter().any(|it| it.protocol == protocol)
     }

@@ -65,8 +65,7 @@ impl Scenario {
         // The requests of the next live run come at other times, so the advice allows for the latest possible trigger.
         let to = rule.during.to.filter(|to| *to <= self.duration);
         let last_trigger = to.unwrap_or(self.duration);
-        let tempos = self.populations.iter().map(|it| it.tempo);
-        let interval = Duration::from_secs_f64(INTERVAL_SECONDS * tempos.fold(0.0, f64::max));
+        let interval = Duration::from_secs_f64(INTERVAL_SECONDS * self.largest_tempo());
         let limit = rule.timing.limit().unwrap_or(interval.into());
         let advice = run_until(last_deadline.max(Micros::from(last_trigger) + limit));
 

@@ -10,7 +10,7 @@ use record::Micros;
 use record::statistics::Distribution;
 
 use super::history::{History, Step};
-use super::median::Median;
+use super::median::{Median, is_slower};
 
 /// The smallest step, as a fraction of the fleet. A finer precision would make the ascent endless.
 const STEP_MIN: f64 = 0.05;
@@ -47,8 +47,7 @@ pub(super) fn began_to_queue(history: &History<'_>, passed: Step<'_>) -> bool {
     let previous = history.ascent().rfind(|it| it.agents < passed.agents);
     previous.is_some_and(|previous| {
         let growth = passed.agents as f64 / previous.agents as f64;
-        let medians = Median::of(&previous).zip(Median::of(&passed));
-        medians.is_some_and(|(before, after)| after.exceeds(before, QUEUEING * growth))
+        is_slower(&passed, &previous, QUEUEING * growth)
     })
 }
 

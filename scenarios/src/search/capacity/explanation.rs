@@ -6,7 +6,7 @@ use record::evaluation::{Quantity, grouped};
 use record::internal::{Finding, FindingKind, pluralize};
 
 use super::history::{Condition, History, Step};
-use super::median::{Median, SAMPLES_MIN};
+use super::median::{Median, SAMPLES_MIN, is_slower};
 
 /// A last step that is this many times as slow as an earlier one of at least its size is reported, even if both passed.
 const MUCH_SLOWER: f64 = 3.0;
@@ -249,9 +249,12 @@ fn late_slowdown<'a>(history: &History<'a>) -> Option<[Step<'a>; 2]> {
 }
 
 fn slowdown(earlier: Step<'_>, later: Step<'_>) -> String {
-    let medians = Median::of(&earlier).zip(Median::of(&later));
-    let is_slower = medians.is_some_and(|(before, after)| after.exceeds(before, 1.0));
-    let change = if is_slower { "slowed down" } else { "degraded" };
+    let has_slowed = is_slower(&later, &earlier, 1.0);
+    let change = if has_slowed {
+        "slowed down"
+    } else {
+        "degraded"
+    };
     format!(
         "the portal {change} during the search: {}, but {}",
         describe(earlier),

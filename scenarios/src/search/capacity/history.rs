@@ -13,7 +13,7 @@ use std::ops::Deref;
 use record::capacity::{Measurement, Purpose};
 use record::{Micros, Verdict};
 
-use super::median::{Median, SAMPLES_MIN};
+use super::median::{Median, SAMPLES_MIN, is_slower};
 
 /// Two fleets within this factor make about the same load.
 const SAME_LOAD: f64 = 1.25;
@@ -233,9 +233,9 @@ impl<'a> History<'a> {
         }
         match (self.condition(), &series[..]) {
             (Condition::Unknown | Condition::Unchanged, _) => false,
-            (Condition::FleetGrowth, [.., previous, last]) => Median::of(previous)
-                .zip(Median::of(last))
-                .is_some_and(|(previous, last)| previous.exceeds(last, SLIGHTLY_SLOWER)),
+            (Condition::FleetGrowth, [.., previous, last]) => {
+                is_slower(previous, last, SLIGHTLY_SLOWER)
+            }
             _ => true,
         }
     }
@@ -246,9 +246,8 @@ impl<'a> History<'a> {
         let baseline = self.baseline()?;
         let is_due = match self.condition() {
             Condition::Unknown => {
-                let medians = Median::of(&baseline).zip(Median::of(&*self.best()?));
-                self.has_grown(baseline)
-                    && medians.is_some_and(|(small, large)| large.exceeds(small, SLOWER))
+                let best = self.best()?;
+                self.has_grown(baseline) && is_slower(&best, &baseline, SLOWER)
             }
             Condition::FleetGrowth | Condition::Degraded => {
                 self.controls.len() == 1 && !self.ends_with_control
@@ -341,6 +340,5 @@ fn has_failed(step: &Measurement) -> bool {
 }
 
 fn is_abnormal(baseline: Step<'_>, control: Step<'_>) -> bool {
-    let medians = Median::of(&baseline).zip(Median::of(&control));
-    has_failed(&control) || medians.is_some_and(|(before, after)| after.exceeds(before, SLOWER))
+    has_failed(&control) || is_slower(&control, &baseline, SLOWER)
 }

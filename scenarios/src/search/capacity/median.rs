@@ -39,3 +39,9 @@ impl Median {
             && self.seconds - other.seconds >= noise.max(INCREASE_SECONDS_MIN)
     }
 }
+
+/// Whether both steps have a median, and that of `step` [exceeds](Median::exceeds) that of `other` by `factor`.
+pub(super) fn is_slower(step: &Measurement, other: &Measurement, factor: f64) -> bool {
+    let medians = Median::of(step).zip(Median::of(other));
+    medians.is_some_and(|(median, other)| median.exceeds(other, factor))
+}
