@@ -15,9 +15,3 @@ pub struct Shipped {
     /// The TOML source.
     pub text: &'static str,
 }
-
-impl Shipped {
-    const fn new(name: &'static str, text: &'static str) -> Self {
-        Self { name, text }
-    }
-}

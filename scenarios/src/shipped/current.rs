@@ -5,68 +5,146 @@ use crate::format::validation::suggest;
 
 /// All shipped scenarios.
 pub const SHIPPED: &[Shipped] = &[
-    Shipped::new("steady", include_str!("../../steady.toml")),
-    Shipped::new("check-in-fleet", include_str!("../../check-in-fleet.toml")),
-    Shipped::new("config-rollout", include_str!("../../config-rollout.toml")),
-    Shipped::new("bad-config", include_str!("../../bad-config.toml")),
-    Shipped::new("manager-outage", include_str!("../../manager-outage.toml")),
-    Shipped::new("flapping-etag", include_str!("../../flapping-etag.toml")),
-    Shipped::new(
-        "wrong-key-lockout",
-        include_str!("../../wrong-key-lockout.toml"),
-    ),
-    Shipped::new(
-        "enrollment-storm",
-        include_str!("../../enrollment-storm.toml"),
-    ),
-    Shipped::new("ramp-to-1000", include_str!("../../ramp-to-1000.toml")),
-    Shipped::new("rotation-wave", include_str!("../../rotation-wave.toml")),
-    Shipped::new("operations-mix", include_str!("../../operations-mix.toml")),
-    Shipped::new("two-servers", include_str!("../../two-servers.toml")),
-    Shipped::new("portal-outage", include_str!("../../portal-outage.toml")),
-    Shipped::new("lost-answers", include_str!("../../lost-answers.toml")),
-    Shipped::new("slow-portal", include_str!("../../slow-portal.toml")),
-    Shipped::new("clock-skew", include_str!("../../clock-skew.toml")),
-    Shipped::new("wave-429", include_str!("../../wave-429.toml")),
-    Shipped::new("storm-426", include_str!("../../storm-426.toml")),
-    Shipped::new("corrected-426", include_str!("../../corrected-426.toml")),
-    Shipped::new(
-        "revocation-wave",
-        include_str!("../../revocation-wave.toml"),
-    ),
-    Shipped::new("hostile-portal", include_str!("../../hostile-portal.toml")),
-    Shipped::new(
-        "operations-under-faults",
-        include_str!("../../operations-under-faults.toml"),
-    ),
-    Shipped::new(
-        "restore-and-upgrade",
-        include_str!("../../restore-and-upgrade.toml"),
-    ),
-    Shipped::new(
-        "failed-restores",
-        include_str!("../../failed-restores.toml"),
-    ),
-    Shipped::new(
-        "damaged-servers",
-        include_str!("../../damaged-servers.toml"),
-    ),
-    Shipped::new(
-        "release-rollout",
-        include_str!("../../release-rollout.toml"),
-    ),
-    Shipped::new("api-down", include_str!("../../api-down.toml")),
-    Shipped::new(
-        "replay-after-restart",
-        include_str!("../../replay-after-restart.toml"),
-    ),
-    Shipped::new("soak", include_str!("../../soak.toml")),
-    Shipped::new("muddled-portal", include_str!("../../muddled-portal.toml")),
-    Shipped::new("refused-tokens", include_str!("../../refused-tokens.toml")),
-    Shipped::new("large-fleet", include_str!("../../large-fleet.toml")),
-    Shipped::new("rolling-deploy", include_str!("../../rolling-deploy.toml")),
-    Shipped::new("smoke", include_str!("../../smoke.toml")),
-    Shipped::new("playground", include_str!("../../playground.toml")),
+    Shipped {
+        name: "steady",
+        text: include_str!("../../steady.toml"),
+    },
+    Shipped {
+        name: "check-in-fleet",
+        text: include_str!("../../check-in-fleet.toml"),
+    },
+    Shipped {
+        name: "config-rollout",
+        text: include_str!("../../config-rollout.toml"),
+    },
+    Shipped {
+        name: "bad-config",
+        text: include_str!("../../bad-config.toml"),
+    },
+    Shipped {
+        name: "manager-outage",
+        text: include_str!("../../manager-outage.toml"),
+    },
+    Shipped {
+        name: "flapping-etag",
+        text: include_str!("../../flapping-etag.toml"),
+    },
+    Shipped {
+        name: "wrong-key-lockout",
+        text: include_str!("../../wrong-key-lockout.toml"),
+    },
+    Shipped {
+        name: "enrollment-storm",
+        text: include_str!("../../enrollment-storm.toml"),
+    },
+    Shipped {
+        name: "ramp-to-1000",
+        text: include_str!("../../ramp-to-1000.toml"),
+    },
+    Shipped {
+        name: "rotation-wave",
+        text: include_str!("../../rotation-wave.toml"),
+    },
+    Shipped {
+        name: "operations-mix",
+        text: include_str!("../../operations-mix.toml"),
+    },
+    Shipped {
+        name: "two-servers",
+        text: include_str!("../../two-servers.toml"),
+    },
+    Shipped {
+        name: "portal-outage",
+        text: include_str!("../../portal-outage.toml"),
+    },
+    Shipped {
+        name: "lost-answers",
+        text: include_str!("../../lost-answers.toml"),
+    },
+    Shipped {
+        name: "slow-portal",
+        text: include_str!("../../slow-portal.toml"),
+    },
+    Shipped {
+        name: "clock-skew",
+        text: include_str!("../../clock-skew.toml"),
+    },
+    Shipped {
+        name: "wave-429",
+        text: include_str!("../../wave-429.toml"),
+    },
+    Shipped {
+        name: "storm-426",
+        text: include_str!("../../storm-426.toml"),
+    },
+    Shipped {
+        name: "corrected-426",
+        text: include_str!("../../corrected-426.toml"),
+    },
+    Shipped {
+        name: "revocation-wave",
+        text: include_str!("../../revocation-wave.toml"),
+    },
+    Shipped {
+        name: "hostile-portal",
+        text: include_str!("../../hostile-portal.toml"),
+    },
+    Shipped {
+        name: "operations-under-faults",
+        text: include_str!("../../operations-under-faults.toml"),
+    },
+    Shipped {
+        name: "restore-and-upgrade",
+        text: include_str!("../../restore-and-upgrade.toml"),
+    },
+    Shipped {
+        name: "failed-restores",
+        text: include_str!("../../failed-restores.toml"),
+    },
+    Shipped {
+        name: "damaged-servers",
+        text: include_str!("../../damaged-servers.toml"),
+    },
+    Shipped {
+        name: "release-rollout",
+        text: include_str!("../../release-rollout.toml"),
+    },
+    Shipped {
+        name: "api-down",
+        text: include_str!("../../api-down.toml"),
+    },
+    Shipped {
+        name: "replay-after-restart",
+        text: include_str!("../../replay-after-restart.toml"),
+    },
+    Shipped {
+        name: "soak",
+        text: include_str!("../../soak.toml"),
+    },
+    Shipped {
+        name: "muddled-portal",
+        text: include_str!("../../muddled-portal.toml"),
+    },
+    Shipped {
+        name: "refused-tokens",
+        text: include_str!("../../refused-tokens.toml"),
+    },
+    Shipped {
+        name: "large-fleet",
+        text: include_str!("../../large-fleet.toml"),
+    },
+    Shipped {
+        name: "rolling-deploy",
+        text: include_str!("../../rolling-deploy.toml"),
+    },
+    Shipped {
+        name: "smoke",
+        text: include_str!("../../smoke.toml"),
+    },
+    Shipped {
+        name: "playground",
+        text: include_str!("../../playground.toml"),
+    },
 ];
 
 /// All shipped scenarios.
