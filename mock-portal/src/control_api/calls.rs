@@ -49,10 +49,8 @@ pub struct Call {
     pub does: &'static str,
     /// The schema of the response.
     pub answer: SchemaOf,
-    pub(super) handler: Handler,
+    pub(super) handler: fn(&ControlApi, &ControlRequest) -> CallResult,
 }
-
-type Handler = fn(&ControlApi, &ControlRequest) -> CallResult;
 
 /// Generates the JSON Schema of a type and registers the types that it refers to.
 pub type SchemaOf = fn(&mut SchemaGenerator) -> Schema;
@@ -164,270 +162,358 @@ impl Verb {
     }
 }
 
-/// A call without parameters or a body, whose response is a `T`.
-const fn call<T: JsonSchema>(
-    verb: Verb,
-    path: &'static str,
-    does: &'static str,
-    handler: Handler,
-) -> Call {
+/// All routes of the control API.
+pub const CALLS: &[Call] = &[
     Call {
-        verb,
-        path,
+        verb: Verb::Get,
+        path: "",
         id: None,
         query: &[],
         body: Body::None,
-        does,
-        answer: schema_of::<T>,
-        handler,
-    }
-}
-
-/// All routes of the control API.
-pub const CALLS: &[Call] = &[
-    call::<Index>(Verb::Get, "", "lists all calls", index),
-    call::<TokensMade>(
-        Verb::Post,
-        "/tokens",
-        "creates enrollment tokens; count numbers the nodes n1-1, n1-2 …, and servers_per_cluster the clusters c1-1, c1-2 …",
-        agents::create_tokens,
-    )
-    .with_body(
-        schema_of::<TokensInput>,
-        r#"{"cluster_id": "c1", "node_name": "n1", "server_id": null, "boot_image_sha256": null, "expires_in_seconds": null, "count": null, "first": null, "servers_per_cluster": null}"#,
-    ),
-    call::<AgentsPage>(
-        Verb::Get,
-        "/agents",
-        "lists the fleet; state is active, rotating or revoked; the next page begins at cursor=next_cursor",
-        agents::agents,
-    )
-    .with_query(&[AGENTS_QUERY]),
-    call::<agents::AgentView>(
-        Verb::Get,
-        "/agents/{id}",
-        "shows an agent with its keys, last report and request anomalies",
-        agents::agent,
-    )
-    .with_id(schema_of::<AgentId>),
-    call::<AgentSummary>(
-        Verb::Post,
-        "/agents/{id}/revoke",
-        "revokes an agent",
-        agents::revoke,
-    )
-    .with_id(schema_of::<AgentId>),
-    call::<DesiredSet>(
-        Verb::Put,
-        "/clusters/{id}/desired",
-        "sets a cluster's desired state; secrets are sent as plain text and sealed for each agent",
-        clusters::set_desired,
-    )
-    .with_id(schema_of::<ClusterId>)
-    .with_body(
-        schema_of::<DesiredInput>,
-        r#"{"release": "2026.11.1", "agent_version": "1.4.0", "host": {"snapshot_schedule": "0 */6 * * *", "snapshot_retention": 14, "ingress_mode": "bundled"}, "maintenance_window": {"days": ["sun"], "start": "02:00", "duration_minutes": 120, "time_zone": "Europe/Berlin"}, "secrets": {"hcloud_token": "in clear", "s3": {"endpoint": "https://s3.example", "region": "r", "bucket": "b", "folder": "c1", "access_key": "in clear", "secret_key": "in clear"}}, "addons": [{"name": "cert-manager", "enabled": true, "options": {}, "secret_options": {}}]}"#,
-    ),
-    call::<DesiredView>(
-        Verb::Get,
-        "/clusters/{id}/desired",
-        "shows a cluster's document without its secrets",
-        clusters::desired,
-    )
-    .with_id(schema_of::<ClusterId>),
-    call::<OperationPosted>(
-        Verb::Post,
-        "/clusters/{id}/operations",
-        "queues an operation; secrets are sent as plain text; without target the portal chooses the node",
-        clusters::post_operation,
-    )
-    .with_id(schema_of::<ClusterId>)
-    .with_body(
-        schema_of::<OperationInput>,
-        r#"{"kind": "snapshot.save", "target": null, "params": {"name": "nightly"}, "consent": null}"#,
-    ),
-    call::<HetznerServer>(
-        Verb::Put,
-        "/hetzner/servers/{id}",
-        "sets a server's record in the simulated Hetzner API; omitted fields match the token",
-        agents::put_hetzner_server,
-    )
-    .with_id(schema_of::<ServerId>)
-    .with_body(
-        schema_of::<HetznerServer>,
-        r#"{"label": "c1", "name": "n1", "reachable": true}"#,
-    ),
-    call::<SiteView>(
-        Verb::Put,
-        "/sites/{id}",
-        "creates or replaces a site; its hosts receive it at their next check-in",
-        manager::put_site,
-    )
-    .with_id(manager::site_id)
-    .with_body(
-        schema_of::<SiteInput>,
-        r#"{"name": "One", "internal_domain": "one.internal", "dhcp_range": "10.0.0.100,10.0.0.200", "subnet_mask": "255.255.255.0", "gateway": "10.0.0.1", "dns_forwarders": "192.0.2.53", "domains": [{"name": "apps.example.com", "auth_server": null}], "nodes": [{"name": "pve1", "ipv4_address": "10.0.0.2", "containers": [{"hostname": "web", "ipv4_address": "10.0.0.11", "mac_address": null, "services": [{"type": "http", "port": 3000, "host": "web", "domain": "apps.example.com"}, {"type": "tcp", "port": 22, "external_port": 2222}], "volumes": [{"id": 42, "host_path": "/mnt/volumes/web", "read_only": false}]}]}]}"#,
-    ),
-    call::<SiteView>(
-        Verb::Get,
-        "/sites/{id}",
-        "shows a site, its volume states and its hosts' last reports",
-        manager::site,
-    )
-    .with_id(manager::site_id),
-    call::<Vec<portal_core::manager::last_access::LastAccess>>(
-        Verb::Get,
-        "/last-access",
-        "lists the services that hosts have reported as used",
-        manager::last_access,
-    ),
-    call::<MailView>(
-        Verb::Put,
-        "/mail",
-        "sets the mail configuration; the first capable mail host claims it",
-        manager::put_mail,
-    )
-    .with_body(
-        schema_of::<MailInput>,
-        r#"{"hostname": "mail.example.com", "domains": [{"name": "example.com", "selector": "s1", "private_key": "-----BEGIN PRIVATE KEY-----\n…\n-----END PRIVATE KEY-----\n"}], "accounts": ["0d6e1b1e-0000-4000-8000-000000000001"], "database": {"host": "10.0.0.5", "port": 5432, "name": "cluster_manager"}, "relay": {"host": "[relay.example.net]:587", "username": "site", "password": "in clear"}}"#,
-    ),
-    call::<MailView>(
-        Verb::Get,
-        "/mail",
-        "shows the mail configuration without secrets, and the host that holds the claim",
-        manager::mail,
-    ),
-    call::<MailView>(
-        Verb::Delete,
-        "/mail/host",
-        "releases the mail claim for the next capable host",
-        manager::release_mail,
-    ),
-    call::<KeyMade>(
-        Verb::Post,
-        "/api-keys",
-        "creates a Manager API key; loopback clients need none",
-        manager::create_api_key,
-    )
-    .with_body(schema_of::<KeyInput>, r#"{"admin": true}"#),
-    call::<OperationView>(
-        Verb::Get,
-        "/operations/{id}",
-        "shows an operation with its events",
-        clusters::operation,
-    )
-    .with_id(schema_of::<OperationId>),
-    call::<ReleasePublished>(
-        Verb::Post,
-        "/releases",
-        "signs and publishes a release manifest, byte for byte",
-        releases::publish_release,
-    )
-    .with_body(
-        schema_of::<Manifest>,
-        r#"{"version": "2026.12.1", "created_at": "2026-12-01T00:00:00Z", "floor": 13, "template_engine": "minijinja", "agent": {"version": "1.5.0", "artifacts": []}, "image": {"k3s_version": "v1.34.2+k3s1", "artifacts": []}, "addons": []}"#,
-    ),
-    call::<SignedReleasePublished>(
-        Verb::Post,
-        "/releases/signed",
-        "publishes a manifest that was signed elsewhere, without verifying its signatures",
-        releases::publish_signed_release,
-    )
-    .with_body(
-        schema_of::<SignedManifest>,
-        r#"{"payloadType": "application/vnd.pbx.release+json", "payload": "eyJ2ZXJzaW9uIjoiMjAyNi4xMi4xIiwiY3JlYXRlZF9hdCI6IjIwMjYtMTItMDFUMDA6MDA6MDBaIiwiZmxvb3IiOjEzLCJ0ZW1wbGF0ZV9lbmdpbmUiOiJtaW5pamluamEiLCJhZ2VudCI6eyJ2ZXJzaW9uIjoiMS41LjAiLCJhcnRpZmFjdHMiOltdfSwiaW1hZ2UiOnsiazNzX3ZlcnNpb24iOiJ2MS4zNC4yK2szczEiLCJhcnRpZmFjdHMiOltdfSwiYWRkb25zIjpbXX0=", "signatures": []}"#,
-    ),
-    call::<releases::ReleasesView>(
-        Verb::Get,
-        "/releases",
-        "lists the releases and the keys that sign them",
-        releases::releases,
-    ),
-    call::<FaultView>(
-        Verb::Post,
-        "/faults",
-        "adds a fault rule in the form of a scenario's do.inject, replacing any rule with the same name",
-        faults::add_fault,
-    )
-    .with_body(
-        faults::fault_rule,
-        r#"{"name": "storm", "when": {"endpoint": "sync", "share": 0.3}, "fault": {"problem": {"code": "too_many_requests", "retry_after": "30"}}, "times": 5, "lasts": "2m"}"#,
-    ),
-    call::<faults::FaultsView>(
-        Verb::Get,
-        "/faults",
-        "lists the fault rules, including expired ones, with their injection counts",
-        faults::faults,
-    ),
-    call::<FaultView>(
-        Verb::Delete,
-        "/faults/{id}",
-        "removes a fault rule by number or name",
-        faults::clear_fault,
-    )
-    .with_id(faults::fault_name),
-    call::<faults::FaultsView>(
-        Verb::Delete,
-        "/faults",
-        "removes all fault rules",
-        faults::clear_faults,
-    ),
-    call::<ClockView>(
-        Verb::Put,
-        "/clock",
-        "sets the offset of the portal's clock",
-        faults::set_clock,
-    )
-    .with_body(
-        clock_input::schema,
-        r#"{"offset_ms": -90000, "drift_ppm": 0}"#,
-    ),
-    call::<ClockView>(
-        Verb::Get,
-        "/clock",
-        "shows the portal's clock",
-        faults::clock,
-    ),
-    call::<connection::ConnectionView>(
-        Verb::Get,
-        "/connection",
-        "shows the URL, the CA and the dialect that agents need",
-        connection::connection,
-    ),
-    call::<CountersView>(
-        Verb::Get,
-        "/counters",
-        "shows response counts by endpoint, status and code, with latencies and connections",
-        counters::counters,
-    ),
-    call::<Page>(
-        Verb::Get,
-        "/journal",
-        "lists requests with the reasons for rejections: the newest limit (100), or those after since=next; code is an error \
+        does: "lists all calls",
+        answer: schema_of::<Index>,
+        handler: index,
+    },
+    Call {
+        verb: Verb::Post,
+        path: "/tokens",
+        id: None,
+        query: &[],
+        body: Body::Json {
+            example: r#"{"cluster_id": "c1", "node_name": "n1", "server_id": null, "boot_image_sha256": null, "expires_in_seconds": null, "count": null, "first": null, "servers_per_cluster": null}"#,
+            schema: schema_of::<TokensInput>,
+        },
+        does: "creates enrollment tokens; count numbers the nodes n1-1, n1-2 …, and servers_per_cluster the clusters c1-1, c1-2 …",
+        answer: schema_of::<TokensMade>,
+        handler: agents::create_tokens,
+    },
+    Call {
+        verb: Verb::Get,
+        path: "/agents",
+        id: None,
+        query: &[AGENTS_QUERY],
+        body: Body::None,
+        does: "lists the fleet; state is active, rotating or revoked; the next page begins at cursor=next_cursor",
+        answer: schema_of::<AgentsPage>,
+        handler: agents::agents,
+    },
+    Call {
+        verb: Verb::Get,
+        path: "/agents/{id}",
+        id: Some(schema_of::<AgentId>),
+        query: &[],
+        body: Body::None,
+        does: "shows an agent with its keys, last report and request anomalies",
+        answer: schema_of::<agents::AgentView>,
+        handler: agents::agent,
+    },
+    Call {
+        verb: Verb::Post,
+        path: "/agents/{id}/revoke",
+        id: Some(schema_of::<AgentId>),
+        query: &[],
+        body: Body::None,
+        does: "revokes an agent",
+        answer: schema_of::<AgentSummary>,
+        handler: agents::revoke,
+    },
+    Call {
+        verb: Verb::Put,
+        path: "/clusters/{id}/desired",
+        id: Some(schema_of::<ClusterId>),
+        query: &[],
+        body: Body::Json {
+            example: r#"{"release": "2026.11.1", "agent_version": "1.4.0", "host": {"snapshot_schedule": "0 */6 * * *", "snapshot_retention": 14, "ingress_mode": "bundled"}, "maintenance_window": {"days": ["sun"], "start": "02:00", "duration_minutes": 120, "time_zone": "Europe/Berlin"}, "secrets": {"hcloud_token": "in clear", "s3": {"endpoint": "https://s3.example", "region": "r", "bucket": "b", "folder": "c1", "access_key": "in clear", "secret_key": "in clear"}}, "addons": [{"name": "cert-manager", "enabled": true, "options": {}, "secret_options": {}}]}"#,
+            schema: schema_of::<DesiredInput>,
+        },
+        does: "sets a cluster's desired state; secrets are sent as plain text and sealed for each agent",
+        answer: schema_of::<DesiredSet>,
+        handler: clusters::set_desired,
+    },
+    Call {
+        verb: Verb::Get,
+        path: "/clusters/{id}/desired",
+        id: Some(schema_of::<ClusterId>),
+        query: &[],
+        body: Body::None,
+        does: "shows a cluster's document without its secrets",
+        answer: schema_of::<DesiredView>,
+        handler: clusters::desired,
+    },
+    Call {
+        verb: Verb::Post,
+        path: "/clusters/{id}/operations",
+        id: Some(schema_of::<ClusterId>),
+        query: &[],
+        body: Body::Json {
+            example: r#"{"kind": "snapshot.save", "target": null, "params": {"name": "nightly"}, "consent": null}"#,
+            schema: schema_of::<OperationInput>,
+        },
+        does: "queues an operation; secrets are sent as plain text; without target the portal chooses the node",
+        answer: schema_of::<OperationPosted>,
+        handler: clusters::post_operation,
+    },
+    Call {
+        verb: Verb::Put,
+        path: "/hetzner/servers/{id}",
+        id: Some(schema_of::<ServerId>),
+        query: &[],
+        body: Body::Json {
+            example: r#"{"label": "c1", "name": "n1", "reachable": true}"#,
+            schema: schema_of::<HetznerServer>,
+        },
+        does: "sets a server's record in the simulated Hetzner API; omitted fields match the token",
+        answer: schema_of::<HetznerServer>,
+        handler: agents::put_hetzner_server,
+    },
+    Call {
+        verb: Verb::Put,
+        path: "/sites/{id}",
+        id: Some(manager::site_id),
+        query: &[],
+        body: Body::Json {
+            example: r#"{"name": "One", "internal_domain": "one.internal", "dhcp_range": "10.0.0.100,10.0.0.200", "subnet_mask": "255.255.255.0", "gateway": "10.0.0.1", "dns_forwarders": "192.0.2.53", "domains": [{"name": "apps.example.com", "auth_server": null}], "nodes": [{"name": "pve1", "ipv4_address": "10.0.0.2", "containers": [{"hostname": "web", "ipv4_address": "10.0.0.11", "mac_address": null, "services": [{"type": "http", "port": 3000, "host": "web", "domain": "apps.example.com"}, {"type": "tcp", "port": 22, "external_port": 2222}], "volumes": [{"id": 42, "host_path": "/mnt/volumes/web", "read_only": false}]}]}]}"#,
+            schema: schema_of::<SiteInput>,
+        },
+        does: "creates or replaces a site; its hosts receive it at their next check-in",
+        answer: schema_of::<SiteView>,
+        handler: manager::put_site,
+    },
+    Call {
+        verb: Verb::Get,
+        path: "/sites/{id}",
+        id: Some(manager::site_id),
+        query: &[],
+        body: Body::None,
+        does: "shows a site, its volume states and its hosts' last reports",
+        answer: schema_of::<SiteView>,
+        handler: manager::site,
+    },
+    Call {
+        verb: Verb::Get,
+        path: "/last-access",
+        id: None,
+        query: &[],
+        body: Body::None,
+        does: "lists the services that hosts have reported as used",
+        answer: schema_of::<Vec<portal_core::manager::last_access::LastAccess>>,
+        handler: manager::last_access,
+    },
+    Call {
+        verb: Verb::Put,
+        path: "/mail",
+        id: None,
+        query: &[],
+        body: Body::Json {
+            example: r#"{"hostname": "mail.example.com", "domains": [{"name": "example.com", "selector": "s1", "private_key": "-----BEGIN PRIVATE KEY-----\n…\n-----END PRIVATE KEY-----\n"}], "accounts": ["0d6e1b1e-0000-4000-8000-000000000001"], "database": {"host": "10.0.0.5", "port": 5432, "name": "cluster_manager"}, "relay": {"host": "[relay.example.net]:587", "username": "site", "password": "in clear"}}"#,
+            schema: schema_of::<MailInput>,
+        },
+        does: "sets the mail configuration; the first capable mail host claims it",
+        answer: schema_of::<MailView>,
+        handler: manager::put_mail,
+    },
+    Call {
+        verb: Verb::Get,
+        path: "/mail",
+        id: None,
+        query: &[],
+        body: Body::None,
+        does: "shows the mail configuration without secrets, and the host that holds the claim",
+        answer: schema_of::<MailView>,
+        handler: manager::mail,
+    },
+    Call {
+        verb: Verb::Delete,
+        path: "/mail/host",
+        id: None,
+        query: &[],
+        body: Body::None,
+        does: "releases the mail claim for the next capable host",
+        answer: schema_of::<MailView>,
+        handler: manager::release_mail,
+    },
+    Call {
+        verb: Verb::Post,
+        path: "/api-keys",
+        id: None,
+        query: &[],
+        body: Body::Json {
+            example: r#"{"admin": true}"#,
+            schema: schema_of::<KeyInput>,
+        },
+        does: "creates a Manager API key; loopback clients need none",
+        answer: schema_of::<KeyMade>,
+        handler: manager::create_api_key,
+    },
+    Call {
+        verb: Verb::Get,
+        path: "/operations/{id}",
+        id: Some(schema_of::<OperationId>),
+        query: &[],
+        body: Body::None,
+        does: "shows an operation with its events",
+        answer: schema_of::<OperationView>,
+        handler: clusters::operation,
+    },
+    Call {
+        verb: Verb::Post,
+        path: "/releases",
+        id: None,
+        query: &[],
+        body: Body::Json {
+            example: r#"{"version": "2026.12.1", "created_at": "2026-12-01T00:00:00Z", "floor": 13, "template_engine": "minijinja", "agent": {"version": "1.5.0", "artifacts": []}, "image": {"k3s_version": "v1.34.2+k3s1", "artifacts": []}, "addons": []}"#,
+            schema: schema_of::<Manifest>,
+        },
+        does: "signs and publishes a release manifest, byte for byte",
+        answer: schema_of::<ReleasePublished>,
+        handler: releases::publish_release,
+    },
+    Call {
+        verb: Verb::Post,
+        path: "/releases/signed",
+        id: None,
+        query: &[],
+        body: Body::Json {
+            example: r#"{"payloadType": "application/vnd.pbx.release+json", "payload": "eyJ2ZXJzaW9uIjoiMjAyNi4xMi4xIiwiY3JlYXRlZF9hdCI6IjIwMjYtMTItMDFUMDA6MDA6MDBaIiwiZmxvb3IiOjEzLCJ0ZW1wbGF0ZV9lbmdpbmUiOiJtaW5pamluamEiLCJhZ2VudCI6eyJ2ZXJzaW9uIjoiMS41LjAiLCJhcnRpZmFjdHMiOltdfSwiaW1hZ2UiOnsiazNzX3ZlcnNpb24iOiJ2MS4zNC4yK2szczEiLCJhcnRpZmFjdHMiOltdfSwiYWRkb25zIjpbXX0=", "signatures": []}"#,
+            schema: schema_of::<SignedManifest>,
+        },
+        does: "publishes a manifest that was signed elsewhere, without verifying its signatures",
+        answer: schema_of::<SignedReleasePublished>,
+        handler: releases::publish_signed_release,
+    },
+    Call {
+        verb: Verb::Get,
+        path: "/releases",
+        id: None,
+        query: &[],
+        body: Body::None,
+        does: "lists the releases and the keys that sign them",
+        answer: schema_of::<releases::ReleasesView>,
+        handler: releases::releases,
+    },
+    Call {
+        verb: Verb::Post,
+        path: "/faults",
+        id: None,
+        query: &[],
+        body: Body::Json {
+            example: r#"{"name": "storm", "when": {"endpoint": "sync", "share": 0.3}, "fault": {"problem": {"code": "too_many_requests", "retry_after": "30"}}, "times": 5, "lasts": "2m"}"#,
+            schema: faults::fault_rule,
+        },
+        does: "adds a fault rule in the form of a scenario's do.inject, replacing any rule with the same name",
+        answer: schema_of::<FaultView>,
+        handler: faults::add_fault,
+    },
+    Call {
+        verb: Verb::Get,
+        path: "/faults",
+        id: None,
+        query: &[],
+        body: Body::None,
+        does: "lists the fault rules, including expired ones, with their injection counts",
+        answer: schema_of::<faults::FaultsView>,
+        handler: faults::faults,
+    },
+    Call {
+        verb: Verb::Delete,
+        path: "/faults/{id}",
+        id: Some(faults::fault_name),
+        query: &[],
+        body: Body::None,
+        does: "removes a fault rule by number or name",
+        answer: schema_of::<FaultView>,
+        handler: faults::clear_fault,
+    },
+    Call {
+        verb: Verb::Delete,
+        path: "/faults",
+        id: None,
+        query: &[],
+        body: Body::None,
+        does: "removes all fault rules",
+        answer: schema_of::<faults::FaultsView>,
+        handler: faults::clear_faults,
+    },
+    Call {
+        verb: Verb::Put,
+        path: "/clock",
+        id: None,
+        query: &[],
+        body: Body::Json {
+            example: r#"{"offset_ms": -90000, "drift_ppm": 0}"#,
+            schema: clock_input::schema,
+        },
+        does: "sets the offset of the portal's clock",
+        answer: schema_of::<ClockView>,
+        handler: faults::set_clock,
+    },
+    Call {
+        verb: Verb::Get,
+        path: "/clock",
+        id: None,
+        query: &[],
+        body: Body::None,
+        does: "shows the portal's clock",
+        answer: schema_of::<ClockView>,
+        handler: faults::clock,
+    },
+    Call {
+        verb: Verb::Get,
+        path: "/connection",
+        id: None,
+        query: &[],
+        body: Body::None,
+        does: "shows the URL, the CA and the dialect that agents need",
+        answer: schema_of::<connection::ConnectionView>,
+        handler: connection::connection,
+    },
+    Call {
+        verb: Verb::Get,
+        path: "/counters",
+        id: None,
+        query: &[],
+        body: Body::None,
+        does: "shows response counts by endpoint, status and code, with latencies and connections",
+        answer: schema_of::<CountersView>,
+        handler: counters::counters,
+    },
+    Call {
+        verb: Verb::Get,
+        path: "/journal",
+        id: None,
+        query: &[Match::QUERY, PAGE_QUERY],
+        body: Body::None,
+        does: "lists requests with the reasons for rejections: the newest limit (100), or those after since=next; code is an error \
          code, ok or refused",
-        journal::journal,
-    )
-    .with_query(&[Match::QUERY, PAGE_QUERY]),
-    call::<MatchResult>(
-        Verb::Post,
-        "/journal/verify",
-        "checks the number of matching requests (default: at least one); a 409 response lists the nearest matches",
-        journal::verify,
-    )
-    .with_body(
-        schema_of::<journal::VerifyInput>,
-        r#"{"match": {"endpoint": "rotate-key", "agent": null, "node": "n1", "cluster": "c1", "code": "ok", "status": null, "rule": null, "flag": null}, "exactly": 1, "at_least": null, "at_most": null}"#,
-    ),
-    call::<MatchResult>(
-        Verb::Post,
-        "/journal/wait",
-        "waits for count matching requests, from now or after since; returns 409 on timeout",
-        journal::wait,
-    )
-    .with_body(
-        schema_of::<journal::WaitInput>,
-        r#"{"match": {"endpoint": "sync", "node": "n1"}, "count": 2, "since": null, "timeout_seconds": 30}"#,
-    ),
+        answer: schema_of::<Page>,
+        handler: journal::journal,
+    },
+    Call {
+        verb: Verb::Post,
+        path: "/journal/verify",
+        id: None,
+        query: &[],
+        body: Body::Json {
+            example: r#"{"match": {"endpoint": "rotate-key", "agent": null, "node": "n1", "cluster": "c1", "code": "ok", "status": null, "rule": null, "flag": null}, "exactly": 1, "at_least": null, "at_most": null}"#,
+            schema: schema_of::<journal::VerifyInput>,
+        },
+        does: "checks the number of matching requests (default: at least one); a 409 response lists the nearest matches",
+        answer: schema_of::<MatchResult>,
+        handler: journal::verify,
+    },
+    Call {
+        verb: Verb::Post,
+        path: "/journal/wait",
+        id: None,
+        query: &[],
+        body: Body::Json {
+            example: r#"{"match": {"endpoint": "sync", "node": "n1"}, "count": 2, "since": null, "timeout_seconds": 30}"#,
+            schema: schema_of::<journal::WaitInput>,
+        },
+        does: "waits for count matching requests, from now or after since; returns 409 on timeout",
+        answer: schema_of::<MatchResult>,
+        handler: journal::wait,
+    },
     Call {
         verb: Verb::Get,
         path: "/journal/export",
@@ -438,37 +524,29 @@ pub const CALLS: &[Call] = &[
         answer: export::har_schema,
         handler: journal::export_journal,
     },
-    call::<Map<String, Value>>(
-        Verb::Get,
-        "/openapi.json",
-        "returns the OpenAPI 3.1 document of this API, or of the agent API with api=agent",
-        openapi,
-    )
-    .with_query(&[OPENAPI_QUERY]),
-    call::<CountersView>(
-        Verb::Post,
-        "/reset",
-        "ends the requests in flight, clears all state except addresses and release keys, and returns the final counters",
-        counters::reset,
-    ),
+    Call {
+        verb: Verb::Get,
+        path: "/openapi.json",
+        id: None,
+        query: &[OPENAPI_QUERY],
+        body: Body::None,
+        does: "returns the OpenAPI 3.1 document of this API, or of the agent API with api=agent",
+        answer: schema_of::<Map<String, Value>>,
+        handler: openapi,
+    },
+    Call {
+        verb: Verb::Post,
+        path: "/reset",
+        id: None,
+        query: &[],
+        body: Body::None,
+        does: "ends the requests in flight, clears all state except addresses and release keys, and returns the final counters",
+        answer: schema_of::<CountersView>,
+        handler: counters::reset,
+    },
 ];
 
 impl Call {
-    const fn with_id(mut self, schema: SchemaOf) -> Self {
-        self.id = Some(schema);
-        self
-    }
-
-    const fn with_query(mut self, groups: &'static [&'static [Parameter]]) -> Self {
-        self.query = groups;
-        self
-    }
-
-    const fn with_body(mut self, schema: SchemaOf, example: &'static str) -> Self {
-        self.body = Body::Json { example, schema };
-        self
-    }
-
     /// Returns whether the call checks an assertion, and responds with 409 if it fails.
     pub fn is_assertion(&self) -> bool {
         matches!(self.path, "/journal/verify" | "/journal/wait")
