@@ -10,7 +10,7 @@ use crate::format::form::Keyed as _;
 use crate::setup::node::Cost;
 use crate::setup::share::Share;
 
-/// The description of a fault. It has no default, so that a new fault needs a decision on its site, its change and its symptom.
+/// The description of a fault. It has no default, so that a new fault needs a decision on every field.
 pub(crate) struct Properties<'a> {
     pub(crate) site: FaultSite,
     pub(crate) endpoints: Endpoints,
@@ -105,106 +105,235 @@ pub(crate) enum TimeParameter<'a> {
     Clock(&'a Clock),
 }
 
-/// A fault at the portal that can affect any request, and has no time parameter.
-const fn in_request(change: ResponseChange, symptom: Symptom) -> Properties<'static> {
-    Properties {
-        site: FaultSite::Request,
-        endpoints: Endpoints::All,
-        change,
-        symptom,
-        time: TimeParameter::None,
-    }
-}
-
-/// A fault in the content that only the responses of this endpoint have.
-const fn in_content(endpoint: Endpoint, change: ResponseChange) -> Properties<'static> {
-    Properties {
-        endpoints: Endpoints::Only(endpoint),
-        ..in_request(change, Symptom::InvalidResponse)
-    }
-}
-
-/// A fault in a connection or on a node, without a time parameter.
-const fn outside_request(site: FaultSite, symptom: Symptom) -> Properties<'static> {
-    Properties {
-        site,
-        ..in_request(ResponseChange::None, symptom)
-    }
-}
-
 impl Fault {
     // Some callers run for each request and read one field. Inlining lets the compiler drop the other fields.
     #[inline(always)]
     pub(crate) fn properties(&self) -> Properties<'_> {
         match self {
-            Self::Refuse => outside_request(FaultSite::Connection, Symptom::Unreachable),
-            Self::Tls(_) => outside_request(FaultSite::Connection, Symptom::FailedHandshake),
-            Self::Partition => outside_request(FaultSite::Departure, Symptom::Unreachable),
-            Self::Revoke => Properties {
-                endpoints: Endpoints::WithIdentity,
-                ..in_request(ResponseChange::Processing, Symptom::Revoked)
+            Self::Refuse => Properties {
+                site: FaultSite::Connection,
+                endpoints: Endpoints::All,
+                change: ResponseChange::None,
+                symptom: Symptom::Unreachable,
+                time: TimeParameter::None,
             },
-            Self::Pause => in_request(ResponseChange::Processing, Symptom::Withheld),
+            Self::Tls(_) => Properties {
+                site: FaultSite::Connection,
+                endpoints: Endpoints::All,
+                change: ResponseChange::None,
+                symptom: Symptom::FailedHandshake,
+                time: TimeParameter::None,
+            },
+            Self::Partition => Properties {
+                site: FaultSite::Departure,
+                endpoints: Endpoints::All,
+                change: ResponseChange::None,
+                symptom: Symptom::Unreachable,
+                time: TimeParameter::None,
+            },
+            Self::Revoke => Properties {
+                site: FaultSite::Request,
+                endpoints: Endpoints::WithIdentity,
+                change: ResponseChange::Processing,
+                symptom: Symptom::Revoked,
+                time: TimeParameter::None,
+            },
+            Self::Pause => Properties {
+                site: FaultSite::Request,
+                endpoints: Endpoints::All,
+                change: ResponseChange::Processing,
+                symptom: Symptom::Withheld,
+                time: TimeParameter::None,
+            },
             Self::Delay(cost) => Properties {
+                site: FaultSite::Request,
+                endpoints: Endpoints::All,
+                change: ResponseChange::Processing,
+                symptom: Symptom::Delayed(*cost),
                 time: TimeParameter::Latency(*cost),
-                ..in_request(ResponseChange::Processing, Symptom::Delayed(*cost))
             },
             Self::Clock(clock) => Properties {
+                site: FaultSite::Request,
+                endpoints: Endpoints::All,
+                change: ResponseChange::Processing,
+                symptom: Symptom::ClockSkew,
                 time: TimeParameter::Clock(clock),
-                ..in_request(ResponseChange::Processing, Symptom::ClockSkew)
             },
-            Self::Reset(cut) => in_request(
-                ResponseChange::Cut(*cut),
-                Symptom::Disconnected(Outcome::Reset),
-            ),
-            Self::Close(cut) => in_request(
-                ResponseChange::Cut(*cut),
-                Symptom::Disconnected(Outcome::ClosedEarly),
-            ),
-            Self::Hang(cut) => in_request(ResponseChange::Cut(*cut), Symptom::Stalled),
-            Self::Slow(_) => in_request(ResponseChange::Delivery, Symptom::Trickled),
+            Self::Reset(cut) => Properties {
+                site: FaultSite::Request,
+                endpoints: Endpoints::All,
+                change: ResponseChange::Cut(*cut),
+                symptom: Symptom::Disconnected(Outcome::Reset),
+                time: TimeParameter::None,
+            },
+            Self::Close(cut) => Properties {
+                site: FaultSite::Request,
+                endpoints: Endpoints::All,
+                change: ResponseChange::Cut(*cut),
+                symptom: Symptom::Disconnected(Outcome::ClosedEarly),
+                time: TimeParameter::None,
+            },
+            Self::Hang(cut) => Properties {
+                site: FaultSite::Request,
+                endpoints: Endpoints::All,
+                change: ResponseChange::Cut(*cut),
+                symptom: Symptom::Stalled,
+                time: TimeParameter::None,
+            },
+            Self::Slow(_) => Properties {
+                site: FaultSite::Request,
+                endpoints: Endpoints::All,
+                change: ResponseChange::Delivery,
+                symptom: Symptom::Trickled,
+                time: TimeParameter::None,
+            },
             // Unlike a flipped high bit, a flipped low bit can leave valid JSON.
-            Self::FlipBit(Bit::OfByte(_)) => {
-                in_request(ResponseChange::AnyValue, Symptom::Corrupted)
-            }
-            Self::FlipBit(Bit::Behind(_) | Bit::Anywhere) | Self::Framing(_) => {
-                in_request(ResponseChange::Delivery, Symptom::Corrupted)
-            }
-            Self::Http(_) => in_request(ResponseChange::Delivery, Symptom::None),
+            Self::FlipBit(Bit::OfByte(_)) => Properties {
+                site: FaultSite::Request,
+                endpoints: Endpoints::All,
+                change: ResponseChange::AnyValue,
+                symptom: Symptom::Corrupted,
+                time: TimeParameter::None,
+            },
+            Self::FlipBit(Bit::Behind(_) | Bit::Anywhere) | Self::Framing(_) => Properties {
+                site: FaultSite::Request,
+                endpoints: Endpoints::All,
+                change: ResponseChange::Delivery,
+                symptom: Symptom::Corrupted,
+                time: TimeParameter::None,
+            },
+            Self::Http(_) => Properties {
+                site: FaultSite::Request,
+                endpoints: Endpoints::All,
+                change: ResponseChange::Delivery,
+                symptom: Symptom::None,
+                time: TimeParameter::None,
+            },
             Self::Problem(problem) => Properties {
+                site: FaultSite::Request,
+                endpoints: Endpoints::All,
+                change: ResponseChange::ProtocolError,
+                symptom: Symptom::Problem(problem.code),
                 time: TimeParameter::RetryAfter(problem.retry_after.as_ref()),
-                ..in_request(
-                    ResponseChange::ProtocolError,
-                    Symptom::Problem(problem.code),
-                )
             },
-            Self::Page(status) => in_request(ResponseChange::ProxyResponse, Symptom::Page(*status)),
-            Self::Redirect(_) => in_request(ResponseChange::ProxyResponse, Symptom::Redirected),
+            Self::Page(status) => Properties {
+                site: FaultSite::Request,
+                endpoints: Endpoints::All,
+                change: ResponseChange::ProxyResponse,
+                symptom: Symptom::Page(*status),
+                time: TimeParameter::None,
+            },
+            Self::Redirect(_) => Properties {
+                site: FaultSite::Request,
+                endpoints: Endpoints::All,
+                change: ResponseChange::ProxyResponse,
+                symptom: Symptom::Redirected,
+                time: TimeParameter::None,
+            },
             Self::Json(Json::Milliseconds) => Properties {
+                site: FaultSite::Request,
                 endpoints: Endpoints::WithPortalTime,
-                ..in_request(ResponseChange::Encoding, Symptom::InvalidResponse)
+                change: ResponseChange::Encoding,
+                symptom: Symptom::InvalidResponse,
+                time: TimeParameter::None,
             },
-            Self::ContentType(_) | Self::Json(_) => {
-                in_request(ResponseChange::Encoding, Symptom::InvalidResponse)
-            }
-            Self::DateOffsetMs(_) => in_request(ResponseChange::Encoding, Symptom::None),
-            Self::Document(_) => in_content(Endpoint::Sync, ResponseChange::Document),
-            Self::Operation(_) => in_content(Endpoint::Sync, ResponseChange::Operation),
-            Self::Manifest(_) => in_content(Endpoint::Manifest, ResponseChange::Manifest),
-            Self::Snapshot(_) => in_content(Endpoint::CheckIn, ResponseChange::Snapshot),
-            Self::Task(_) | Self::K3s(_) => outside_request(FaultSite::Task, Symptom::None),
-            Self::Crash(_) => outside_request(FaultSite::Task, Symptom::NodeDown),
+            Self::ContentType(_) | Self::Json(_) => Properties {
+                site: FaultSite::Request,
+                endpoints: Endpoints::All,
+                change: ResponseChange::Encoding,
+                symptom: Symptom::InvalidResponse,
+                time: TimeParameter::None,
+            },
+            Self::DateOffsetMs(_) => Properties {
+                site: FaultSite::Request,
+                endpoints: Endpoints::All,
+                change: ResponseChange::Encoding,
+                symptom: Symptom::None,
+                time: TimeParameter::None,
+            },
+            Self::Document(_) => Properties {
+                site: FaultSite::Request,
+                endpoints: Endpoints::Only(Endpoint::Sync),
+                change: ResponseChange::Document,
+                symptom: Symptom::InvalidResponse,
+                time: TimeParameter::None,
+            },
+            Self::Operation(_) => Properties {
+                site: FaultSite::Request,
+                endpoints: Endpoints::Only(Endpoint::Sync),
+                change: ResponseChange::Operation,
+                symptom: Symptom::InvalidResponse,
+                time: TimeParameter::None,
+            },
+            Self::Manifest(_) => Properties {
+                site: FaultSite::Request,
+                endpoints: Endpoints::Only(Endpoint::Manifest),
+                change: ResponseChange::Manifest,
+                symptom: Symptom::InvalidResponse,
+                time: TimeParameter::None,
+            },
+            Self::Snapshot(_) => Properties {
+                site: FaultSite::Request,
+                endpoints: Endpoints::Only(Endpoint::CheckIn),
+                change: ResponseChange::Snapshot,
+                symptom: Symptom::InvalidResponse,
+                time: TimeParameter::None,
+            },
+            Self::Task(_) | Self::K3s(_) => Properties {
+                site: FaultSite::Task,
+                endpoints: Endpoints::All,
+                change: ResponseChange::None,
+                symptom: Symptom::None,
+                time: TimeParameter::None,
+            },
+            Self::Crash(_) => Properties {
+                site: FaultSite::Task,
+                endpoints: Endpoints::All,
+                change: ResponseChange::None,
+                symptom: Symptom::NodeDown,
+                time: TimeParameter::None,
+            },
             Self::BootDelay(cost) => Properties {
+                site: FaultSite::Start,
+                endpoints: Endpoints::All,
+                change: ResponseChange::None,
+                symptom: Symptom::NodeDown,
                 time: TimeParameter::NodeDelay(*cost),
-                ..outside_request(FaultSite::Start, Symptom::NodeDown)
             },
-            Self::Fetch(_) => outside_request(FaultSite::Fetch, Symptom::None),
-            Self::Disk(_) => outside_request(FaultSite::File, Symptom::None),
-            Self::ApiDown => outside_request(FaultSite::Api, Symptom::None),
-            Self::Unhealthy => outside_request(FaultSite::Pods, Symptom::None),
+            Self::Fetch(_) => Properties {
+                site: FaultSite::Fetch,
+                endpoints: Endpoints::All,
+                change: ResponseChange::None,
+                symptom: Symptom::None,
+                time: TimeParameter::None,
+            },
+            Self::Disk(_) => Properties {
+                site: FaultSite::File,
+                endpoints: Endpoints::All,
+                change: ResponseChange::None,
+                symptom: Symptom::None,
+                time: TimeParameter::None,
+            },
+            Self::ApiDown => Properties {
+                site: FaultSite::Api,
+                endpoints: Endpoints::All,
+                change: ResponseChange::None,
+                symptom: Symptom::None,
+                time: TimeParameter::None,
+            },
+            Self::Unhealthy => Properties {
+                site: FaultSite::Pods,
+                endpoints: Endpoints::All,
+                change: ResponseChange::None,
+                symptom: Symptom::None,
+                time: TimeParameter::None,
+            },
             Self::NodeClock(clock) => Properties {
+                site: FaultSite::NodeClock,
+                endpoints: Endpoints::All,
+                change: ResponseChange::None,
+                symptom: Symptom::ClockSkew,
                 time: TimeParameter::Clock(clock),
-                ..outside_request(FaultSite::NodeClock, Symptom::ClockSkew)
             },
         }
     }

@@ -13,7 +13,7 @@ use toml::de::DeValue;
 
 use super::catalog::Fault;
 use super::pattern::{NamePatterns, Pattern};
-use super::properties::{Endpoints, FaultSite};
+use super::properties::FaultSite;
 use super::validation::check;
 use crate::format::form::leaf::{ByName, Count, Name, Positive, Span, as_json};
 use crate::format::form::{FromToml, Node, Reader, syntax, table};
@@ -175,22 +175,30 @@ impl FaultRule {
 
     /// The protocol of the agents that the rule can affect, or `None` if it can affect both.
     pub fn protocol(&self) -> Option<Protocol> {
-        // Node faults apply only to the nodes of pbx-agent.
-        if self.fault.site().is_at_node() {
-            return Some(Protocol::Pbx);
-        }
-        match (self.when.endpoint, self.fault.properties().endpoints) {
-            (Some(endpoint), _) | (None, Endpoints::Only(endpoint)) => Some(protocol_of(endpoint)),
-            (None, Endpoints::WithIdentity | Endpoints::WithPortalTime) => Some(Protocol::Pbx),
-            (None, Endpoints::All) => None,
+        let applies = |endpoint: &Endpoint| self.fault.applies_to(Some(*endpoint));
+        let mut endpoints = Endpoint::ALL.iter().filter(|endpoint| applies(endpoint));
+        let first = endpoints.next().filter(|_| !self.fault.site().is_at_node());
+        match (first, self.when.endpoint) {
+            // Node faults apply only to the nodes of pbx-agent.
+            (None, _) => Some(Protocol::Pbx),
+            (_, Some(endpoint)) => Some(protocol_of(endpoint)),
+            (Some(first), None) => {
+                let first = protocol_of(*first);
+                let is_single_protocol = endpoints.all(|endpoint| protocol_of(*endpoint) == first);
+                is_single_protocol.then_some(first)
+            }
         }
     }
 
     /// The endpoint of all requests that the rule can affect, if they have only one.
     pub(crate) fn only_endpoint(&self) -> Option<Endpoint> {
-        let by_fault = match self.fault.properties().endpoints {
-            Endpoints::Only(only) => Some(only),
-            Endpoints::All | Endpoints::WithIdentity | Endpoints::WithPortalTime => None,
+        let affected: Vec<_> = Endpoint::ALL
+            .iter()
+            .filter(|endpoint| self.fault.applies_to(Some(**endpoint)))
+            .collect();
+        let by_fault = match affected[..] {
+            [only] => Some(*only),
+            _ => None,
         };
         self.when.endpoint.or(by_fault)
     }
