@@ -85,18 +85,6 @@ string_enum! {
     }
 }
 
-/// The type and the label names of a metric.
-struct Shape {
-    kind: Type,
-    dimensions: &'static [Dimension],
-}
-
-impl Shape {
-    fn new(kind: Type, dimensions: &'static [Dimension]) -> Self {
-        Self { kind, dimensions }
-    }
-}
-
 impl Metric {
     /// The name under which the metric is scraped.
     pub fn name(self) -> &'static str {
@@ -104,57 +92,90 @@ impl Metric {
     }
 
     pub fn kind(self) -> Type {
-        self.shape().kind
+        match self {
+            Metric::LoadgenAgents
+            | Metric::PortalAgents
+            | Metric::PortalClusters
+            | Metric::PortalTokens
+            | Metric::PortalReplayMemory
+            | Metric::PortalReplayCapacity
+            | Metric::PortalConnections
+            | Metric::PortalOperations => Type::Gauge,
+            Metric::LoadgenLateness
+            | Metric::LoadgenService
+            | Metric::LoadgenResponse
+            | Metric::LoadgenConnect
+            | Metric::PortalAnswer => Type::Histogram,
+            Metric::LoadgenRequestsPlanned
+            | Metric::LoadgenRequestsDropped
+            | Metric::LoadgenRequestsStarted
+            | Metric::LoadgenRequestsEnded
+            | Metric::AgentBoots
+            | Metric::AgentCalls
+            | Metric::AgentBackoffs
+            | Metric::AgentPortalWaits
+            | Metric::AgentClockCorrections
+            | Metric::AgentResigns
+            | Metric::AgentRevocations
+            | Metric::AgentEnrollmentsGivenUp
+            | Metric::AgentEnrollments
+            | Metric::AgentProtocolTooOld
+            | Metric::AgentDocuments
+            | Metric::AgentOperations
+            | Metric::AgentSteps
+            | Metric::AgentKeyRotations
+            | Metric::AgentEventsUndeliverable
+            | Metric::AgentStoreFailures
+            | Metric::AgentTaskFailures
+            | Metric::PortalRequests
+            | Metric::PortalAnswers
+            | Metric::PortalSeals
+            | Metric::PortalEventsRepeated
+            | Metric::PortalJournalDropped => Type::Counter,
+        }
     }
 
     /// The metric's label names, in order.
     pub fn dimensions(self) -> &'static [Dimension] {
-        self.shape().dimensions
-    }
-
-    fn shape(self) -> Shape {
         use Dimension::{Endpoint, Handshake, Kind, Outcome, Result, State, Step};
-        use Type::{Counter, Gauge, Histogram};
         match self {
-            Metric::LoadgenRequestsPlanned => Shape::new(Counter, &[Endpoint]),
-            Metric::LoadgenRequestsDropped => Shape::new(Counter, &[Endpoint]),
-            Metric::LoadgenRequestsStarted => Shape::new(Counter, &[Endpoint]),
-            Metric::LoadgenRequestsEnded => Shape::new(Counter, &[Endpoint, Outcome]),
-            Metric::LoadgenLateness => Shape::new(Histogram, &[]),
-            Metric::LoadgenService => Shape::new(Histogram, &[Endpoint, Outcome]),
-            Metric::LoadgenResponse => Shape::new(Histogram, &[Endpoint, Outcome]),
-            Metric::LoadgenConnect => Shape::new(Histogram, &[Handshake]),
-            Metric::LoadgenAgents => Shape::new(Gauge, &[State]),
-            Metric::AgentBoots => Shape::new(Counter, &[]),
-            Metric::AgentCalls => Shape::new(Counter, &[Endpoint, Outcome]),
-            Metric::AgentBackoffs => Shape::new(Counter, &[]),
-            Metric::AgentPortalWaits => Shape::new(Counter, &[]),
-            Metric::AgentClockCorrections => Shape::new(Counter, &[]),
-            Metric::AgentResigns => Shape::new(Counter, &[]),
-            Metric::AgentRevocations => Shape::new(Counter, &[]),
-            Metric::AgentEnrollmentsGivenUp => Shape::new(Counter, &[]),
-            Metric::AgentEnrollments => Shape::new(Counter, &[]),
-            Metric::AgentProtocolTooOld => Shape::new(Counter, &[]),
-            Metric::AgentDocuments => Shape::new(Counter, &[Result]),
-            Metric::AgentOperations => Shape::new(Counter, &[Kind, State]),
-            Metric::AgentSteps => Shape::new(Counter, &[Step, State]),
-            Metric::AgentKeyRotations => Shape::new(Counter, &[]),
-            Metric::AgentEventsUndeliverable => Shape::new(Counter, &[]),
-            Metric::AgentStoreFailures => Shape::new(Counter, &[]),
-            Metric::AgentTaskFailures => Shape::new(Counter, &[]),
-            Metric::PortalRequests => Shape::new(Counter, &[Endpoint]),
-            Metric::PortalAnswers => Shape::new(Counter, &[Endpoint, Outcome]),
-            Metric::PortalAnswer => Shape::new(Histogram, &[Endpoint]),
-            Metric::PortalAgents => Shape::new(Gauge, &[State]),
-            Metric::PortalClusters => Shape::new(Gauge, &[]),
-            Metric::PortalTokens => Shape::new(Gauge, &[]),
-            Metric::PortalReplayMemory => Shape::new(Gauge, &[]),
-            Metric::PortalReplayCapacity => Shape::new(Gauge, &[]),
-            Metric::PortalConnections => Shape::new(Gauge, &[]),
-            Metric::PortalSeals => Shape::new(Counter, &[]),
-            Metric::PortalOperations => Shape::new(Gauge, &[Kind, State]),
-            Metric::PortalEventsRepeated => Shape::new(Counter, &[]),
-            Metric::PortalJournalDropped => Shape::new(Counter, &[]),
+            Metric::LoadgenRequestsPlanned
+            | Metric::LoadgenRequestsDropped
+            | Metric::LoadgenRequestsStarted
+            | Metric::PortalRequests
+            | Metric::PortalAnswer => &[Endpoint],
+            Metric::LoadgenRequestsEnded
+            | Metric::LoadgenService
+            | Metric::LoadgenResponse
+            | Metric::AgentCalls
+            | Metric::PortalAnswers => &[Endpoint, Outcome],
+            Metric::LoadgenConnect => &[Handshake],
+            Metric::LoadgenAgents | Metric::PortalAgents => &[State],
+            Metric::AgentDocuments => &[Result],
+            Metric::AgentOperations | Metric::PortalOperations => &[Kind, State],
+            Metric::AgentSteps => &[Step, State],
+            Metric::LoadgenLateness
+            | Metric::AgentBoots
+            | Metric::AgentBackoffs
+            | Metric::AgentPortalWaits
+            | Metric::AgentClockCorrections
+            | Metric::AgentResigns
+            | Metric::AgentRevocations
+            | Metric::AgentEnrollmentsGivenUp
+            | Metric::AgentEnrollments
+            | Metric::AgentProtocolTooOld
+            | Metric::AgentKeyRotations
+            | Metric::AgentEventsUndeliverable
+            | Metric::AgentStoreFailures
+            | Metric::AgentTaskFailures
+            | Metric::PortalClusters
+            | Metric::PortalTokens
+            | Metric::PortalReplayMemory
+            | Metric::PortalReplayCapacity
+            | Metric::PortalConnections
+            | Metric::PortalSeals
+            | Metric::PortalEventsRepeated
+            | Metric::PortalJournalDropped => &[],
         }
     }
 
