@@ -111,15 +111,7 @@ struct CheckRecorder<'a> {
     stats: &'a mut StatsByInvariant,
 }
 
-impl<'a> CheckRecorder<'a> {
-    fn new(location: &'a dyn fmt::Display, now: Now, stats: &'a mut StatsByInvariant) -> Self {
-        Self {
-            location,
-            now,
-            stats,
-        }
-    }
-
+impl CheckRecorder<'_> {
     /// Like [`Self::record`]. Only a violation is described.
     fn check(
         &mut self,
@@ -191,7 +183,12 @@ impl InvariantCheckers {
         let Some(invariant) = Invariant::from_number(invariant) else {
             return;
         };
-        CheckRecorder::new(node, now, &mut self.stats).record(invariant, violation);
+        CheckRecorder {
+            location: node,
+            now,
+            stats: &mut self.stats,
+        }
+        .record(invariant, violation);
     }
 
     /// Checks one event of an agent.
@@ -206,7 +203,11 @@ impl InvariantCheckers {
             window,
             survival,
         } = &mut self.agents[agent];
-        let mut recorder = CheckRecorder::new(node, now, &mut self.stats);
+        let mut recorder = CheckRecorder {
+            location: node,
+            now,
+            stats: &mut self.stats,
+        };
         disk.observe(event, &self.context.release_keys, &mut recorder);
         pacing.observe(event, &mut recorder);
         convergence.observe(event, pacing, &mut recorder);
@@ -226,7 +227,11 @@ impl InvariantCheckers {
         let AgentState {
             node, convergence, ..
         } = &self.agents[agent];
-        let mut recorder = CheckRecorder::new(node, now, &mut self.stats);
+        let mut recorder = CheckRecorder {
+            location: node,
+            now,
+            stats: &mut self.stats,
+        };
         convergence.check(target, &mut recorder);
     }
 
@@ -237,7 +242,11 @@ impl InvariantCheckers {
         if self.is_result_pending(operation) {
             return;
         }
-        let mut recorder = CheckRecorder::new(&"the portal", now, &mut self.stats);
+        let mut recorder = CheckRecorder {
+            location: &"the portal",
+            now,
+            stats: &mut self.stats,
+        };
         operations::stored_at_portal(operation, results, &mut recorder);
     }
 
@@ -319,7 +328,11 @@ impl AgentMonitor {
     #[doc(hidden)]
     pub fn on_input(&mut self, now: Now, input: &Input<Agent>, checkers: &mut InvariantCheckers) {
         let AgentState { node, survival, .. } = &mut checkers.agents[self.agent];
-        let mut recorder = CheckRecorder::new(node, now, &mut checkers.stats);
+        let mut recorder = CheckRecorder {
+            location: node,
+            now,
+            stats: &mut checkers.stats,
+        };
         survival.observe_input(input, &mut recorder);
         self.tap_input(now, input, checkers);
     }
@@ -328,7 +341,11 @@ impl AgentMonitor {
     #[doc(hidden)]
     pub fn on_datastore(&self, now: Now, event: DatastoreEvent, checkers: &mut InvariantCheckers) {
         let AgentState { node, survival, .. } = &mut checkers.agents[self.agent];
-        let mut recorder = CheckRecorder::new(node, now, &mut checkers.stats);
+        let mut recorder = CheckRecorder {
+            location: node,
+            now,
+            stats: &mut checkers.stats,
+        };
         survival.observe_datastore(event, &mut recorder);
     }
 

@@ -163,11 +163,14 @@ impl Tap {
                     return;
                 };
                 match result {
-                    Err(failure) => emit(&text_event("a task's log", format!("{failure:?}"))),
-                    Ok(TaskOutput::Collected(collected)) => emit(&text_event(
-                        "a diagnostic bundle",
-                        text_of(&collected.bundle),
-                    )),
+                    Err(failure) => emit(&Event::Text {
+                        place: "a task's log",
+                        text: format!("{failure:?}"),
+                    }),
+                    Ok(TaskOutput::Collected(collected)) => emit(&Event::Text {
+                        place: "a diagnostic bundle",
+                        text: text_of(&collected.bundle),
+                    }),
                     Ok(_) => {}
                 }
                 emit(&Event::Ended {
@@ -184,7 +187,10 @@ impl Tap {
                     not_started: matches!(evidence, Evidence::NotStarted),
                 });
             }
-            Input::Progress(_, lines) => emit(&text_event("a task's log", format!("{lines:?}"))),
+            Input::Progress(_, lines) => emit(&Event::Text {
+                place: "a task's log",
+                text: format!("{lines:?}"),
+            }),
             Input::Leased(_, Ok(LeaseReply::Written { .. })) => emit(&Event::LeaseWritten),
             Input::Leased(_, Ok(LeaseReply::Conflict)) => emit(&Event::LeaseLost),
             Input::Leased(
@@ -214,12 +220,18 @@ impl Tap {
             Action::Store(ticket, durable) => {
                 self.writing = Some((*ticket, Arc::clone(durable)));
                 for text in self.texts_on_disk(durable) {
-                    emit(&text_event("a state file", text));
+                    emit(&Event::Text {
+                        place: "a state file",
+                        text,
+                    });
                 }
             }
             Action::Call(ticket, call) => {
                 if let Some(text) = self.free_text(&call.request) {
-                    emit(&text_event("a request", text));
+                    emit(&Event::Text {
+                        place: "a request",
+                        text,
+                    });
                 }
                 let sent = Event::Sent(call.clone());
                 emit(&sent);
@@ -229,7 +241,10 @@ impl Tap {
             }
             Action::Perform(ticket, task, _) => {
                 if self.is_new(task) {
-                    emit(&text_event("a task's argument", format!("{:?}", **task)));
+                    emit(&Event::Text {
+                        place: "a task's argument",
+                        text: format!("{:?}", **task),
+                    });
                 }
                 let began = StartedTask {
                     record: task.record().clone(),
@@ -241,7 +256,10 @@ impl Tap {
             }
             Action::Probe(ticket, task) => self.probing = Some((*ticket, task.record().clone())),
             Action::Note(event) => {
-                emit(&text_event("a log line", format!("{event:?}")));
+                emit(&Event::Text {
+                    place: "a log line",
+                    text: format!("{event:?}"),
+                });
                 if let LogEvent::OperationEnded { operation, .. } = event {
                     emit(&Event::OperationEnded(operation.clone()));
                 }
@@ -332,10 +350,6 @@ impl Tap {
             Request::Enroll(_) | Request::Manifest(_) | Request::RotateKey(_) => None,
         }
     }
-}
-
-fn text_event(place: &'static str, text: String) -> Event {
-    Event::Text { place, text }
 }
 
 /// Removes the action in flight, if it has this ticket.
