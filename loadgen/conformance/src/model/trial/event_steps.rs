@@ -15,6 +15,29 @@ use crate::model::topic::Topic;
 use crate::model::values::{LARGE, Values};
 use crate::model::world::Both;
 
+/// Which of a cluster's operations with events gets some of them again.
+#[derive(Clone, Copy)]
+enum Resent {
+    Last,
+    Previous,
+    First,
+}
+
+impl Resent {
+    /// The two latest operations are each chosen twice as often as the first.
+    const WEIGHTED: [Self; 5] = [
+        Self::Last,
+        Self::Previous,
+        Self::Last,
+        Self::Previous,
+        Self::First,
+    ];
+
+    fn of_variant(variant: u32) -> Self {
+        Self::WEIGHTED[variant as usize % Self::WEIGHTED.len()]
+    }
+}
+
 impl Trial<'_> {
     /// The first unfinished operation of the node's cluster, after its target has received it.
     async fn running_operation(&mut self, node: usize) -> Flow<usize> {
@@ -118,11 +141,10 @@ impl Trial<'_> {
             .operations_of(self.world.nodes[node].cluster)
             .collect();
         reported.retain(|(_, it)| !it.events.is_empty());
-        // The two latest operations are each chosen twice as often as the first.
-        let position = match values.variant % 5 {
-            0 | 2 => reported.len().saturating_sub(1),
-            1 | 3 => reported.len().saturating_sub(2),
-            _ => 0,
+        let position = match Resent::of_variant(values.variant) {
+            Resent::Last => reported.len().saturating_sub(1),
+            Resent::Previous => reported.len().saturating_sub(2),
+            Resent::First => 0,
         };
         let &(index, operation) = reported.get(position).ok_or(Stop::Skipped)?;
 
