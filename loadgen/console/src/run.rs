@@ -156,7 +156,11 @@ where
         Err(problem) => return Ok(not_started(vec![problem], json)),
     };
 
-    let keeps_result = out.is_some() || frontend.keeps_results;
+    let destination = match (out, frontend.keeps_results) {
+        (Some(out), _) => Destination::Explicit(out),
+        (None, true) => Destination::Generated,
+        (None, false) => Destination::Discard,
+    };
     let starting = move || {
         start(
             preparer,
@@ -164,8 +168,7 @@ where
             scenario,
             fleet_options,
             &external,
-            out,
-            keeps_result,
+            destination,
         )
     };
     let Some((started, (mut interrupts, runtime))) = prepare(listener, &token_command, starting)
@@ -236,6 +239,15 @@ pub fn summary_json(
     (output, decision.exit)
 }
 
+/// Where a run's result is written.
+enum Destination {
+    /// The directory given by `--out`.
+    Explicit(PathBuf),
+    /// A new directory under [`RESULTS`].
+    Generated,
+    Discard,
+}
+
 /// Creates the signal listener and the runtime that observe a run.
 ///
 /// # Errors
@@ -254,22 +266,30 @@ fn start(
     scenario: Scenario,
     options: Options,
     external: &ExternalOptions,
-    out: Option<PathBuf>,
-    keeps_result: bool,
+    destination: Destination,
 ) -> Result<(Run, Option<PathBuf>), NotStarted> {
     let preflight_error = |error: DirectoryError| NotStarted::Preflight(vec![error.to_string()]);
     let name = scenario.name.clone();
-    if keeps_result {
-        let directory = out.as_deref().unwrap_or(Path::new(RESULTS));
-        result_directory::check(directory).map_err(preflight_error)?;
+    match &destination {
+        Destination::Explicit(out) => {
+            result_directory::check(out).map_err(preflight_error)?;
+            set_result_aside(out);
+        }
+        Destination::Generated => {
+            result_directory::check(Path::new(RESULTS)).map_err(preflight_error)?;
+        }
+        Destination::Discard => {}
     }
-    if let Some(out) = &out {
-        set_result_aside(out);
-    }
-
     let prepared = mode.prepare(preparer, scenario, options, external)?;
-    let created = keeps_result.then(|| result_directory::create(out, &name));
-    let out = created.transpose().map_err(preflight_error)?;
+    let out = match destination {
+        Destination::Explicit(out) => {
+            Some(result_directory::create(Some(out), &name).map_err(preflight_error)?)
+        }
+        Destination::Generated => {
+            Some(result_directory::create(None, &name).map_err(preflight_error)?)
+        }
+        Destination::Discard => None,
+    };
     Ok((prepared.start()?, out))
 }
 
