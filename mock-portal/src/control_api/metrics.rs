@@ -99,7 +99,8 @@ fn add_requests(exposition: &mut Exposition, api: &ControlApi) {
     }
     for (outcome, count) in by_outcome.counted().filter(|(_, count)| *count > 0) {
         let labels = [Endpoint::CheckIn.label(), outcome.label()];
-        exposition.series(Metric::PortalAnswers, &labels).count = count;
+        // A fault's 429 and the Manager's own have the same labels.
+        exposition.series(Metric::PortalAnswers, &labels).count += count;
     }
 
     for (endpoint, buckets) in api.latencies.buckets() {

@@ -11,6 +11,7 @@ use serde_json::json;
 use tokio::net::TcpStream;
 
 use crate::client::*;
+use crate::faults::lab;
 
 /// Values by series name, including the labels.
 type Series = BTreeMap<String, f64>;
@@ -168,4 +169,34 @@ async fn metrics_require_token_but_health_does_not() {
     let (_, text) = get(&running.lab_url, HEALTH_PATH, "Host: x\r\n").await;
     assert_eq!(text, "{\"status\":\"ok\"}\n");
     running.shutdown().await;
+}
+
+#[tokio::test]
+async fn injected_429s_and_those_of_the_manager_add_up() {
+    let running = server(|_| {}).await;
+    let check_in = async || {
+        let mut stream = TcpStream::connect(address(&running.agents_url))
+            .await
+            .unwrap();
+        let without_hostname = post("/api/v1/agents", b"{}");
+        let response = exchange(&mut stream, &without_hostname).await.unwrap();
+        response.status
+    };
+
+    // The Manager limits an address after ten rejections.
+    for _ in 0..10 {
+        assert_eq!(check_in().await, 400);
+    }
+    assert_eq!(check_in().await, 429);
+
+    let rule = json!({"name": "busy", "fault": {"problem": {"code": "too_many_requests"}}});
+    let added = lab(&running.lab_url, "POST", "/faults", rule).await;
+    assert_eq!(added.status, 200);
+    for _ in 0..2 {
+        assert_eq!(check_in().await, 429);
+    }
+
+    let (_, text) = get(&running.lab_url, METRICS_PATH, "Host: localhost\r\n").await;
+    let limited = r#"mock_portal_answers_total{endpoint="check-in",outcome="too_many_requests"}"#;
+    assert_eq!(series(&text)[limited], 3.0, "{text}");
 }
