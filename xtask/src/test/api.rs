@@ -13,8 +13,8 @@ use anyhow::{Context as _, Result, ensure};
 use cargo_metadata::MetadataCommand;
 use serde_json::Value;
 
-use super::Outcome;
 use super::count::Count;
+use super::{MissingTool, Outcome};
 use crate::project::{Project, parallel_map};
 use crate::tools;
 
@@ -36,10 +36,7 @@ pub(super) fn check(project: &Project) -> Result<Outcome> {
             "commit {RELEASE} is not in this checkout; run `git fetch --unshallow`"
         )));
     }
-    let checker = match tools::cargo_semver_checks(project) {
-        Ok(binary) => binary,
-        Err(error) => return Ok(Outcome::NotRun(format!("{error:#}"))),
-    };
+    let checker = tools::cargo_semver_checks(project).map_err(MissingTool)?;
     let released = released_api(project)?;
     let current = project.target.join("xtask/api");
     document(project, &project.root, &current)?;

@@ -8,7 +8,7 @@ use std::process::Command;
 use anyhow::{Context as _, Result};
 
 use super::api::{export, recreate};
-use super::{Outcome, pytest};
+use super::{MissingTool, Outcome, pytest};
 use crate::binaries::Build;
 use crate::project::Project;
 use crate::tools;
@@ -19,9 +19,7 @@ const PREVIOUS: &str = super::api::RELEASE;
 const PREVIOUS_VERSION: &str = "0.0.1";
 
 pub(super) fn check(project: &Project) -> Result<Outcome> {
-    if let Err(error) = tools::containers(project) {
-        return Ok(Outcome::NotRun(format!("{error:#}")));
-    }
+    tools::containers(project).map_err(MissingTool)?;
     let project = &project.optimizing();
     let work = project.target.join("xtask/dist");
     fs::create_dir_all(&work)?;

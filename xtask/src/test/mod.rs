@@ -83,6 +83,18 @@ enum Outcome {
     Error(String),
 }
 
+/// The error of a tier that cannot find or install a tool. Its outcome is [`Outcome::NotRun`].
+#[derive(Debug)]
+struct MissingTool(anyhow::Error);
+
+impl fmt::Display for MissingTool {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:#}", self.0)
+    }
+}
+
+impl std::error::Error for MissingTool {}
+
 /// One tier's line in the summary.
 #[derive(Debug)]
 struct SummaryLine {
@@ -244,6 +256,7 @@ fn run_tier(project: &Project, passes: &Passes, tier: &Tier, is_named: bool) -> 
         Err(_) | Ok(Outcome::NotRun(_)) if project.time_left().is_zero() => {
             Outcome::Deferred("cut off at the time limit".to_owned())
         }
+        Err(error) if error.is::<MissingTool>() => Outcome::NotRun(error.to_string()),
         Err(error) => Outcome::Error(format!("{error:#}")),
         Ok(outcome) => outcome.require_at_least(tier.min_count),
     };

@@ -4,8 +4,8 @@ use std::process::Command;
 
 use anyhow::{Context as _, Result};
 
-use super::Outcome;
 use super::count::{Count, number_before};
+use super::{MissingTool, Outcome};
 use crate::binaries::Build;
 use crate::dist::tools::Tools;
 use crate::project::Project;
@@ -93,10 +93,7 @@ pub(super) fn tutorials(project: &Project) -> Result<Outcome> {
 }
 
 pub(super) fn findings(project: &Project) -> Result<Outcome> {
-    let (postgres, _temporary) = match tools::postgresql(project) {
-        Ok(installation) => installation,
-        Err(error) => return Ok(Outcome::NotRun(format!("{error:#}"))),
-    };
+    let (postgres, _temporary) = tools::postgresql(project).map_err(MissingTool)?;
     let postgres = format!("--postgres={}", postgres.display());
     let tests = format!("{REFERENCE_PORTAL}/{FINDINGS}");
     let incidents = format!("{REFERENCE_PORTAL}/{INCIDENTS}");
@@ -104,10 +101,8 @@ pub(super) fn findings(project: &Project) -> Result<Outcome> {
 }
 
 pub(super) fn front_ends(project: &Project) -> Result<Outcome> {
-    let programs = match tools::front_ends(project) {
-        Ok(directory) => format!("--front-ends={}", directory.display()),
-        Err(error) => return Ok(Outcome::NotRun(format!("{error:#}"))),
-    };
+    let directory = tools::front_ends(project).map_err(MissingTool)?;
+    let programs = format!("--front-ends={}", directory.display());
     let tests = format!("{REFERENCE_PORTAL}/tests/front_ends.py");
     with_reference_portal(project, "front-ends", &[&programs, &tests])
 }
@@ -390,10 +385,7 @@ fn with_cluster(
     assets: fn(&Project) -> Result<String>,
     arguments: &[&str],
 ) -> Result<Outcome> {
-    let assets = match assets(project) {
-        Ok(assets) => assets,
-        Err(error) => return Ok(Outcome::NotRun(format!("{error:#}"))),
-    };
+    let assets = assets(project).map_err(MissingTool)?;
     let mut pytest = Command::new(tools::python(project, &tools::CLUSTER)?);
     pytest
         .args(arguments)

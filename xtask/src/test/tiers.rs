@@ -5,7 +5,7 @@ use std::process::Command;
 use anyhow::{Result, bail, ensure};
 
 use super::count::{self, Count};
-use super::{Outcome, features, pytest};
+use super::{MissingTool, Outcome, features, pytest};
 use crate::binaries::{Build, LAB_FEATURES, ensure_compiled};
 use crate::fuzz::{self, Fuzzer};
 use crate::mutants::{MUTANTS, MutantRunner, ensure_compiled_out, mutants_in_binary};
@@ -95,10 +95,7 @@ pub(super) fn lint(project: &Project) -> Result<Outcome> {
 }
 
 pub(super) fn macos(project: &Project) -> Result<Outcome> {
-    let toolchain = match tools::macos(project) {
-        Ok(directory) => directory,
-        Err(error) => return Ok(Outcome::NotRun(format!("{error:#}"))),
-    };
+    let toolchain = tools::macos(project).map_err(MissingTool)?;
     let mut check = Command::new("sh");
     check
         .args(["-c", r#"PATH=$0:$PATH exec cargo check "$@""#])
@@ -144,10 +141,7 @@ pub(super) fn doc(project: &Project) -> Result<Outcome> {
 }
 
 pub(super) fn manual(project: &Project) -> Result<Outcome> {
-    let tools = match tools::manual(project) {
-        Ok(directory) => directory,
-        Err(error) => return Ok(Outcome::NotRun(format!("{error:#}"))),
-    };
+    let tools = tools::manual(project).map_err(MissingTool)?;
     Ok(Outcome::Ran(Count {
         passed: manual::check(project, &tools)?,
         failed: 0,
@@ -157,10 +151,7 @@ pub(super) fn manual(project: &Project) -> Result<Outcome> {
 
 pub(super) fn workflows(project: &Project) -> Result<Outcome> {
     const SCRIPTS: [&str; 2] = [".github/release", ".github/start-docker"];
-    let linters = match tools::workflow_linters(project) {
-        Ok(directory) => directory,
-        Err(error) => return Ok(Outcome::NotRun(format!("{error:#}"))),
-    };
+    let linters = tools::workflow_linters(project).map_err(MissingTool)?;
     let shellcheck = linters.join("shellcheck");
     let mut workflows = Vec::new();
     for entry in project.root.join(".github/workflows").read_dir()? {
@@ -201,10 +192,7 @@ fn artifacts(
 }
 
 pub(super) fn deny(project: &Project) -> Result<Outcome> {
-    let binary = match tools::cargo_deny(project) {
-        Ok(binary) => binary,
-        Err(error) => return Ok(Outcome::NotRun(format!("{error:#}"))),
-    };
+    let binary = tools::cargo_deny(project).map_err(MissingTool)?;
     let mut deny = Command::new(binary);
     deny.args(["check", "bans", "licenses", "sources"]);
     let output = project
@@ -297,10 +285,7 @@ fn is_hanging(log: &str, line: &str) -> bool {
 }
 
 pub(super) fn vectors(project: &Project) -> Result<Outcome> {
-    let python = match tools::python(project, &tools::CHECKERS) {
-        Ok(python) => python,
-        Err(error) => return Ok(Outcome::NotRun(format!("{error:#}"))),
-    };
+    let python = tools::python(project, &tools::CHECKERS).map_err(MissingTool)?;
     let mut make = Command::new(&python);
     make.args(["protocol/vectors/make.py", "--check"]);
     project
@@ -312,10 +297,7 @@ pub(super) fn vectors(project: &Project) -> Result<Outcome> {
 }
 
 pub(super) fn python_client(project: &Project) -> Result<Outcome> {
-    let python = match tools::python(project, &tools::CHECKERS) {
-        Ok(python) => python,
-        Err(error) => return Ok(Outcome::NotRun(format!("{error:#}"))),
-    };
+    let python = tools::python(project, &tools::CHECKERS).map_err(MissingTool)?;
     let mut client = Command::new(python);
     client
         .arg("e2e/python/run.py")
@@ -327,10 +309,7 @@ pub(super) fn python_client(project: &Project) -> Result<Outcome> {
 }
 
 pub(super) fn hostile_requests(project: &Project) -> Result<Outcome> {
-    let python = match tools::python(project, &tools::HOSTILE) {
-        Ok(python) => python,
-        Err(error) => return Ok(Outcome::NotRun(format!("{error:#}"))),
-    };
+    let python = tools::python(project, &tools::HOSTILE).map_err(MissingTool)?;
     let mut command = Command::new(python);
     command
         .arg("e2e/python/hostile.py")
@@ -403,9 +382,7 @@ pub(super) fn mutants(project: &Project) -> Result<Outcome> {
 }
 
 pub(super) fn real_node(project: &Project) -> Result<Outcome> {
-    if let Err(error) = tools::containers(project) {
-        return Ok(Outcome::NotRun(format!("{error:#}")));
-    }
+    tools::containers(project).map_err(MissingTool)?;
     test_hooks::ensure_present(project)?;
     let mut test = Build::Lab.cargo(project, "test");
     test.args(["--test", "node", "--test", "site", "--no-fail-fast"]);
@@ -456,13 +433,8 @@ pub(super) fn recordings(project: &Project) -> Result<Outcome> {
     let Some(dir) = std::env::var_os(RECORDINGS) else {
         return Ok(Outcome::NotRun(format!("{RECORDINGS} is not set")));
     };
-    if let Err(error) = tools::containers(project) {
-        return Ok(Outcome::NotRun(format!("{error:#}")));
-    }
-    let python = match tools::python(project, &tools::CHECKERS) {
-        Ok(python) => python,
-        Err(error) => return Ok(Outcome::NotRun(format!("{error:#}"))),
-    };
+    tools::containers(project).map_err(MissingTool)?;
+    let python = tools::python(project, &tools::CHECKERS).map_err(MissingTool)?;
     let mut compare = Command::new(python);
     compare
         .arg("e2e/python/recordings.py")
