@@ -39,6 +39,16 @@ pub struct Cluster {
     has_responded: AtomicBool,
 }
 
+/// The elements of a JSON array. Any other value has none.
+pub(crate) fn items(array: &Value) -> impl Iterator<Item = &Value> {
+    array.as_array().into_iter().flatten()
+}
+
+/// Selects the objects of a run.
+pub(crate) fn run_selector(run: &str) -> ListParams {
+    ListParams::default().labels(&format!("{LABEL}={run}"))
+}
+
 /// Ticks once a second, starting one second from now.
 pub(crate) fn every_second() -> Interval {
     let second = Duration::from_secs(1);
@@ -190,13 +200,7 @@ impl Cluster {
     /// The state that a shard needs. Shard 0 gets every status, and the others only its status and their own.
     pub(crate) async fn state(&self, run: &str, shard: usize) -> Result<State, ApiError> {
         let leases = match shard {
-            0 => {
-                self.list(
-                    "Lease",
-                    &ListParams::default().labels(&format!("{LABEL}={run}")),
-                )
-                .await?
-            }
+            0 => self.list("Lease", &run_selector(run)).await?,
             _ => vec![self.get("Lease", &lease_name(run, shard)).await?],
         };
         self.state_with(run, &leases).await

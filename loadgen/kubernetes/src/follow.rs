@@ -9,9 +9,8 @@ use serde_json::Value;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::cluster::{Cluster, every_second};
+use crate::cluster::{Cluster, every_second, run_selector};
 use crate::error::{ApiError, Cause, Outage, Tolerance};
-use crate::manifest::LABEL;
 use crate::monitor::{Condition, Monitor, progress_line};
 use crate::silence::ObservedTime;
 use crate::state::{STOP, State};
@@ -203,8 +202,7 @@ impl Follower<'_> {
         let Some(uid) = &self.job_uid else {
             return Ok(Vec::new());
         };
-        let selector = ListParams::default().labels(&format!("{LABEL}={}", self.run));
-        let mut pods = self.cluster.list("Pod", &selector).await?;
+        let mut pods = self.cluster.list("Pod", &run_selector(self.run)).await?;
         pods.retain(|it| it["metadata"]["ownerReferences"][0]["uid"] == *uid);
         Ok(pods)
     }

@@ -4,6 +4,7 @@ use record::Micros;
 use record::evaluation::grouped;
 use serde_json::Value;
 
+use crate::cluster::items;
 use crate::manifest::CONTAINER;
 use crate::silence::Heartbeats;
 use crate::state::{Phase, State, Status};
@@ -87,9 +88,7 @@ fn explanation(status: &Value) -> Option<String> {
 
 /// The entry for the shard's container in a list of containers or of their statuses.
 fn own_container(list: &Value) -> &Value {
-    list.as_array()
-        .into_iter()
-        .flatten()
+    items(list)
         .find(|it| it["name"] == CONTAINER)
         .unwrap_or(&Value::Null)
 }
@@ -119,15 +118,12 @@ fn termination_reason(pod: &Value) -> Option<String> {
 /// Why a pod is not running yet.
 fn pending_reason(pod: &Value) -> String {
     let status = &pod["status"];
-    let conditions = status["conditions"].as_array().into_iter().flatten();
+    let conditions = items(&status["conditions"]);
     let mut unscheduled =
         conditions.filter(|it| it["type"] == "PodScheduled" && it["status"] == "False");
     let own = &own_container(&status["containerStatuses"])["state"]["waiting"];
     // The shard's container waits for the init containers, in their order.
-    let mut init = status["initContainerStatuses"]
-        .as_array()
-        .into_iter()
-        .flatten();
+    let mut init = items(&status["initContainerStatuses"]);
     let init = init.find(|it| it["ready"] != true).map(|container| {
         let reason = explanation(&container["state"]["waiting"]).map(|it| format!(" ({it})"));
         let name = container["name"].as_str().unwrap_or_default();

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use kube::api::ListParams;
 use serde_json::{Value, json};
 
-use crate::cluster::{Cluster, retry};
+use crate::cluster::{Cluster, items, retry};
 use crate::error::{Cause, Tolerance};
 use crate::quantity::{self, thousandths};
 
@@ -100,10 +100,6 @@ fn shortfalls(objects: &[Value], pod: &Value, quotas: &[Value]) -> Vec<String> {
 
 fn amount(quantity: &Value) -> u128 {
     quantity.as_str().and_then(thousandths).unwrap_or(0)
-}
-
-fn items(array: &Value) -> impl Iterator<Item = &Value> {
-    array.as_array().into_iter().flatten()
 }
 
 /// What the run uses of each resource, in thousandths, under every name that a quota may have for it.
