@@ -338,10 +338,7 @@ fn is_collection(path: &str) -> bool {
         .skip_while(|it| !it.starts_with('v'))
         .skip(1)
         .collect();
-    match after_version[..] {
-        ["namespaces", _, ref rest @ ..] if !rest.is_empty() => rest.len() == 1,
-        ref rest => rest.len() == 1,
-    }
+    matches!(after_version[..], [_] | ["namespaces", _, _])
 }
 
 fn status_response(code: StatusCode, subject: &str) -> Response {
