@@ -183,20 +183,16 @@ fn agent(options: &Options) -> Result<AgentRelease> {
     };
 
     let mut artifacts = Vec::new();
-    for Binary {
-        path,
-        version: other,
-        arch,
-    } in &binaries
-    {
+    for binary in &binaries {
         ensure!(
-            other == version,
-            "{dist} has agents {version} and {other}; choose one with --agent-version"
+            binary.version == *version,
+            "{dist} has agents {version} and {}; choose one with --agent-version",
+            binary.version
         );
-        let Artifact { size, sha256, .. } = Artifact::read(path)?;
+        let Artifact { size, sha256, .. } = Artifact::read(&binary.path)?;
         artifacts.push(AgentArtifact {
-            arch: *arch,
-            url: url_of(options, path)?,
+            arch: binary.arch,
+            url: url_of(options, &binary.path)?,
             sha256,
             size,
         });
@@ -208,13 +204,9 @@ fn agent(options: &Options) -> Result<AgentRelease> {
 }
 
 fn image(options: &Options, path: &Path) -> Result<ImageArtifact> {
-    let Artifact {
-        size,
-        sha256,
-        headers,
-    } = Artifact::read(path)?;
+    let file = Artifact::read(path)?;
     for &arch in Arch::ALL {
-        match check_uki(&headers, size, arch) {
+        match check_uki(&file.headers, file.size, arch) {
             Err(UkiDefect::Architecture(..)) => continue,
             result => result.with_context(|| {
                 format!("{} is not a complete unified kernel image", path.display())
@@ -223,11 +215,11 @@ fn image(options: &Options, path: &Path) -> Result<ImageArtifact> {
         return Ok(ImageArtifact {
             arch,
             url: url_of(options, path)?,
-            sha256,
-            size,
+            sha256: file.sha256,
+            size: file.size,
             entry: boot_entry(&options.release, arch).parse()?,
             // A node reports the hash of the file that it booted.
-            image_sha256: sha256,
+            image_sha256: file.sha256,
         });
     }
     bail!("{} is built for neither amd64 nor arm64", path.display())
