@@ -136,22 +136,17 @@ impl LogFormat {
 /// rejected, because the logging library would treat them as target names and then log nothing.
 pub fn log_filter(filter: &str) -> Result<EnvFilter, String> {
     const LEVELS: &[&str] = &["off", "error", "warn", "info", "debug", "trace"];
-    let entries = filter.split(',').map(str::trim);
-    let mut unknown = entries.filter(|entry| {
+    let unknown = filter.split(',').map(str::trim).find(|entry| {
         !entry.is_empty()
             && !entry.contains(['=', '[', ']', '{', '}'])
             && !LEVELS.contains(&entry.to_ascii_lowercase().as_str())
     });
-    match unknown.next() {
-        None => {
-            let result = EnvFilter::builder().parse(filter);
-            result.map_err(|error| error.to_string())
-        }
-        Some(entry) => Err(format!(
-            "`{entry}` is not a log level ({})",
-            LEVELS.join(", ")
-        )),
+    if let Some(entry) = unknown {
+        let levels = LEVELS.join(", ");
+        return Err(format!("`{entry}` is not a log level ({levels})"));
     }
+    let result = EnvFilter::builder().parse(filter);
+    result.map_err(|error| error.to_string())
 }
 
 /// Prints help to standard output or a usage error to standard error, and returns the exit code.
