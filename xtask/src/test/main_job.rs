@@ -7,7 +7,6 @@ use anyhow::{Context as _, Result, bail, ensure};
 use serde_json::Value;
 
 use super::Outcome;
-use super::count::Count;
 use crate::binaries::Build;
 use crate::project::Project;
 
@@ -43,11 +42,9 @@ fn repeat_if_overloaded(mut run: impl FnMut() -> Result<Value>) -> Result<Outcom
         reason = result["reason"].as_str().unwrap_or_default().to_owned();
         match result["verdict"].as_str() {
             Some("pass") => {
-                return Ok(Outcome::Ran(Count {
-                    passed: result["expectations"].as_array().map_or(0, Vec::len),
-                    failed: 0,
-                    description: format!("expectations; PASS {reason}"),
-                }));
+                let passed = result["expectations"].as_array().map_or(0, Vec::len);
+                let description = format!("expectations; PASS {reason}");
+                return Ok(Outcome::all_passed(passed, &description));
             }
             Some("overloaded") if result["details"]["panics"].is_null() => {
                 let cause = result["details"]["cpu_pressure"][0]["cause"].as_str();

@@ -296,6 +296,15 @@ fn summary(lines: &[SummaryLine], required: bool, out: &mut dyn Write) -> Result
 }
 
 impl Outcome {
+    /// The outcome of a tier that reports any failure as an error.
+    fn all_passed(passed: usize, description: &str) -> Self {
+        Self::Ran(Count {
+            passed,
+            failed: 0,
+            description: description.to_owned(),
+        })
+    }
+
     /// Turns a count below the minimum into an error, so that tests cannot disappear unnoticed.
     fn require_at_least(self, count: usize) -> Self {
         match self {

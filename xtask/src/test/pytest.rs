@@ -4,7 +4,7 @@ use std::process::Command;
 
 use anyhow::{Context as _, Result};
 
-use super::count::{Count, number_before};
+use super::count::number_before;
 use super::{MissingTool, Outcome};
 use crate::binaries::Build;
 use crate::dist::tools::Tools;
@@ -57,11 +57,7 @@ pub(super) fn lint(project: &Project) -> Result<Outcome> {
                 .ensure_success(&format!("{name} failed"))?;
         }
     }
-    Ok(Outcome::Ran(Count {
-        passed,
-        failed: 0,
-        description: "checks".to_owned(),
-    }))
+    Ok(Outcome::all_passed(passed, "checks"))
 }
 
 pub(super) fn own_portal(project: &Project) -> Result<Outcome> {
@@ -408,9 +404,6 @@ fn with_cluster(
 
 pub(super) fn run(project: &Project, tier: &str, pytest: &mut Command) -> Result<Outcome> {
     let output = project.run(tier, pytest)?.ensure_success("pytest failed")?;
-    Ok(Outcome::Ran(Count {
-        passed: number_before(output.text.lines().last().unwrap_or_default(), "passed"),
-        failed: 0,
-        description: "tests".to_owned(),
-    }))
+    let passed = number_before(output.text.lines().last().unwrap_or_default(), "passed");
+    Ok(Outcome::all_passed(passed, "tests"))
 }

@@ -11,9 +11,8 @@ use std::process::Command;
 use anyhow::{Context as _, Result, ensure};
 use cargo_metadata::{MetadataCommand, Package};
 
-use super::Outcome;
 use super::api::{RELEASES, export, recreate};
-use super::count::{self, Count};
+use super::{Outcome, count};
 use crate::binaries::ensure_compiled;
 use crate::project::Project;
 
@@ -76,11 +75,8 @@ pub(super) fn check(project: &Project) -> Result<Outcome> {
         )?;
     }
     parse_shipped_scenarios(project)?;
-    Ok(Outcome::Ran(Count {
-        passed: RELEASES.len(),
-        failed: 0,
-        description: format!("releases: {}", RELEASES.join(", ")),
-    }))
+    let description = format!("releases: {}", RELEASES.join(", "));
+    Ok(Outcome::all_passed(RELEASES.len(), &description))
 }
 
 /// Compiling cannot show that the released parser still accepts what the released `shipped` functions return.

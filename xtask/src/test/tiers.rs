@@ -41,11 +41,7 @@ pub(super) fn format(project: &Project) -> Result<Outcome> {
         .lines()
         .filter(|l| l.starts_with("Formatting "))
         .count();
-    Ok(Outcome::Ran(Count {
-        passed,
-        failed: 0,
-        description: "files".to_owned(),
-    }))
+    Ok(Outcome::all_passed(passed, "files"))
 }
 
 pub(super) fn tidy(project: &Project) -> Result<Outcome> {
@@ -54,11 +50,7 @@ pub(super) fn tidy(project: &Project) -> Result<Outcome> {
     if result.is_err() {
         eprintln!("{}", String::from_utf8_lossy(&report));
     }
-    Ok(Outcome::Ran(Count {
-        passed: result?,
-        failed: 0,
-        description: "checks".to_owned(),
-    }))
+    Ok(Outcome::all_passed(result?, "checks"))
 }
 
 pub(super) fn lint(project: &Project) -> Result<Outcome> {
@@ -142,11 +134,8 @@ pub(super) fn doc(project: &Project) -> Result<Outcome> {
 
 pub(super) fn manual(project: &Project) -> Result<Outcome> {
     let tools = tools::manual(project).map_err(MissingTool)?;
-    Ok(Outcome::Ran(Count {
-        passed: manual::check(project, &tools)?,
-        failed: 0,
-        description: "links".to_owned(),
-    }))
+    let links = manual::check(project, &tools)?;
+    Ok(Outcome::all_passed(links, "links"))
 }
 
 pub(super) fn workflows(project: &Project) -> Result<Outcome> {
@@ -168,11 +157,8 @@ pub(super) fn workflows(project: &Project) -> Result<Outcome> {
     project
         .run("shellcheck", Command::new(shellcheck).args(SCRIPTS))?
         .ensure_success("ShellCheck rejects a script of the workflows")?;
-    Ok(Outcome::Ran(Count {
-        passed: workflows.len() + SCRIPTS.len(),
-        failed: 0,
-        description: "files".to_owned(),
-    }))
+    let files = workflows.len() + SCRIPTS.len();
+    Ok(Outcome::all_passed(files, "files"))
 }
 
 /// Counts the workspace's artifacts with a file ending in `suffix`, whether rebuilt or already
@@ -184,11 +170,7 @@ fn artifacts(
     description: &str,
 ) -> Outcome {
     let passed = count::own_artifacts(&output.text, &project.root.to_string_lossy(), suffix);
-    Outcome::Ran(Count {
-        passed,
-        failed: 0,
-        description: description.to_owned(),
-    })
+    Outcome::all_passed(passed, description)
 }
 
 pub(super) fn deny(project: &Project) -> Result<Outcome> {
@@ -222,12 +204,9 @@ pub(super) fn deny(project: &Project) -> Result<Outcome> {
         );
     }
     features::check(project)?;
-    Ok(Outcome::Ran(Count {
-        // The two further checks are those of aws-lc-rs and of the features.
-        passed: passed + 2,
-        failed: 0,
-        description: format!("{verdict}, aws-lc-rs in the load generator only"),
-    }))
+    let description = format!("{verdict}, aws-lc-rs in the load generator only");
+    // The two further checks are those of aws-lc-rs and of the features.
+    Ok(Outcome::all_passed(passed + 2, &description))
 }
 
 pub(super) fn advisories(project: &Project) -> Result<Outcome> {
@@ -235,11 +214,7 @@ pub(super) fn advisories(project: &Project) -> Result<Outcome> {
     project
         .run("advisories", deny.args(["check", "advisories"]))?
         .ensure_success("cargo deny found an advisory, or could not fetch the database")?;
-    Ok(Outcome::Ran(Count {
-        passed: 1,
-        failed: 0,
-        description: "check".to_owned(),
-    }))
+    Ok(Outcome::all_passed(1, "check"))
 }
 
 pub(super) fn unit_and_behaviour(project: &Project) -> Result<Outcome> {
@@ -343,11 +318,8 @@ pub(super) fn fuzz(project: &Project) -> Result<Outcome> {
     let runs = parallel_map(fuzz::TARGETS, |_, target| {
         fuzzer.run(project, target, FUZZ_SECONDS)
     })?;
-    Ok(Outcome::Ran(Count {
-        passed: runs.len(),
-        failed: 0,
-        description: format!("targets, {} inputs", runs.iter().sum::<u64>()),
-    }))
+    let description = format!("targets, {} inputs", runs.iter().sum::<u64>());
+    Ok(Outcome::all_passed(runs.len(), &description))
 }
 
 /// Seeds per scenario for the runs without a mutant. `cargo xtask prove truth` runs more.
