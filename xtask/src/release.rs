@@ -19,8 +19,8 @@ const OVERLOADED: i32 = 3;
 /// A binary that is built with optimizations.
 #[derive(Debug)]
 pub(crate) struct ReleaseBuild {
+    /// The name of the binary and of its package.
     pub(crate) name: &'static str,
-    pub(crate) package: &'static str,
     /// The cargo subcommand and its arguments.
     pub(crate) cargo_args: &'static [&'static str],
     /// The arguments of each PGO training run. Code that training never runs is optimized for size,
@@ -30,7 +30,6 @@ pub(crate) struct ReleaseBuild {
 
 pub(crate) const LOADGEN: ReleaseBuild = ReleaseBuild {
     name: "loadgen",
-    package: "loadgen",
     cargo_args: &["build", "--profile", "dist-speed", "--bin", "loadgen"],
     training_runs: &[
         &["sim", "steady", "--duration", "4h"],
@@ -68,7 +67,6 @@ pub(crate) const MOCK_PORTAL_RELEASE: ReleaseBuild = ReleaseBuild {
 /// This and [`PBX_RELEASE`] select both packages, so that they share dependencies.
 pub(crate) const MOCK_PORTAL: ReleaseBuild = ReleaseBuild {
     name: "mock-portal",
-    package: "mock-portal",
     cargo_args: &[
         "build",
         "--profile=dist-speed",
@@ -80,7 +78,6 @@ pub(crate) const MOCK_PORTAL: ReleaseBuild = ReleaseBuild {
 
 pub(crate) const PBX_RELEASE: ReleaseBuild = ReleaseBuild {
     name: "pbx-release",
-    package: "pbx-release",
     cargo_args: &[
         "build",
         "--profile=dist-speed",
@@ -164,7 +161,7 @@ impl ReleaseBuild {
             "--locked",
             "--message-format=json",
             "--package",
-            self.package,
+            name,
         ]);
         let binary = executable_path(
             project.optimizing().run(&format!("build-{name}"), cargo)?,

@@ -98,7 +98,8 @@ fn command(project: &Project, measurement: &Measurement) -> Result<Command> {
         }
         Subject::LoadgenAndValgrind => {
             command = loadgen_harness(project, measurement)?;
-            command.args([tools::valgrind(project)?, tools::oha(project)?]);
+            command.arg(tools::valgrind(project)?);
+            command.arg(tools::cargo(project, &tools::OHA)?);
         }
         Subject::Node => {
             command = Command::new(harness(project, "node")?);

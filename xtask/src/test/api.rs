@@ -36,7 +36,7 @@ pub(super) fn check(project: &Project) -> Result<Outcome> {
             "commit {RELEASE} is not in this checkout; run `git fetch --unshallow`"
         )));
     }
-    let checker = tools::cargo_semver_checks(project).map_err(MissingTool)?;
+    let checker = tools::cargo(project, &tools::CARGO_SEMVER_CHECKS).map_err(MissingTool)?;
     let released = released_api(project)?;
     let current = project.target.join("xtask/api");
     document(project, &project.root, &current)?;

@@ -224,7 +224,7 @@ pub(super) fn binstall(project: &Project) -> Result<Outcome> {
     };
     let dist = tempfile::tempdir_in(&project.target)?;
     let archive = binaries.pack(project, dist.path(), true)?.archive;
-    let binstall = tools::cargo_binstall(project)?;
+    let binstall = tools::cargo(project, &tools::CARGO_BINSTALL)?;
     let directory = binstall
         .parent()
         .context("cargo-binstall has no directory")?;

@@ -174,7 +174,7 @@ fn artifacts(
 }
 
 pub(super) fn deny(project: &Project) -> Result<Outcome> {
-    let binary = tools::cargo_deny(project).map_err(MissingTool)?;
+    let binary = tools::cargo(project, &tools::CARGO_DENY).map_err(MissingTool)?;
     let mut deny = Command::new(binary);
     deny.args(["check", "bans", "licenses", "sources"]);
     let output = project
@@ -210,7 +210,7 @@ pub(super) fn deny(project: &Project) -> Result<Outcome> {
 }
 
 pub(super) fn advisories(project: &Project) -> Result<Outcome> {
-    let mut deny = Command::new(tools::cargo_deny(project)?);
+    let mut deny = Command::new(tools::cargo(project, &tools::CARGO_DENY)?);
     project
         .run("advisories", deny.args(["check", "advisories"]))?
         .ensure_success("cargo deny found an advisory, or could not fetch the database")?;
