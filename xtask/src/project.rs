@@ -24,6 +24,15 @@ const SILENT_MAX: Duration = Duration::from_mins(12);
 /// The same for an optimized build, whose link-time optimization is one silent step.
 const OPTIMIZING_SILENT_MAX: Duration = Duration::from_hours(3);
 
+/// The arguments with which git lists the working tree, including new files that it does not ignore.
+pub(crate) const LIST_FILES: [&str; 5] = [
+    "ls-files",
+    "-z",
+    "--cached",
+    "--others",
+    "--exclude-standard",
+];
+
 /// Options common to all commands.
 #[derive(Debug, Args)]
 pub(crate) struct Options {

@@ -11,7 +11,7 @@ use std::process::Command;
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 
-use crate::project::Project;
+use crate::project::{LIST_FILES, Project};
 use crate::tidy::documents::{links, resolve_link};
 
 const SUMMARY: &str = "docs/SUMMARY.md";
@@ -76,16 +76,7 @@ fn copy_sources(project: &Project, book: &Path) -> Result<()> {
         .collect();
 
     let mut git = Command::new("git");
-    git.args([
-        "ls-files",
-        "-z",
-        "--cached",
-        "--others",
-        "--exclude-standard",
-        "--",
-        "docs",
-    ])
-    .args(&pages);
+    git.args(LIST_FILES).args(["--", "docs"]).args(&pages);
     for page in &pages {
         git.args(links(&read(page)?).map(|it| resolve_link(page, it)));
     }

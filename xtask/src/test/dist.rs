@@ -38,9 +38,8 @@ pub(super) fn check(project: &Project) -> Result<Outcome> {
     project
         .run("build k3s example", stand_in.args(["--example", "k3s"]))?
         .ensure_success("cannot build the k3s example")?;
-    let mut tests = Command::new(tools::python(project, &tools::RELEASE)?);
+    let mut tests = pytest::command(project, &tools::RELEASE)?;
     tests
-        .args(["-m", "pytest", "--quiet", "--tb=short"])
         .args(["--numprocesses=2", "--dist=worksteal", "--durations=0"])
         .arg("e2e/release/test_dist.py")
         .arg(format!("--binaries={}/debug", project.target.display()))

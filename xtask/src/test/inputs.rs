@@ -9,6 +9,7 @@ use std::process::Command;
 use anyhow::{Context as _, Result, anyhow, ensure};
 
 use super::subjects::Subject;
+use crate::project::LIST_FILES;
 
 /// How every tier builds, runs and counts.
 const COMMON: [&str; 6] = [
@@ -73,13 +74,7 @@ impl<'a> Inputs<'a> {
 
     /// The files in the working tree, including new ones that git does not ignore.
     pub(super) fn files(&self) -> Result<Vec<String>> {
-        let listing = self.git(&[
-            "ls-files",
-            "-z",
-            "--cached",
-            "--others",
-            "--exclude-standard",
-        ])?;
+        let listing = self.git(&LIST_FILES)?;
         let mut files: Vec<_> = listing.split_terminator('\0').map(str::to_owned).collect();
         files.retain(|file| self.root.join(file).exists());
         files.sort();

@@ -9,7 +9,8 @@ use super::{MissingTool, Outcome};
 use crate::binaries::Build;
 use crate::dist::tools::Tools;
 use crate::project::Project;
-use crate::{test_agents, tools};
+use crate::test_agents;
+use crate::tools::{self, PythonEnvironment};
 
 const REFERENCE_PORTAL: &str = "e2e/reference_portal";
 const REFERENCE_AGENT: &str = "e2e/reference_agent";
@@ -186,9 +187,8 @@ pub(super) fn dashboards(project: &Project) -> Result<Outcome> {
 }
 
 pub(super) fn mutation_tool(project: &Project) -> Result<Outcome> {
-    let mut pytest = Command::new(tools::python(project, &tools::MUTATION)?);
-    pytest.args(["-m", "pytest", "--quiet", "--tb=short", MUTATION]);
-    run(project, "mutation-tool", &mut pytest)
+    let mut pytest = command(project, &tools::MUTATION)?;
+    run(project, "mutation-tool", pytest.arg(MUTATION))
 }
 
 /// Runs some of the tests of the release tools, and adds them to a tier's outcome so far.
@@ -204,10 +204,10 @@ pub(super) fn add_release_tests(
     Build::Plain.binary(project, "mock-portal")?;
     let tool = Build::Plain.binary(project, "pbx-release")?;
     let binaries = tool.parent().context("pbx-release has no directory")?;
-    let mut pytest = Command::new(tools::python(project, &tools::RELEASE)?);
+    let mut pytest = command(project, &tools::RELEASE)?;
     pytest
         // With captured output, the long test of the guide would look hung.
-        .args(["-m", "pytest", "--quiet", "--tb=short", "--capture=no"])
+        .arg("--capture=no")
         .args(files.iter().map(|file| format!("{RELEASE}/{file}")))
         .arg(format!("--binaries={}", binaries.display()));
     if let Outcome::Ran(added) = run(project, name, &mut pytest)? {
@@ -228,9 +228,8 @@ pub(super) fn binstall(project: &Project) -> Result<Outcome> {
     let directory = binstall
         .parent()
         .context("cargo-binstall has no directory")?;
-    let mut pytest = Command::new(tools::python(project, &tools::RELEASE)?);
+    let mut pytest = command(project, &tools::RELEASE)?;
     pytest
-        .args(["-m", "pytest", "--quiet", "--tb=short"])
         .arg(format!("{RELEASE}/test_binstall.py"))
         .arg(format!("--binaries={}", directory.display()))
         .arg(format!("--archive={}", dist.path().join(archive).display()));
@@ -258,17 +257,10 @@ fn in_virtual_machine(project: &Project, tier: &str, tests: &str) -> Result<Outc
     }
     let agent = Build::Lab.binary(project, "pbx-agent")?;
     let portal = Build::Plain.binary(project, "mock-portal")?;
-    let mut pytest = Command::new(tools::python(project, &tools::CLUSTER)?);
+    let mut pytest = command(project, &tools::CLUSTER)?;
     // The tests share one machine, so a failure would spoil the rest.
     pytest
-        .args([
-            "-m",
-            "pytest",
-            "--quiet",
-            "--tb=short",
-            "--exitfirst",
-            tests,
-        ])
+        .args(["--exitfirst", tests])
         .arg(format!("--agent={}", agent.display()))
         .arg(format!("--portal={}", portal.display()))
         .arg(format!("--cache={}", project.tools.display()));
@@ -279,7 +271,7 @@ fn with_loadgen(
     project: &Project,
     tier: &str,
     programs: &[&str],
-    environment: &tools::PythonEnvironment,
+    environment: &PythonEnvironment,
     arguments: &[&str],
 ) -> Result<Outcome> {
     let find = "PATH=$PATH:/usr/sbin; for name; do command -v $name || exit; done";
@@ -383,23 +375,24 @@ fn with_cluster(
 ) -> Result<Outcome> {
     let assets = assets(project).map_err(MissingTool)?;
     let mut pytest = Command::new(tools::python(project, &tools::CLUSTER)?);
+    let agent = Build::Lab.binary(project, "pbx-agent")?;
+    let loadgen = Build::Plain.binary(project, "loadgen")?;
+    let portal = Build::Plain.binary(project, "mock-portal")?;
     pytest
         .args(arguments)
         .args(["--quiet", "--tb=short"])
         .arg(format!("--assets={assets}"))
-        .arg(format!(
-            "--agent={}",
-            Build::Lab.binary(project, "pbx-agent")?.display()
-        ))
-        .arg(format!(
-            "--loadgen={}",
-            Build::Plain.binary(project, "loadgen")?.display()
-        ))
-        .arg(format!(
-            "--portal={}",
-            Build::Plain.binary(project, "mock-portal")?.display()
-        ));
+        .arg(format!("--agent={}", agent.display()))
+        .arg(format!("--loadgen={}", loadgen.display()))
+        .arg(format!("--portal={}", portal.display()));
     run(project, tier, &mut pytest)
+}
+
+/// The command for pytest in `environment`, with brief output.
+pub(super) fn command(project: &Project, environment: &PythonEnvironment) -> Result<Command> {
+    let mut pytest = Command::new(tools::python(project, environment)?);
+    pytest.args(["-m", "pytest", "--quiet", "--tb=short"]);
+    Ok(pytest)
 }
 
 pub(super) fn run(project: &Project, tier: &str, pytest: &mut Command) -> Result<Outcome> {
