@@ -49,6 +49,16 @@ pub(crate) struct SourcePath {
 }
 
 impl SourcePath {
+    /// A path at the position of `token`.
+    fn at(token: &Token, segments: Vec<String>) -> Self {
+        Self {
+            segments,
+            line: token.line,
+            test: token.test,
+            ..Self::default()
+        }
+    }
+
     /// Whether the path contains `part` (such as `std::fs` or `Instant::now`) as whole segments.
     pub(crate) fn contains(&self, part: &str) -> bool {
         let part: Vec<&str> = part.split("::").collect();
@@ -114,12 +124,7 @@ impl Code {
     /// Reads `a::b::c` from `at` on; generics end it, which is enough for rules about names.
     fn path(&self, at: usize) -> (SourcePath, usize) {
         let first = &self.tokens[at];
-        let mut path = SourcePath {
-            segments: vec![first.text.clone()],
-            line: first.line,
-            test: first.test,
-            ..SourcePath::default()
-        };
+        let mut path = SourcePath::at(first, vec![first.text.clone()]);
         let mut next = at + 1;
         while self.is(next, Kind::Punct, "::") && self.kind(next + 1) == Some(Kind::Ident) {
             path.segments.push(self.tokens[next + 1].text.clone());
@@ -149,22 +154,14 @@ impl Code {
                     prefix.push(name.to_owned());
                     if !self.is(at + 1, Kind::Punct, "::") {
                         paths.push(SourcePath {
-                            segments: prefix.clone(),
-                            line: token.line,
-                            test: token.test,
                             binding: prefix.iter().rfind(|it| *it != "self").cloned(),
-                            ..SourcePath::default()
+                            ..SourcePath::at(token, prefix.clone())
                         });
                     }
                 }
                 (Kind::Punct, "*") => {
                     prefix.push("*".to_owned());
-                    paths.push(SourcePath {
-                        segments: prefix.clone(),
-                        line: token.line,
-                        test: token.test,
-                        ..SourcePath::default()
-                    });
+                    paths.push(SourcePath::at(token, prefix.clone()));
                 }
                 (Kind::Punct, ",") => prefix.truncate(depth),
                 (Kind::Bracket, "{") => {
@@ -204,7 +201,6 @@ impl Code {
                 }
                 if !is_doc(&body) {
                     let in_test = test || test_item.is_some();
-                    let line = trees[at].span().start().line;
                     self.push("[", Kind::Bracket, line, in_test);
                     self.flatten(body, in_test);
                     self.push("]", Kind::Bracket, line, in_test);

@@ -91,14 +91,18 @@ const RUNTIMES: &[&str] = &[
 ];
 
 /// The highest layer that must be pure.
-pub(super) const HIGHEST_PURE_LAYER: u8 = 2;
+const HIGHEST_PURE_LAYER: u8 = 2;
 
 /// The layer of a workspace crate.
-pub(super) fn layer(name: &str) -> Option<u8> {
+fn layer(name: &str) -> Option<u8> {
     LAYERS
         .iter()
         .find(|(n, _)| *n == name)
         .map(|(_, layer)| *layer)
+}
+
+pub(super) fn is_in_pure_layer(name: &str) -> bool {
+    layer(name).is_some_and(|layer| layer <= HIGHEST_PURE_LAYER)
 }
 
 /// Checks that dependencies, including dev-dependencies, point to a lower layer.
@@ -159,11 +163,7 @@ pub(super) fn check_layers(tree: &Tree) -> Findings {
 /// Checks that layers 0 to 2 depend on no runtime, even transitively.
 pub(super) fn check_runtimes(tree: &Tree) -> Findings {
     let mut findings = Findings::default();
-    for krate in tree
-        .crates
-        .iter()
-        .filter(|c| layer(&c.name).is_some_and(|layer| layer <= HIGHEST_PURE_LAYER))
-    {
+    for krate in tree.crates.iter().filter(|c| is_in_pure_layer(&c.name)) {
         findings.inspected += krate.transitive_dependencies.len();
         for runtime in RUNTIMES
             .iter()

@@ -52,9 +52,7 @@ enum Scope {
 pub(super) fn check(tree: &Tree) -> Findings {
     let mut findings = Findings::default();
     for (krate, file, code) in tree.sources() {
-        let is_pure =
-            crates::layer(&krate.name).is_some_and(|layer| layer <= crates::HIGHEST_PURE_LAYER);
-        if !is_pure && krate.name != SIMULATOR {
+        if !crates::is_in_pure_layer(&krate.name) && krate.name != SIMULATOR {
             continue;
         }
         findings.inspected += 1;
