@@ -61,9 +61,7 @@ impl Provenance {
             compiler: stdout_of("rustc", &["--version"])?,
         })
     }
-}
 
-impl Provenance {
     /// The abbreviated commit.
     pub(crate) fn short_commit(&self) -> &str {
         self.commit.get(..7).unwrap_or(&self.commit)

@@ -59,23 +59,31 @@ impl Metric {
 /// The share of all CPUs that other processes used during a run, in percent.
 pub(super) const BACKGROUND_LOAD: &str = "others_percent";
 
+const ACCOUNT_ERRORS: Metric = metric(
+    "account_errors",
+    "Counters that differ from the portals'",
+    "",
+)
+.at_most(0.0);
+const OHA_RATIO: Metric = metric(
+    "oha_ratio",
+    "A signed sync against a request of oha",
+    "times",
+);
+const WHOLE_RUN_P99: Metric = metric(
+    "whole_run_p99_ms",
+    "Sync response, p99 of the whole run (wall time)",
+    "ms",
+);
+
 const LARGER_FLEET: &[Metric] = &[
     metric("generator_cores", "Cores used by the generator", ""),
     metric("portal_cores", "Cores used by the portals", ""),
     metric("requests", "Requests", ""),
     metric("errors", "Failed requests", "").at_most(0.0),
-    metric(
-        "account_errors",
-        "Counters that differ from the portals'",
-        "",
-    )
-    .at_most(0.0),
+    ACCOUNT_ERRORS,
     metric("response_p99_ms", "Sync response, p99 (wall time)", "ms").at_most(250.0),
-    metric(
-        "whole_run_p99_ms",
-        "Sync response, p99 of the whole run (wall time)",
-        "ms",
-    ),
+    WHOLE_RUN_P99,
     metric("lateness_p99_ms", "Lateness, p99 (wall time)", "ms").at_most(100.0),
 ];
 
@@ -99,11 +107,7 @@ pub(super) const MEASUREMENTS: &[Measurement] = &[
             metric("portal_us", "Mock portal, per signed sync", "µs"),
             metric("oha_us", "oha 1.16.0, per unsigned request", "µs"),
             metric("k6_us", "k6 1.2.3, per unsigned request", "µs"),
-            metric(
-                "oha_ratio",
-                "A signed sync against a request of oha",
-                "times",
-            ),
+            OHA_RATIO,
             metric("k6_ratio", "A signed sync against a request of k6", "times"),
             metric("external_sync_us", "With `--portal`, per signed sync", "µs"),
             metric(
@@ -176,11 +180,7 @@ pub(super) const MEASUREMENTS: &[Measurement] = &[
                 "times",
             )
             .at_most(2.2),
-            metric(
-                "oha_ratio",
-                "A signed sync against a request of oha",
-                "times",
-            ),
+            OHA_RATIO,
             metric("k6_ratio", "A signed sync against a request of k6", "times"),
             metric("wrk_kib", "wrk, memory per connection", "KiB"),
             metric("oha_kib", "oha, memory per connection", "KiB"),
@@ -203,19 +203,9 @@ pub(super) const MEASUREMENTS: &[Measurement] = &[
             metric("portal_cores", "Cores used by the portals", ""),
             metric("requests", "Requests", ""),
             metric("errors", "Failed requests", "").at_most(0.0),
-            metric(
-                "account_errors",
-                "Counters that differ from the portals'",
-                "",
-            )
-            .at_most(0.0),
+            ACCOUNT_ERRORS,
             metric("response_p99_ms", "Sync response, p99 (wall time)", "ms").at_most(25.0),
-            metric(
-                "whole_run_p99_ms",
-                "Sync response, p99 of the whole run (wall time)",
-                "ms",
-            )
-            .at_most(25.0),
+            WHOLE_RUN_P99.at_most(25.0),
             metric(
                 "worst_second_p99_ms",
                 "Sync response, p99 of the run's worst second (wall time)",
