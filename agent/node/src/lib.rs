@@ -21,6 +21,7 @@ pub mod portal_errors;
 mod process_file;
 pub mod records;
 mod redact;
+mod run_file;
 pub mod server_id;
 pub mod state;
 pub mod status;

@@ -2,25 +2,17 @@
 //! nor removes them.
 
 use std::path::PathBuf;
-use std::{fs, process};
+use std::process;
 
-use agent_drive::files::{Durability, Root, replace};
+use agent_drive::files::Root;
 use serde::Serialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 
+use crate::run_file;
+
 /// Best effort. A file that cannot be updated is removed, because it would mislead.
 pub(crate) fn write(root: &Root, path: &str, value: &impl Serialize) {
-    let file = root.path(path);
-    let written = file
-        .parent()
-        .map_or(Ok(()), fs::create_dir_all)
-        .and_then(|()| {
-            let text = serde_json::to_vec(&(process::id(), value))?;
-            replace(&file, 0o600, &text, Durability::ProgramEnd)
-        });
-    if written.is_err() {
-        let _ = fs::remove_file(file);
-    }
+    run_file::write_json_or_remove(root, path, &(process::id(), value));
 }
 
 pub(crate) fn read<T: DeserializeOwned>(root: &Root, path: &str) -> Option<T> {
@@ -40,6 +32,6 @@ pub(crate) fn writer(root: &Root, path: &str) -> Option<PathBuf> {
 }
 
 fn read_with_writer<T: DeserializeOwned>(root: &Root, path: &str) -> Option<(PathBuf, T)> {
-    let (id, value): (u32, T) = serde_json::from_slice(&fs::read(root.path(path)).ok()?).ok()?;
+    let (id, value): (u32, T) = run_file::read_json(root, path).ok()?;
     Some((PathBuf::from(format!("/proc/{id}")), value))
 }

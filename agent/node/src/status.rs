@@ -52,6 +52,7 @@ use crate::crashes::uptime;
 use crate::host::binaries;
 use crate::process_file;
 use crate::records::{self, RecoveredState, RecoveryError};
+use crate::run_file;
 use crate::server_id::Binding;
 use crate::state::{StateDir, StateError};
 use crate::trust::CaFile;
@@ -204,9 +205,7 @@ impl Health {
                 problems: vec![error.to_string()],
             },
         };
-        let last_sync: Option<LastSync> = fs::read(root.path(REPORT))
-            .ok()
-            .and_then(|text| serde_json::from_slice(&text).ok());
+        let last_sync: Option<LastSync> = run_file::read_json(root, REPORT).ok();
         let report = last_sync.as_ref().map(|last_sync| &*last_sync.report);
 
         let config_problem = match &config {

@@ -7,7 +7,7 @@ mod output;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
-use std::{fmt, fs, io};
+use std::{fmt, io};
 
 use agent_core::checkin::durable::Durable;
 use agent_core::checkin::facts::BootFacts;
@@ -16,7 +16,7 @@ use agent_core::checkin::probe::Probe;
 use agent_core::internal::checkin::{
     Agent, Duty, DutyFailures, DutyResults, Findings, ManagedService, health_probe, next_attempt,
 };
-use agent_drive::files::{Durability, Root, replace};
+use agent_drive::files::Root;
 use protocol::checkin::{Group, LastApply, MailStatus, Seconds, Service, UnitState};
 use protocol::text::mask_urls;
 use protocol::time::Timestamp;
@@ -29,8 +29,8 @@ use super::{environment, restart_counter};
 use crate::conditions::{Condition, consolidate, site as kinds};
 use crate::crashes::uptime;
 use crate::host::systemd::Units;
+use crate::run_file;
 
-pub(super) const DIRECTORY: &str = "/run/opensource-agent";
 const LAST_RUN: &str = "/run/opensource-agent/last-run.json";
 /// The unit that performs a run.
 pub(super) const AGENT_UNIT: &str = "opensource-agent.service";
@@ -442,13 +442,12 @@ impl Status {
     }
 
     fn store(&self, root: &Root) -> io::Result<()> {
-        let json = serde_json::to_vec(&Stored {
+        let stored = Stored {
             uptime_seconds: uptime_seconds(),
             status: self,
             history: &self.history,
-        })?;
-        fs::create_dir_all(root.path(DIRECTORY))?;
-        replace(&root.path(LAST_RUN), 0o600, &json, Durability::ProgramEnd)
+        };
+        run_file::write_json(root, LAST_RUN, &stored)
     }
 }
 
@@ -470,7 +469,7 @@ fn is_down(state: UnitState) -> bool {
 }
 
 fn load(root: &Root) -> io::Result<Stored<Status, History>> {
-    Ok(serde_json::from_slice(&fs::read(root.path(LAST_RUN))?)?)
+    run_file::read_json(root, LAST_RUN)
 }
 
 pub(super) fn uptime_seconds() -> i64 {

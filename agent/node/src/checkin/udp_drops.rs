@@ -1,13 +1,14 @@
 //! Remembers the UDP ports on which nginx has recently dropped datagrams at its session limit (SVC-18).
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::{fs, io};
+use std::io;
 
 use agent_core::internal::checkin::{UDP_DROP_MINUTES, UDP_LIMIT_LOG, UdpDrop};
-use agent_drive::files::{Durability, Root, replace};
+use agent_drive::files::Root;
 
 use super::nginx_log::drain;
-use super::status::{DIRECTORY, uptime_seconds};
+use super::status::uptime_seconds;
+use crate::run_file;
 
 /// The uptime at which each drop was last found in the log.
 const RECORD: &str = "/run/opensource-agent/udp-drops.json";
@@ -25,9 +26,7 @@ pub(super) fn collect(root: &Root) -> io::Result<()> {
     let mut drops = load_recent(root);
     drops.extend(found.into_iter().map(|drop| (drop, now)));
     let drops: Vec<(UdpDrop, i64)> = drops.into_iter().collect();
-    let json = serde_json::to_vec(&drops)?;
-    fs::create_dir_all(root.path(DIRECTORY))
-        .and_then(|()| replace(&root.path(RECORD), 0o600, &json, Durability::ProgramEnd))
+    run_file::write_json(root, RECORD, &drops)
         .map_err(|error| io::Error::other(format!("{RECORD}: {error}")))
 }
 
@@ -37,8 +36,7 @@ pub(super) fn recent(root: &Root) -> BTreeSet<UdpDrop> {
 
 /// A damaged record is empty. The next drop replaces it.
 fn load_recent(root: &Root) -> BTreeMap<UdpDrop, i64> {
-    let json = fs::read(root.path(RECORD)).unwrap_or_default();
-    let drops: Vec<(UdpDrop, i64)> = serde_json::from_slice(&json).unwrap_or_default();
+    let drops: Vec<(UdpDrop, i64)> = run_file::read_json(root, RECORD).unwrap_or_default();
     let oldest = uptime_seconds() - i64::from(UDP_DROP_MINUTES) * 60;
     drops.into_iter().filter(|(_, at)| *at >= oldest).collect()
 }

@@ -1,12 +1,12 @@
 //! Counts the agent's crashes since the boot. Each new process looks healthy by itself.
 
-use std::fs;
 use std::time::Duration;
 
-use agent_drive::files::{Durability, Root, replace};
+use agent_drive::files::Root;
 use serde::{Deserialize, Serialize};
 
 use crate::crashes::{Crashes, uptime};
+use crate::run_file;
 
 pub(crate) const RESTARTS: &str = "/run/pbx-agent/restarts.json";
 
@@ -21,8 +21,7 @@ pub struct Restarts {
 
 impl Restarts {
     pub(super) fn read(root: &Root) -> Self {
-        let text = fs::read(root.path(RESTARTS)).unwrap_or_default();
-        serde_json::from_slice(&text).unwrap_or_default()
+        run_file::read_json(root, RESTARTS).unwrap_or_default()
     }
 
     /// The caller must have locked the state directory.
@@ -57,15 +56,8 @@ impl Restarts {
         self.crashes.pattern(now).is_some()
     }
 
-    /// Best effort. A file that cannot be updated is removed, because it would mislead.
     fn write(&self, root: &Root) {
-        let file = root.path(RESTARTS);
-        let text = serde_json::to_vec(self).expect("durations serialize to JSON");
-        let created = file.parent().map_or(Ok(()), fs::create_dir_all);
-        let written = created.and_then(|()| replace(&file, 0o600, &text, Durability::ProgramEnd));
-        if written.is_err() {
-            let _ = fs::remove_file(file);
-        }
+        run_file::write_json_or_remove(root, RESTARTS, self);
     }
 }
 

@@ -11,7 +11,7 @@ use agent_core::pbx::Agent;
 use agent_core::pbx::durable::{Durable, IdleReason};
 use agent_core::port::Watch;
 use agent_core::time::Now;
-use agent_drive::files::{Durability, Root, replace};
+use agent_drive::files::Root;
 use protocol::id::KeyId;
 use protocol::pbx::call::{Reply, Request, ResponseBody};
 use protocol::pbx::sync::{ApiState, SyncReport};
@@ -21,7 +21,7 @@ use protocol::time::Timestamp;
 use super::phase::{Phase, PhaseFile};
 use super::progress::{Latest, PROGRESS, Progress};
 use super::{FAILURE, Heartbeat, LastSync, REPORT};
-use crate::process_file;
+use crate::{process_file, run_file};
 
 /// Writes the last successful sync report, the last failure and the agent's phase to files for `status`.
 #[derive(Debug)]
@@ -107,9 +107,7 @@ impl StatusWriter {
 
     /// Best effort: `status` works without these files.
     fn write(&self, path: &str, content: &[u8]) {
-        let file = self.root.path(path);
-        let created = file.parent().map_or(Ok(()), fs::create_dir_all);
-        let _ = created.and_then(|()| replace(&file, 0o600, content, Durability::ProgramEnd));
+        let _ = run_file::write(&self.root, path, content);
     }
 
     /// A failed write is repeated after the next input.

@@ -6,15 +6,14 @@ use std::{fs, io};
 use agent_core::internal::checkin::{
     IncompleteReload, ManagedService, MissingWorkers, WorkerCount,
 };
-use agent_drive::files::{Durability, replace};
 use protocol::checkin::{Service, UnitState};
 use rustix::process::{Resource, Rlimit, prlimit};
 use tokio::time::sleep;
 
 use super::idle_workers::to_pid;
 use super::{Host, POLL_INTERVAL, TaskError, Units, ports, remove_if_exists};
-use crate::checkin::status::DIRECTORY;
 use crate::checkin::workers::NginxProcesses;
+use crate::run_file;
 
 const INCOMPLETE_RELOAD: &str = "/run/opensource-agent/incomplete-reload.json";
 /// The master's hard limit is raised to this, if it is lower and the agent has the privilege.
@@ -70,7 +69,7 @@ impl Host<'_> {
             return Ok(count.missing(self.incomplete_reload()));
         };
         let reload = count.after_reload(workers_before);
-        if let Err(error) = self.store_incomplete_reload(reload) {
+        if let Err(error) = run_file::write_json(self.root(), INCOMPLETE_RELOAD, &reload) {
             tracing::warn!("cannot write {INCOMPLETE_RELOAD}: {error}");
         }
         Ok(count.missing(Some(reload)))
@@ -153,18 +152,7 @@ impl Host<'_> {
 
     /// A damaged record allows one more reload, which replaces it.
     fn incomplete_reload(&self) -> Option<IncompleteReload> {
-        serde_json::from_slice(&fs::read(self.path(INCOMPLETE_RELOAD)).ok()?).ok()
-    }
-
-    fn store_incomplete_reload(&self, reload: IncompleteReload) -> io::Result<()> {
-        let json = serde_json::to_vec(&reload)?;
-        fs::create_dir_all(self.path(DIRECTORY))?;
-        replace(
-            &self.path(INCOMPLETE_RELOAD),
-            0o600,
-            &json,
-            Durability::ProgramEnd,
-        )
+        run_file::read_json(self.root(), INCOMPLETE_RELOAD).ok()
     }
 
     /// Allows another reload for missing workers.
