@@ -126,8 +126,7 @@ impl<'a> Host<'a> {
 
     /// Keeps a secret out of diffs and error messages.
     pub fn conceal(&self, secret: &str) {
-        let secrets = self.0.secrets.lock();
-        secrets.unwrap_or_else(PoisonError::into_inner).add(secret);
+        lock(&self.0.secrets).add(secret);
     }
 
     /// The last stored snapshot.
@@ -136,8 +135,7 @@ impl<'a> Host<'a> {
     }
 
     pub(super) fn secrets(&self) -> Secrets {
-        let secrets = self.0.secrets.lock();
-        let mut secrets = secrets.unwrap_or_else(PoisonError::into_inner).clone();
+        let mut secrets = lock(&self.0.secrets).clone();
         let mail = &self.0.facts.mail;
         for password in mail.postfix_password.iter().chain(&mail.dovecot_password) {
             secrets.add(&password.0);
@@ -167,8 +165,7 @@ impl<'a> Host<'a> {
     }
 
     pub(super) fn known_restart_counts(&self) -> MutexGuard<'_, BTreeMap<&'static str, u32>> {
-        let counts = self.0.restart_counts.lock();
-        counts.unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0.restart_counts)
     }
 
     fn path(&self, host_path: &str) -> PathBuf {
@@ -217,8 +214,7 @@ impl<'a> Host<'a> {
     }
 
     fn records(&self) -> MutexGuard<'_, Records<'a>> {
-        let records = self.0.records.lock();
-        records.unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0.records)
     }
 
     /// A command for an installed program, with a minimal environment.
@@ -373,6 +369,10 @@ fn read_regular_file(path: &Path) -> io::Result<Vec<u8>> {
 /// Unlike `Path::exists`, this is also true for a dangling symlink.
 fn entry_exists(path: &Path) -> bool {
     fs::symlink_metadata(path).is_ok()
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn remove_if_exists(path: &Path) -> io::Result<()> {

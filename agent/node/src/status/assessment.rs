@@ -10,6 +10,7 @@ use protocol::pbx::sync::{
 
 use super::Phase;
 use super::progress::Progress;
+use super::text::with_message;
 use crate::conditions::{Condition, consolidate, node as kinds};
 
 pub(super) struct Evidence<'a> {
@@ -194,10 +195,7 @@ impl Evidence<'_> {
         let Some(document) = received else {
             return Some(not_applied("the portal has sent none"));
         };
-        let cause = match &document.message {
-            Some(message) => format!("{}: {message}", document.result),
-            None => document.result.to_string(),
-        };
+        let cause = with_message(document.result.to_string(), document.message.as_deref());
         match document.result {
             DocumentResult::Applied if self.is_updated => None,
             DocumentResult::Applied => Some(not_applied("the agent's update is not finished")),
@@ -216,13 +214,8 @@ fn of_addon(addon: &AddonReport) -> Option<Condition> {
         AddonState::Pending => &kinds::ADDON_PENDING,
         AddonState::Failed | AddonState::Unknown(_) => &kinds::ADDON_FAILED,
     };
-    let cause = addon.message.as_ref().map(|message| format!(": {message}"));
-    let message = format!(
-        "add-on {}: {}{}",
-        addon.name,
-        addon.state,
-        cause.unwrap_or_default()
-    );
+    let summary = format!("add-on {}: {}", addon.name, addon.state);
+    let message = with_message(summary, addon.message.as_deref());
     Some(kind.about(&addon.name, message))
 }
 

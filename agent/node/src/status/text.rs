@@ -73,7 +73,7 @@ fn line(label: &str, value: Option<impl Display>) -> String {
     format!("{label:<16}{value}")
 }
 
-fn with_message(summary: String, message: Option<&str>) -> String {
+pub(super) fn with_message(summary: String, message: Option<&str>) -> String {
     match message {
         Some(message) => format!("{summary}: {message}"),
         None => summary,

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::{MutexGuard, PoisonError};
+use std::sync::MutexGuard;
 use std::{fs, io};
 
 use agent_core::checkin::nginx::LIMITS;
@@ -22,7 +22,7 @@ use protocol::checkin::{Service, UnitState};
 use tokio::time::sleep;
 
 use super::start_failure::with_reason;
-use super::{Host, POLL_INTERVAL, POLLS_MAX, TaskError, remove_if_exists};
+use super::{Host, POLL_INTERVAL, POLLS_MAX, TaskError, lock, remove_if_exists};
 use crate::host::systemd::JobKind;
 
 /// The wait for the mail helper's restart, which comes to half a minute.
@@ -59,10 +59,7 @@ pub(super) fn is_switched(unit: &str) -> bool {
 
 impl Host<'_> {
     fn revivals(&self) -> MutexGuard<'_, BTreeMap<&'static str, Revival>> {
-        self.0
-            .revivals
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0.revivals)
     }
 
     /// The units that this run has found down and started.
