@@ -88,16 +88,17 @@ pub fn rename(file: &Path, target: &Path, durability: Durability) -> io::Result<
 /// On an I/O error. An existing `link_path` is never left missing.
 pub fn link(file: &Path, link_path: &Path, durability: Durability) -> io::Result<()> {
     let temp = temp_path(link_path);
-    match fs::remove_file(&temp) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        _ => {}
-    }
+    remove_if_exists(&temp)?;
     fail_point!("link", link_path);
     fs::hard_link(file, &temp)?;
     crash_point!("linked", link_path);
     rename(&temp, link_path, durability)?;
     // `rename` does nothing if both paths link to the same file, so the temporary link may remain.
-    match fs::remove_file(&temp) {
+    remove_if_exists(&temp)
+}
+
+fn remove_if_exists(file: &Path) -> io::Result<()> {
+    match fs::remove_file(file) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),
     }
@@ -171,11 +172,7 @@ impl Disk for RealDisk {
 
     fn create(&mut self, file: &Path, mode: u32) -> io::Result<File> {
         // A leftover from an earlier run could be a symlink or be readable by others.
-        if let Err(error) = fs::remove_file(file)
-            && error.kind() != io::ErrorKind::NotFound
-        {
-            return Err(error);
-        }
+        remove_if_exists(file)?;
         OpenOptions::new()
             .write(true)
             .create_new(true)

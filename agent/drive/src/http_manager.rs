@@ -159,11 +159,7 @@ where
 
         match response {
             Ok(raw) => {
-                let headers: Vec<(&str, &[u8])> = raw
-                    .headers
-                    .iter()
-                    .map(|(name, value)| (name.as_str(), value.as_bytes()))
-                    .collect();
+                let headers: Vec<_> = raw.header_pairs().collect();
                 let reply = read_reply(raw.status, &headers, &raw.body);
                 in_flight.transferred(sent, raw.body.len());
                 in_flight.end(Outcome::of_check_in(&reply));

@@ -293,11 +293,9 @@ where
         match response {
             Ok(raw) => {
                 // Only the headers of an error response are read.
-                let headers: Vec<(&str, &[u8])> = raw
-                    .headers
-                    .iter()
+                let headers: Vec<_> = raw
+                    .header_pairs()
                     .take_while(|_| raw.status != 200)
-                    .map(|(name, value)| (name.as_str(), value.as_bytes()))
                     .collect();
                 let mut reply = match &mut self.caches {
                     Some(Caches { replies, .. }) => {

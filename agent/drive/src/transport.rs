@@ -155,13 +155,15 @@ pub struct RawResponse {
 }
 
 impl RawResponse {
+    /// The names and values of the headers, in the form that `protocol` reads.
+    pub(crate) fn header_pairs(&self) -> impl Iterator<Item = (&str, &[u8])> {
+        let headers = self.headers.iter();
+        headers.map(|(name, value)| (name.as_str(), value.as_bytes()))
+    }
+
     /// Names a redirect's destination, or the compression of a body that is not JSON.
     pub fn describe_obstacle(&self) -> Option<String> {
-        let headers: Vec<(&str, &[u8])> = self
-            .headers
-            .iter()
-            .map(|(name, value)| (name.as_str(), value.as_bytes()))
-            .collect();
+        let headers: Vec<_> = self.header_pairs().collect();
         describe_redirect(self.status, &headers).or_else(|| {
             describe_compression(&headers)
                 .filter(|_| !self.body.is_empty() && protocol::json::scan(&self.body).is_err())

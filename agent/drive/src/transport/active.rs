@@ -52,12 +52,6 @@ pub(super) enum ExchangeError {
     TimedOut,
 }
 
-impl From<hyper::Error> for ExchangeError {
-    fn from(error: hyper::Error) -> Self {
-        ExchangeError::Hyper(error)
-    }
-}
-
 impl ActiveConnection {
     /// Sends nothing: hyper's HTTP/1.1 handshake only sets up state.
     pub(super) async fn new(stream: Stream) -> Result<Box<Self>, Failure> {
@@ -143,7 +137,7 @@ impl ActiveConnection {
                 Poll::Ready(frame) => frame,
                 Poll::Pending => self.http.drive(next).await,
             };
-            let Some(frame) = frame.transpose()? else {
+            let Some(frame) = frame.transpose().map_err(ExchangeError::Hyper)? else {
                 break;
             };
             let Ok(chunk) = frame.into_data() else {

@@ -1,25 +1,18 @@
 //! The failures that only the Go client has.
 
-use std::{fmt, io};
+use std::io;
 
 use record::Outcome;
 
 use crate::failure::Failure;
 
 /// How a server reported that it had not processed a request (RFC 9113, section 8.7).
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Unprocessed {
+    #[error("REFUSED_STREAM")]
     RefusedStream,
+    #[error("GOAWAY")]
     GoAway,
-}
-
-impl fmt::Display for Unprocessed {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::RefusedStream => "REFUSED_STREAM",
-            Self::GoAway => "GOAWAY",
-        })
-    }
 }
 
 /// The released [`Failure`] cannot grow, so [`Failure::Reset`] carries this as the inner error of its `io::Error`, and takes its
