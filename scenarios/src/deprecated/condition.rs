@@ -1,7 +1,7 @@
 //! The released conditions of timeline steps.
 
 use protocol::endpoint::Endpoint;
-use protocol::internal::Unrepresentable;
+use protocol::internal::released_enum;
 use record::label::ByLabel;
 use record::series::Gauge;
 use record::{Outcome, RequestCounters};
@@ -9,13 +9,31 @@ use record::{Outcome, RequestCounters};
 use crate::internal;
 use crate::timeline::AgentsCondition;
 
-/// The condition that a timeline step waits for.
-#[derive(Debug, Clone, Copy, PartialEq)]
-pub enum Condition {
-    /// A share of the agents is in a state.
-    Agents(AgentsCondition),
-    /// A number of requests has had an outcome since the start.
-    Requests(RequestsCondition),
+released_enum! {
+    /// The condition that a timeline step waits for.
+    #[derive(Debug, Clone, Copy, PartialEq)]
+    pub enum Condition: internal::Condition {
+        /// A share of the agents is in a state.
+        Agents(value: AgentsCondition),
+    }
+    changed {
+        /// A number of requests has had an outcome since the start.
+        Requests(RequestsCondition),
+    }
+    into {
+        Condition::Requests(requests) => Self::Requests(internal::RequestsCondition {
+            endpoint: requests.endpoint,
+            outcome: requests.outcome.into(),
+            count: requests.count,
+        }),
+    }
+    from {
+        internal::Condition::Requests(requests) => Self::Requests(RequestsCondition {
+            endpoint: requests.endpoint,
+            outcome: super::expect::single(requests.outcome)?,
+            count: requests.count,
+        }),
+    }
 }
 
 /// A number of requests has had an outcome.
@@ -27,36 +45,6 @@ pub struct RequestsCondition {
     pub outcome: Outcome,
     /// The minimum number of requests.
     pub count: u64,
-}
-
-#[doc(hidden)]
-impl From<Condition> for internal::Condition {
-    fn from(released: Condition) -> Self {
-        match released {
-            Condition::Agents(agents) => Self::Agents(agents),
-            Condition::Requests(requests) => Self::Requests(internal::RequestsCondition {
-                endpoint: requests.endpoint,
-                outcome: requests.outcome.into(),
-                count: requests.count,
-            }),
-        }
-    }
-}
-
-#[doc(hidden)]
-impl TryFrom<internal::Condition> for Condition {
-    type Error = Unrepresentable;
-
-    fn try_from(successor: internal::Condition) -> Result<Self, Unrepresentable> {
-        match successor {
-            internal::Condition::Agents(agents) => Ok(Self::Agents(agents)),
-            internal::Condition::Requests(requests) => Ok(Self::Requests(RequestsCondition {
-                endpoint: requests.endpoint,
-                outcome: super::expect::single(requests.outcome)?,
-                count: requests.count,
-            })),
-        }
-    }
 }
 
 impl Condition {
