@@ -6,11 +6,10 @@ use protocol::id::{AddonName, AgentVersion, Arch, ClusterId, ReleaseVersion};
 use protocol::pbx::release::{AddonTemplate, Manifest};
 use protocol::pbx::sync::AddonSpec;
 use protocol::verified::{ReleaseKeys, SignedManifest};
-use serde_json::Map;
 
 use super::addon::Requirements;
 use super::addon::object::{Object, ObjectId};
-use super::addon::render::{Inputs, RenderError, render};
+use super::addon::render::{RenderError, render_template};
 use super::operations::steps::upgrade::{image_of, minor_of};
 use super::release::manifest::{
     ManifestError, PROGRAM_BYTES_MAX, check_agent_version, check_floor, check_template_engine,
@@ -210,13 +209,5 @@ fn render_addon(
 ) -> Result<Vec<Object>, TemplateError> {
     check_template_engine(manifest)?;
     let spec = rollout.enabled(&addon.name);
-    render(Inputs {
-        addon: &addon.name,
-        template: &addon.template,
-        options: spec.map_or(&Map::new(), |spec| &spec.options),
-        secret_options: spec.map_or(&BTreeMap::new(), |spec| &spec.secret_options),
-        cluster: rollout.cluster,
-        release: &manifest.version,
-    })
-    .map_err(TemplateError::Render)
+    Ok(render_template(rollout.cluster, manifest, addon, spec)?)
 }

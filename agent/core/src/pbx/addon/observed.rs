@@ -88,6 +88,24 @@ pub enum Status {
     },
 }
 
+impl Status {
+    /// Whether this is a HelmChart whose current version is deployed.
+    pub(super) fn is_deployed(&self) -> bool {
+        match self {
+            Self::Chart { is_deployed, .. } => *is_deployed,
+            Self::None | Self::Platform { .. } => false,
+        }
+    }
+
+    /// Whether this is a HelmChart whose current version is not deployed.
+    pub(super) fn is_installing(&self) -> bool {
+        match self {
+            Self::Chart { is_deployed, .. } => !is_deployed,
+            Self::None | Self::Platform { .. } => false,
+        }
+    }
+}
+
 /// The result of applying one object.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct AppliedObject {

@@ -21,8 +21,8 @@
 mod facts;
 mod objects;
 
+use std::collections::BTreeSet;
 use std::collections::hash_map::DefaultHasher;
-use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{Hash as _, Hasher as _};
 use std::sync::Arc;
 
@@ -30,7 +30,6 @@ use protocol::id::AddonName;
 use protocol::pbx::release::{AddonTemplate, Manifest};
 use protocol::pbx::sync::{AddonReport, AddonSpec, AddonState, DesiredState};
 use protocol::verified::Verified;
-use serde_json::Map;
 
 use super::object::{Object, ObjectKind, PLATFORM_ADDON};
 use super::observed::{
@@ -38,7 +37,7 @@ use super::observed::{
     Status,
 };
 use super::order::Requirements;
-use super::render::{Inputs, RenderError, render};
+use super::render::render_template;
 use super::table::{AddonAction, Comparison, Decision, decide};
 use super::wait::HelmWait;
 use crate::log_event::LogEvent;
@@ -139,10 +138,6 @@ impl AddonReconciler {
         let Some(mut round) = self.round.take() else {
             return Ok(true);
         };
-        let previous = PreviousRound {
-            states: &self.states,
-            has_observed: self.has_observed,
-        };
         match round.handle_result(shared, desired, result) {
             TaskEffect::Observed if self.settled_hash == Some(round.observation_hash()) => {
                 return Ok(true);
@@ -151,7 +146,7 @@ impl AddonReconciler {
             TaskEffect::Acted => {}
             TaskEffect::ObserveFailed(failure) => return Err(failure),
         }
-        if round.advance(shared, desired, &previous) {
+        if round.advance(shared, desired, self) {
             self.round = Some(round);
             return Ok(false);
         }
@@ -166,6 +161,14 @@ impl AddonReconciler {
         self.states = states.into();
         Ok(true)
     }
+
+    /// Whether the previous round found nothing of an add-on.
+    fn found_nothing_of(&self, name: &AddonName) -> bool {
+        match self.states.iter().find(|report| report.name == *name) {
+            Some(report) => report.state == AddonState::Removed,
+            None => self.has_observed,
+        }
+    }
 }
 
 /// Builds the query for the releases and Deployments of the recorded add-ons.
@@ -176,24 +179,6 @@ fn observation_query(records: &[AddonRecord]) -> AddonQuery {
             .iter()
             .flat_map(|addon| addon.deployments.clone())
             .collect(),
-    }
-}
-
-/// The results of the previous round.
-struct PreviousRound<'a> {
-    states: &'a [AddonReport],
-    has_observed: bool,
-}
-
-impl PreviousRound<'_> {
-    fn state(&self, name: &AddonName) -> Option<&AddonState> {
-        let state = self.states.iter().find(|state| state.name == *name);
-        state.map(|state| &state.state)
-    }
-
-    fn found_nothing_of(&self, name: &AddonName) -> bool {
-        self.state(name)
-            .map_or(self.has_observed, |state| *state == AddonState::Removed)
     }
 }
 
@@ -424,10 +409,11 @@ impl Round {
         desired: &DesiredState,
     ) -> Vec<(AddonName, Release)> {
         let recorded = observation_query(&shared.journal.addons).releases;
+        let cluster = &shared.facts.config.cluster_id;
         let owner = |release: &Release| {
             let manifest = self.manifest.as_deref()?;
             let installs_it = |template: &&AddonTemplate| {
-                match render_template(shared, manifest, template, spec(desired, &template.name)) {
+                match render_template(cluster, manifest, template, spec(desired, &template.name)) {
                     Ok(objects) => objects.iter().any(|object| {
                         object.id.name() == release.name
                             && object.release_namespace() == Some(&release.namespace)
@@ -512,19 +498,19 @@ impl Round {
         &mut self,
         shared: &mut Shared,
         desired: &DesiredState,
-        previous: &PreviousRound<'_>,
+        reconciler: &AddonReconciler,
     ) -> bool {
         if !matches!(self.stage, Stage::Observe) {
             return true;
         }
 
-        self.assumes_platform = self.may_miss_platform(shared, previous);
+        self.assumes_platform = self.may_miss_platform(shared, reconciler);
         while let Some(name) = self.names.get(self.next).cloned() {
             let mut comparison = Comparison::Unknown;
             loop {
                 let mut facts = self.facts(shared, desired, &name, comparison);
                 facts.cluster_state.is_removal_confirmed =
-                    self.first_observation_hash.is_some() || previous.found_nothing_of(&name);
+                    self.first_observation_hash.is_some() || reconciler.found_nothing_of(&name);
                 let decision = decide(&facts);
                 match decision.action {
                     AddonAction::Nothing => {
@@ -585,23 +571,6 @@ impl Round {
             });
         }
     }
-}
-
-/// Renders a template with the document's options, or with none if the document omits the add-on.
-fn render_template(
-    shared: &Shared,
-    manifest: &Manifest,
-    template: &AddonTemplate,
-    spec: Option<&AddonSpec>,
-) -> Result<Vec<Object>, RenderError> {
-    render(Inputs {
-        addon: &template.name,
-        template: &template.template,
-        options: spec.map_or(&Map::new(), |spec| &spec.options),
-        secret_options: spec.map_or(&BTreeMap::new(), |spec| &spec.secret_options),
-        cluster: &shared.facts.config.cluster_id,
-        release: &manifest.version,
-    })
 }
 
 fn unexpected_output(output: &TaskOutput) -> String {

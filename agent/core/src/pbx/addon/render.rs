@@ -28,6 +28,8 @@ use std::error::Error as _;
 use minijinja::Value as TemplateValue;
 use minijinja::value::Serde;
 use protocol::id::{AddonName, ClusterId, ReleaseVersion};
+use protocol::pbx::release::{AddonTemplate, Manifest};
+use protocol::pbx::sync::AddonSpec;
 use protocol::seal::Sealed;
 use serde_json::{Map, Value};
 
@@ -114,6 +116,23 @@ pub fn render(inputs: Inputs<'_>) -> Result<Vec<Object>, RenderError> {
         objects.push(object);
     }
     Ok(objects)
+}
+
+/// Renders a template with the document's options, or with none if the document omits the add-on.
+pub(in crate::pbx) fn render_template(
+    cluster: &ClusterId,
+    manifest: &Manifest,
+    template: &AddonTemplate,
+    spec: Option<&AddonSpec>,
+) -> Result<Vec<Object>, RenderError> {
+    render(Inputs {
+        addon: &template.name,
+        template: &template.template,
+        options: spec.map_or(&Map::new(), |spec| &spec.options),
+        secret_options: spec.map_or(&BTreeMap::new(), |spec| &spec.secret_options),
+        cluster,
+        release: &manifest.version,
+    })
 }
 
 /// Runs the template and returns its output.

@@ -4,7 +4,7 @@ use protocol::id::AddonName;
 use protocol::pbx::release::AddonTemplate;
 use protocol::pbx::sync::{AddonState, DesiredState};
 
-use super::{ActionResult, PreviousRound, Round, is_enabled, record_of};
+use super::{ActionResult, AddonReconciler, Round, is_enabled, record_of};
 use crate::pbx::addon::object::{ObjectKind, PLATFORM_ADDON};
 use crate::pbx::addon::observed::{AddonRecord, ObjectRecord, ObservedObject, Release, Status};
 use crate::pbx::addon::order::Requirements;
@@ -188,7 +188,7 @@ impl Round {
     }
 
     /// An unavailable API group alone is no sign of a Platform: that of metrics-server often is.
-    pub(super) fn may_miss_platform(&self, shared: &Shared, previous: &PreviousRound<'_>) -> bool {
+    pub(super) fn may_miss_platform(&self, shared: &Shared, reconciler: &AddonReconciler) -> bool {
         let name = self
             .names
             .iter()
@@ -196,12 +196,8 @@ impl Round {
         let (Some(failure), Some(name)) = (&self.lookup_failure, name) else {
             return false;
         };
-        let is_recorded = shared
-            .journal
-            .addons
-            .iter()
-            .any(|record| record.name == *name);
-        (failure.may_hide_platform || is_recorded) && !previous.found_nothing_of(name)
+        let is_recorded = record_of(shared, name).is_some();
+        (failure.may_hide_platform || is_recorded) && !reconciler.found_nothing_of(name)
     }
 
     pub(super) fn is_present(&self, shared: &Shared, name: &AddonName) -> bool {
@@ -244,13 +240,7 @@ impl Round {
             if observed.is_deleting {
                 cluster_state.deleting = Some(observed.id.to_string());
             }
-            cluster_state.is_installing |= matches!(
-                observed.status,
-                Status::Chart {
-                    is_deployed: false,
-                    ..
-                }
-            );
+            cluster_state.is_installing |= observed.status.is_installing();
             match (&observed.status, &mut cluster_state.platform) {
                 (
                     Status::Chart {
@@ -301,9 +291,6 @@ impl Round {
             && !unavailable.any(|deployment| self.observed.unavailable.contains(deployment))
             && self
                 .objects_of(shared, name)
-                .all(|(observed, _)| match observed.status {
-                    Status::Chart { is_deployed, .. } => is_deployed,
-                    Status::None | Status::Platform { .. } => true,
-                })
+                .all(|(observed, _)| !observed.status.is_installing())
     }
 }

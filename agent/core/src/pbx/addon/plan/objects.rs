@@ -7,11 +7,11 @@ use protocol::id::AddonName;
 use protocol::pbx::sync::DesiredState;
 use serde_json::{Map, Value};
 
-use super::{Round, record_mut, record_of, render_template, spec};
+use super::{Round, record_mut, record_of, spec};
 use crate::pbx::addon::chart;
 use crate::pbx::addon::object::{Content, NAMESPACE, Object, ObjectId, ObjectKind, labels_of};
-use crate::pbx::addon::observed::{ApplyDigest, ObjectRecord, Status};
-use crate::pbx::addon::render::RenderError;
+use crate::pbx::addon::observed::{ApplyDigest, ObjectRecord};
+use crate::pbx::addon::render::{RenderError, render_template};
 use crate::pbx::addon::table::Comparison;
 use crate::pbx::host::task::DeletionTarget;
 use crate::pbx::release::manifest::{ManifestError, check_template_engine};
@@ -112,7 +112,8 @@ impl Round {
         let (Some(template), Some(spec)) = (self.template(name), spec(desired, name)) else {
             return Err(InvalidAddon::NotInRelease);
         };
-        let mut objects = render_template(shared, manifest, template, Some(spec))?;
+        let cluster = &shared.facts.config.cluster_id;
+        let mut objects = render_template(cluster, manifest, template, Some(spec))?;
         for object in &mut objects {
             self.check_ownership(shared, name, object)?;
             self.set_failure_handling(shared, name, object);
@@ -188,14 +189,7 @@ impl Round {
         }
         let mut owned = self.objects_of(shared, name);
         let was_deployed = owned.any(|(observed, record)| {
-            let is_deployed = matches!(
-                observed.status,
-                Status::Chart {
-                    is_deployed: true,
-                    ..
-                }
-            );
-            observed.id == object.id && (record.was_deployed || is_deployed)
+            observed.id == object.id && (record.was_deployed || observed.status.is_deployed())
         });
         let Content::Spec(spec) = &mut object.content else {
             return;
@@ -240,15 +234,7 @@ impl Round {
         let deployments = deployments.map_or_else(Vec::new, |health| health.deployments.clone());
         let deployed: Vec<ObjectId> = self
             .objects_of(shared, name)
-            .filter(|(observed, _)| {
-                matches!(
-                    observed.status,
-                    Status::Chart {
-                        is_deployed: true,
-                        ..
-                    }
-                )
-            })
+            .filter(|(observed, _)| observed.status.is_deployed())
             .map(|(observed, _)| observed.id.clone())
             .collect();
         let existing: Vec<ObjectId> = self
@@ -295,7 +281,7 @@ impl Round {
     /// nor the cluster.
     fn evict_old_record(&self, shared: &mut Shared, desired: &DesiredState, name: &AddonName) {
         let addons = &shared.journal.addons;
-        if addons.len() < ADDON_RECORDS_MAX || addons.iter().any(|record| record.name == *name) {
+        if addons.len() < ADDON_RECORDS_MAX || record_of(shared, name).is_some() {
             return;
         }
         let obsolete = addons.iter().position(|record| {
