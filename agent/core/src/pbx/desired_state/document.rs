@@ -155,6 +155,10 @@ impl DocumentIntake {
         }
     }
 
+    fn set_pending(&mut self, shared: &mut Shared, seen: Generation, message: Option<String>) {
+        self.set_status(shared, Some(seen), DocumentResult::Pending, message);
+    }
+
     /// Sets the status of the accepted document, unless the status of a later document takes
     /// precedence.
     pub(crate) fn set_accepted_status(
@@ -256,12 +260,7 @@ impl DocumentIntake {
         }
 
         if is_new {
-            self.set_status(
-                shared,
-                Some(desired.generation),
-                DocumentResult::Pending,
-                None,
-            );
+            self.set_pending(shared, desired.generation, None);
         }
         self.start_validation(shared, trusted, raw, desired);
         false
@@ -359,6 +358,12 @@ impl DocumentIntake {
         matches!(candidate.manifest, ManifestState::Needed).then_some(&candidate.desired.release)
     }
 
+    /// The candidate, if it names this release.
+    fn candidate_of(&mut self, release: &ReleaseVersion) -> Option<&mut Candidate> {
+        let candidate = self.candidate.as_deref_mut()?;
+        (candidate.desired.release == *release).then_some(candidate)
+    }
+
     /// Verifies a manifest. If that fails, the document is rejected and nothing changes (SYNC-4,
     /// FAIL-4).
     pub(crate) fn handle_manifest(
@@ -367,11 +372,7 @@ impl DocumentIntake {
         release: &ReleaseVersion,
         signed: Arc<SignedManifest>,
     ) {
-        let Some(candidate) = self
-            .candidate
-            .as_deref_mut()
-            .filter(|candidate| candidate.desired.release == *release)
-        else {
+        let Some(candidate) = self.candidate_of(release) else {
             return;
         };
         match verified_floor(shared, &candidate.desired, &signed) {
@@ -389,11 +390,7 @@ impl DocumentIntake {
         release: &ReleaseVersion,
         error_response: Option<&ErrorResponse>,
     ) {
-        let Some(candidate) = self
-            .candidate
-            .as_deref_mut()
-            .filter(|candidate| candidate.desired.release == *release)
-        else {
+        let Some(candidate) = self.candidate_of(release) else {
             return;
         };
         candidate.manifest = ManifestState::Missing;
@@ -403,12 +400,7 @@ impl DocumentIntake {
                 error_response.map_or_else(|| "an unreadable response".to_owned(), code_or_status);
             let message =
                 format!("the request for the manifest of release {release} returned {outcome}");
-            self.set_status(
-                shared,
-                Some(generation),
-                DocumentResult::Pending,
-                Some(message),
-            );
+            self.set_pending(shared, generation, Some(message));
         }
     }
 
@@ -429,9 +421,7 @@ impl DocumentIntake {
                 release: release.clone(),
                 code: bad_request.code,
             }));
-            if let Some(candidate) = &self.candidate
-                && candidate.desired.release == *release
-            {
+            if self.candidate_of(release).is_some() {
                 self.reject_candidate(shared, DocumentResult::ManifestRejected, message);
             }
         }
@@ -513,12 +503,7 @@ impl DocumentIntake {
         }));
 
         self.rejected = None;
-        self.set_status(
-            shared,
-            Some(desired.generation),
-            DocumentResult::Pending,
-            None,
-        );
+        self.set_pending(shared, desired.generation, None);
     }
 }
 
