@@ -7,7 +7,9 @@
 use protocol::mutant;
 
 use crate::limits::Limits;
+use crate::machine::{Wake, WakeReason};
 use crate::seed::SeededRng;
+use crate::time::Monotonic;
 
 /// A counter of consecutive failures.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -29,6 +31,13 @@ impl Backoff {
         let grows = !mutant!("waits-no-longer-each-time");
         let (low, high) = bounds_ms(limits, if grows { self.failures } else { 1 });
         rng.between(low, high)
+    }
+
+    /// The wake for the next attempt at a failed host task.
+    pub(crate) fn task_wake(self, at: Monotonic) -> Wake {
+        let failures = self.failures;
+        let why = WakeReason::TaskRetry { failures };
+        Wake { at, why }
     }
 
     /// Resets the failure count.

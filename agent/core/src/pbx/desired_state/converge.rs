@@ -262,13 +262,8 @@ impl Converger {
     pub(crate) fn wake(&self, shared: &Shared) -> Option<Wake> {
         let conditions = shared.conditions.filter(|_| self.is_manifest_trusted())?;
         let waits_for_retry = matches!(self.next_step(shared, conditions), NextStep::Run(_));
-        let retry = self.retry_at.filter(|_| waits_for_retry).map(|at| {
-            let failures = self.retry.failures();
-            Wake {
-                at,
-                why: WakeReason::TaskRetry { failures },
-            }
-        });
+        let retry_at = self.retry_at.filter(|_| waits_for_retry);
+        let retry = retry_at.map(|at| self.retry.task_wake(at));
         let reapplies = self.progress.is_none()
             && shared.journal.document.is_some()
             && shared.may_change_cluster();
@@ -681,7 +676,7 @@ fn parse_cached<'a>(
 /// WIRE-5).
 fn failed_parts(desired: &DesiredState) -> Option<String> {
     let mode = &desired.host.ingress_mode;
-    let mode = (!is_known(mode))
+    let mode = matches!(mode, IngressMode::Unknown(_))
         .then(|| format!("host.ingress_mode {mode} is unknown; its drop-in stays as it is"));
     let window = Window::read(&desired.maintenance_window).err();
     let window = window.map(|error| format!("{error}; k3s is not restarted"));
@@ -706,8 +701,4 @@ fn record_restart(shared: &mut Shared) {
     }
     shared.k3s_restarted_at = Some(shared.now.monotonic);
     shared.log(LogEvent::K3sRestarted);
-}
-
-fn is_known(mode: &IngressMode) -> bool {
-    !matches!(mode, IngressMode::Unknown(_))
 }

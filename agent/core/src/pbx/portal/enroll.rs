@@ -37,7 +37,7 @@ use crate::backoff::Backoff;
 use crate::journal::{Recorded, StepRecord, Work};
 use crate::limits::TOKEN_REFUSALS_MAX;
 use crate::log_event::LogEvent;
-use crate::machine::{FieldPath, TaskFailure, Unopenable, Wake, WakeReason};
+use crate::machine::{FieldPath, TaskFailure, Unopenable, Wake};
 use crate::pbx::host::host_task::{Task, TaskOutput};
 use crate::pbx::host::task::{KeySlot, Secrets};
 use crate::pbx::state::durable::{
@@ -162,11 +162,7 @@ impl Enroller {
 
     /// When a failed task is retried.
     pub(crate) fn wake(&self) -> Option<Wake> {
-        let failures = self.retry.failures();
-        self.retry_at.map(|at| Wake {
-            at,
-            why: WakeReason::TaskRetry { failures },
-        })
+        self.retry_at.map(|at| self.retry.task_wake(at))
     }
 
     /// Clears the retry timer once it has expired.
@@ -442,18 +438,18 @@ impl Enroller {
         step: EnrollStep,
         output: TaskOutput,
     ) -> Result<(), StepError> {
-        match (step, output) {
+        let next = match (step, output) {
             (EnrollStep::MakeKeys, TaskOutput::Keys { handle, .. }) => {
                 let keys = KeyPairs {
                     handle,
                     created_at: shared.time(),
                 };
                 change(shared, |enrollment| enrollment.keys = Some(keys));
-                self.begin_step(shared, EnrollStep::ReadServerId);
+                EnrollStep::ReadServerId
             }
             (EnrollStep::ReadServerId, TaskOutput::ServerId(server_id)) => {
                 change(shared, |enrollment| enrollment.server_id = Some(server_id));
-                self.begin_step(shared, EnrollStep::Ask);
+                EnrollStep::Ask
             }
             (EnrollStep::StoreAnswer, TaskOutput::Plain) => {
                 let response = self.response.take().ok_or(StepError::ResponseLost)?;
@@ -467,20 +463,12 @@ impl Enroller {
                     active: keys.ok_or(StepError::KeysMissing)?,
                     other: None,
                 });
-                self.begin_step(shared, EnrollStep::DropToken);
+                EnrollStep::DropToken
             }
-            (EnrollStep::DropToken, TaskOutput::Plain) => {
-                self.begin_step(shared, EnrollStep::WriteK3s);
-            }
-            (EnrollStep::WriteK3s, TaskOutput::Plain) => {
-                self.begin_step(shared, EnrollStep::StartK3s);
-            }
-            (EnrollStep::StartK3s, TaskOutput::Plain) => {
-                self.begin_step(shared, EnrollStep::WaitApi);
-            }
-            (EnrollStep::WaitApi, TaskOutput::Plain) => {
-                self.begin_step(shared, EnrollStep::WriteSecrets);
-            }
+            (EnrollStep::DropToken, TaskOutput::Plain) => EnrollStep::WriteK3s,
+            (EnrollStep::WriteK3s, TaskOutput::Plain) => EnrollStep::StartK3s,
+            (EnrollStep::StartK3s, TaskOutput::Plain) => EnrollStep::WaitApi,
+            (EnrollStep::WaitApi, TaskOutput::Plain) => EnrollStep::WriteSecrets,
             // A fenced server must sync to receive its rejoin. The cluster that it joins has the Secrets.
             (EnrollStep::StartK3s, TaskOutput::Fenced)
             | (EnrollStep::WriteSecrets, TaskOutput::Plain) => {
@@ -493,13 +481,15 @@ impl Enroller {
                     let agent = identity.agent_id.clone();
                     shared.log(LogEvent::Enrolled { agent });
                 }
+                return Ok(());
             }
             (_, output) => {
                 return Err(StepError::UnexpectedOutput {
                     name: output.name(),
                 });
             }
-        }
+        };
+        self.begin_step(shared, next);
         Ok(())
     }
 }

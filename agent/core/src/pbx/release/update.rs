@@ -38,7 +38,7 @@ use crate::backoff::Backoff;
 use crate::journal::{Recorded, StepRecord, Work};
 use crate::limits::{BANS_MAX, RESUMES_MAX, SWAPS_MAX};
 use crate::log_event::LogEvent;
-use crate::machine::{TaskFailure, Wake, WakeReason};
+use crate::machine::{TaskFailure, Wake};
 use crate::pbx::host::host_task::{Task, TaskOutput};
 use crate::pbx::host::task::Program;
 use crate::pbx::state::durable::{Ban, BanReason, SCHEMA, Update, UpdateStep};
@@ -79,7 +79,7 @@ struct MissingBinary {
 }
 
 /// The retry state after a failed host task.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Retry {
     backoff: Backoff,
     at: Option<Monotonic>,
@@ -252,11 +252,7 @@ impl Updater {
     pub(crate) fn wake(&self, shared: &Shared) -> Option<Wake> {
         let retry = self.retry.as_deref()?;
         let at = retry.at.filter(|_| shared.journal.update.is_some())?;
-        let failures = retry.backoff.failures();
-        Some(Wake {
-            at,
-            why: WakeReason::TaskRetry { failures },
-        })
+        Some(retry.backoff.task_wake(at))
     }
 
     /// The next host task.
@@ -355,15 +351,7 @@ impl Updater {
         {
             update.resumes = 0;
         }
-        let retry = self.retry.get_or_insert_with(|| {
-            Box::new(Retry {
-                backoff: Backoff::default(),
-                at: None,
-                swaps: 0,
-                is_left_to_timer: false,
-                message: String::new(),
-            })
-        });
+        let retry = self.retry.get_or_insert_default();
         let wait_ms = retry.backoff.fail(&shared.facts.limits, &mut self.jitter);
         retry.at = Some(shared.now.monotonic.plus_ms(wait_ms));
         retry.message.clone_from(&message);
