@@ -186,16 +186,9 @@ pub enum LogEvent {
     CheckIn(CheckInEvent),
 }
 
-/// Formats an optional detail as a suffix of a message.
-struct DetailSuffix<'a>(Option<&'a str>);
-
-impl fmt::Display for DetailSuffix<'_> {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.0 {
-            Some(detail) => write!(formatter, ": {detail}"),
-            None => Ok(()),
-        }
-    }
+/// Formats an optional part of a message, with the separator that precedes it.
+fn suffix(separator: &str, part: Option<impl fmt::Display>) -> String {
+    part.map_or_else(String::new, |part| format!("{separator}{part}"))
 }
 
 fn seconds(ms: u64) -> f64 {
@@ -205,7 +198,6 @@ fn seconds(ms: u64) -> f64 {
 impl fmt::Display for LogEvent {
     /// Formats the event as a log message.
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let suffix = |text: &Option<String>| DetailSuffix(text.as_deref()).to_string();
         let text = match self {
             Self::Booted {
                 enrolled,
@@ -232,9 +224,7 @@ impl fmt::Display for LogEvent {
                 failures,
                 wait_ms,
             } => {
-                let status = status
-                    .map(|status| format!(" {status}"))
-                    .unwrap_or_default();
+                let status = suffix(" ", *status);
                 let wait = seconds(*wait_ms);
                 format!(
                     "{endpoint} failed{status}: {why}; retrying in {wait} s (consecutive failures: {failures})"
@@ -258,7 +248,7 @@ impl fmt::Display for LogEvent {
                 detail,
                 times,
             } => {
-                let detail = suffix(detail);
+                let detail = suffix(": ", detail.as_deref());
                 format!("{endpoint} was rejected (attempt {times}): {code}{detail}")
             }
             Self::SignedAgain { endpoint } => {
@@ -276,17 +266,12 @@ impl fmt::Display for LogEvent {
             },
             Self::Revoked { code: None } => "the identity is revoked; idle".into(),
             Self::RevocationLifted => "the portal accepts the identity again".into(),
-            Self::ProtocolTooOld {
-                endpoint,
-                release: Some(release),
-            } => {
-                format!("{endpoint}: the protocol is too old; the portal names release {release}")
-            }
-            Self::ProtocolTooOld {
-                endpoint,
-                release: None,
-            } => {
-                format!("{endpoint}: the protocol is too old; the portal names no release")
+            Self::ProtocolTooOld { endpoint, release } => {
+                let named = match release {
+                    Some(release) => format!("release {release}"),
+                    None => "no release".to_owned(),
+                };
+                format!("{endpoint}: the protocol is too old; the portal names {named}")
             }
             Self::Enrolled { agent } => format!("enrolled as {agent}"),
             Self::EnrollmentGivenUp { reason } => format!("enrollment abandoned: {reason}; idle"),
@@ -299,12 +284,9 @@ impl fmt::Display for LogEvent {
                 result,
                 message,
             } => {
-                let generation_text = generation.map(|generation| format!(" {generation}"));
-                format!(
-                    "document{}: {result}{}",
-                    generation_text.unwrap_or_default(),
-                    suffix(message)
-                )
+                let generation = suffix(" ", *generation);
+                let message = suffix(": ", message.as_deref());
+                format!("document{generation}: {result}{message}")
             }
             Self::AgentVersionWanted { wanted } => {
                 format!("the desired state requires agent {wanted}")
@@ -314,7 +296,8 @@ impl fmt::Display for LogEvent {
                 state,
                 message,
             }) => {
-                format!("add-on {name}: {state}{}", suffix(message))
+                let message = suffix(": ", message.as_deref());
+                format!("add-on {name}: {state}{message}")
             }
             Self::OperationAccepted { operation, kind } => {
                 format!("operation {operation} accepted: {kind}")
@@ -328,10 +311,8 @@ impl fmt::Display for LogEvent {
             } => {
                 let reason = reason.as_ref().map(|reason| format!(" ({reason})"));
                 let reason = reason.unwrap_or_default();
-                format!(
-                    "operation {operation}, {kind}: {state}{reason}{}",
-                    suffix(message)
-                )
+                let message = suffix(": ", message.as_deref());
+                format!("operation {operation}, {kind}: {state}{reason}{message}")
             }
             Self::OperationAnsweredAgain { operation } => {
                 format!("operation {operation} already finished; resending its result")

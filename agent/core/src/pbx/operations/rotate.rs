@@ -24,7 +24,7 @@ use protocol::time::Timestamp;
 
 use crate::pbx::state::durable::{Durable, Identity, KeyPairs, NewKeys, StepData};
 
-use super::steps::common::{Progress, StepAction, StepFailure};
+use super::steps::common::{Progress, StepAction, StepFailure, unexpected_output};
 use crate::journal::Journal;
 use crate::machine::KeyHandle;
 use crate::pbx::host::host_task::{Task, TaskOutput};
@@ -89,7 +89,7 @@ pub(crate) fn handle_output(
             Ok(Progress::Complete)
         }
         (Step::Confirm, TaskOutput::Plain) => Ok(Progress::Complete),
-        (_, output) => Err(format!("unexpected task result: {}", output.name()).into()),
+        (_, output) => Err(unexpected_output(&output)),
     }
 }
 
