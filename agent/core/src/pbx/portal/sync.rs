@@ -102,15 +102,6 @@ impl SyncScheduler {
         self.sequence += 1;
         self.history = RequestHistory::default();
 
-        let ReportContents {
-            leader,
-            rolled_back_from,
-            document,
-            addons,
-            operation,
-            problems,
-            keys_created_at,
-        } = contents;
         let facts = &shared.facts;
         self.report = Some(Arc::new(SyncReport {
             protocol: ProtocolVersion::CURRENT,
@@ -120,19 +111,19 @@ impl SyncScheduler {
             node_name: facts.config.node_name.clone(),
             boot: observation.boot,
             k3s: observation.k3s,
-            leader,
-            document,
-            addons,
-            operation,
+            leader: contents.leader,
+            document: contents.document,
+            addons: contents.addons,
+            operation: contents.operation,
             update: UpdateReport {
                 running: facts.agent_version.clone(),
-                rolled_back_from,
+                rolled_back_from: contents.rolled_back_from,
             },
             restart_pending: observation.restart_pending,
             clock_offset_ms: shared.clock_offset_ms,
-            keys_created_at,
+            keys_created_at: contents.keys_created_at,
             last_error: self.last_error.as_deref().cloned(),
-            problems,
+            problems: contents.problems,
         }));
     }
 
