@@ -7,10 +7,9 @@ use std::collections::BTreeSet;
 
 use agent_core::internal::checkin::{Activity, Enablement};
 use protocol::pbx::sync::UnitState;
-use zbus::proxy::CacheProperties;
 
 use super::bus::with_reconnect;
-use super::proxies::{list_unit, manager, service};
+use super::proxies::{UnitProxy, list_unit, manager, service, unit_at};
 use super::{UnitError, Units};
 
 /// The `si_code` (waitid(2)) of a process that exited, and of one that a signal killed.
@@ -18,49 +17,12 @@ const CLD_EXITED: i32 = 1;
 const CLD_KILLED: i32 = 2;
 const SIGTERM: i32 = 15;
 
-#[zbus::proxy(
-    interface = "org.freedesktop.systemd1.Unit",
-    default_service = "org.freedesktop.systemd1",
-    assume_defaults = false
-)]
-trait History {
-    #[zbus(property(emits_changed_signal = "false"))]
-    fn unit_file_state(&self) -> zbus::Result<String>;
-    #[zbus(property(emits_changed_signal = "false"))]
-    fn inactive_exit_timestamp_monotonic(&self) -> zbus::Result<u64>;
-    #[zbus(property(emits_changed_signal = "false"))]
-    fn active_enter_timestamp_monotonic(&self) -> zbus::Result<u64>;
-    #[zbus(property(emits_changed_signal = "false"))]
-    fn active_exit_timestamp_monotonic(&self) -> zbus::Result<u64>;
-    #[zbus(
-        property(emits_changed_signal = "false"),
-        name = "StartLimitIntervalUSec"
-    )]
-    fn start_limit_interval_usec(&self) -> zbus::Result<u64>;
-    #[zbus(property(emits_changed_signal = "false"))]
-    fn start_limit_burst(&self) -> zbus::Result<u32>;
-    #[zbus(property(emits_changed_signal = "false"))]
-    fn wanted_by(&self) -> zbus::Result<Vec<String>>;
-    #[zbus(property(emits_changed_signal = "false"))]
-    fn required_by(&self) -> zbus::Result<Vec<String>>;
-    #[zbus(property(emits_changed_signal = "false"))]
-    fn bound_by(&self) -> zbus::Result<Vec<String>>;
-}
-
-async fn history<'a>(
-    bus: &zbus::Connection,
-    path: zbus::OwnedObjectPath,
-) -> zbus::Result<HistoryProxy<'a>> {
-    let unit = HistoryProxy::builder(bus).path(path);
-    unit.cache_properties(CacheProperties::No).build().await
-}
-
 /// Whether a failed unit was running and then stopped on request. nginx's stop times out while a
 /// connection is open, and after `postfix stop` the unit's own stop command finds nothing to stop.
 async fn was_stopped(
     bus: &zbus::Connection,
     unit: &str,
-    history: &HistoryProxy<'_>,
+    history: &UnitProxy<'_>,
 ) -> zbus::Result<bool> {
     let started = history.inactive_exit_timestamp_monotonic().await?;
     let deactivated = history.active_exit_timestamp_monotonic().await?;
@@ -104,7 +66,7 @@ impl RestartPolicy<'_> {
 
 async fn never_gives_up(bus: zbus::Connection, unit: &str) -> zbus::Result<bool> {
     let path = manager(&bus).await?.load_unit(unit).await?;
-    let history = history(&bus, path).await?;
+    let history = unit_at(&bus, path).await?;
     let service = service(&bus, unit).await?;
     let policy = RestartPolicy {
         restart: &service.restart().await?,
@@ -119,7 +81,7 @@ async fn activity(bus: zbus::Connection, unit: &str) -> zbus::Result<(Activity, 
     let Some(listing) = list_unit(&bus, unit).await? else {
         return Ok((Activity::NeverStarted, Enablement::Enabled));
     };
-    let history = history(&bus, listing.path).await?;
+    let history = unit_at(&bus, listing.path).await?;
 
     let enablement = match (&*listing.load_state, &*history.unit_file_state().await?) {
         ("masked", _) | (_, "masked" | "masked-runtime") => Enablement::Masked,
@@ -148,7 +110,7 @@ async fn file_state(bus: zbus::Connection, unit: &str) -> zbus::Result<Option<St
     let Some(listing) = list_unit(&bus, unit).await? else {
         return Ok(None);
     };
-    let history = history(&bus, listing.path).await?;
+    let history = unit_at(&bus, listing.path).await?;
     history.unit_file_state().await.map(Some)
 }
 
@@ -157,7 +119,7 @@ async fn dependents(bus: zbus::Connection, unit: &str) -> zbus::Result<BTreeSet<
     let mut found = BTreeSet::new();
     let mut pending = vec![unit.to_owned()];
     while let Some(unit) = pending.pop() {
-        let unit = history(&bus, manager.load_unit(&unit).await?).await?;
+        let unit = unit_at(&bus, manager.load_unit(&unit).await?).await?;
         let direct = [
             unit.wanted_by().await?,
             unit.required_by().await?,
