@@ -28,8 +28,8 @@ use std::fmt::Debug;
 use std::fs;
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicI64};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
 use agent_core::pbx::task::Uid;
@@ -53,6 +53,7 @@ pub(super) use self::drain::{Obstacles, Pods};
 pub(super) use self::nodes::NodeObservation;
 pub(super) use self::revocation::AccountSet;
 pub(super) use self::saved_node::SavedNode;
+use super::support::lock;
 
 pub(super) const KUBECONFIG: &str = "/etc/rancher/k3s/k3s.yaml";
 /// All agents write as one field manager, so that a new leader owns the fields of the previous one.
@@ -289,7 +290,7 @@ impl Cluster {
     async fn client(&self) -> Result<Client> {
         let metadata = fs::metadata(&self.kubeconfig);
         let kubeconfig_modified_at = metadata.and_then(|it| it.modified()).ok();
-        if let Some(cached) = &*self.cached()
+        if let Some(cached) = &*lock(&self.client)
             && kubeconfig_modified_at.is_none_or(|at| Some(at) == cached.kubeconfig_modified_at)
         {
             return Ok(cached.client.clone());
@@ -331,7 +332,7 @@ impl Cluster {
 
         let client = Client::try_from(config).map_err(|error| self.kubeconfig_error(error))?;
         let client = retry::with_retries(client);
-        *self.cached() = Some(CachedClient {
+        *lock(&self.client) = Some(CachedClient {
             client: client.clone(),
             kubeconfig_modified_at,
         });
@@ -343,14 +344,10 @@ impl Cluster {
         result.map_err(|error| {
             let error = ApiError::classify(&error);
             if matches!(error, ApiError::Credentials(_) | ApiError::Unreachable(_)) {
-                *self.cached() = None;
+                *lock(&self.client) = None;
             }
             error
         })
-    }
-
-    fn cached(&self) -> MutexGuard<'_, Option<CachedClient>> {
-        self.client.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -1,6 +1,6 @@
 //! The node's keys, and the enrollment response with its sealed secrets.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 
 use agent_core::internal::pbx::TaskOutput;
 use agent_core::machine::KeyHandle;
@@ -12,7 +12,7 @@ use protocol::seal::{Sealed, Secret};
 use protocol::sign::rotation_proof_bytes;
 use serde_json::value::RawValue;
 
-use super::support::random_bytes;
+use super::support::{lock, random_bytes};
 use super::task::{TaskError, task_error};
 use crate::records::{self, Records};
 use crate::state::{self, LoadedRecord, StateDir};
@@ -41,7 +41,7 @@ impl<'a> Credentials<'a> {
     }
 
     pub(super) fn records(&self) -> MutexGuard<'_, Records<'a>> {
-        self.records.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.records)
     }
 
     pub(super) fn make_keys(&self, slot: KeySlot) -> Result<TaskOutput, TaskError> {

@@ -2,9 +2,9 @@
 
 use std::fs;
 use std::path::Path;
+use std::sync::Mutex;
 use std::sync::atomic::AtomicU32;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use agent_core::pbx::k3s::snapshot_interval_seconds_max;
@@ -25,7 +25,7 @@ use super::k3s::log::K3sLog;
 use super::k3s::supervisor::Supervisor;
 use super::k3s::{DROP_INS, ENCRYPTION, K3sFiles, OUTDATED_TOKEN};
 use super::problems::{HostDuty, Problems};
-use super::support::now;
+use super::support::{lock, now, readable_entries};
 use super::task::{TaskError, task_error};
 use crate::conditions::node as kinds;
 
@@ -150,8 +150,7 @@ impl Monitor<'_> {
         if !settings.get(ENCRYPTION).is_some_and(is_on) {
             return Ok(false);
         }
-        let checked = &self.state.keys_stored_by;
-        let checked = || checked.lock().unwrap_or_else(PoisonError::into_inner);
+        let checked = || lock(&self.state.keys_stored_by);
         let own = Keys::of_node(self.root)?;
         if own.is_empty() || (invocation.is_some() && checked().as_deref() == invocation) {
             return Ok(false);
@@ -164,13 +163,7 @@ impl Monitor<'_> {
     }
 
     async fn check_upload(&self, snapshot: &Snapshot) -> Result<(), TaskError> {
-        let uploaded = || {
-            self.state
-                .uploaded
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-        };
-        if uploaded().as_ref() == Some(&snapshot.name) {
+        if lock(&self.state.uploaded).as_ref() == Some(&snapshot.name) {
             return Ok(());
         }
         let bucket = self.buckets.bucket_of(&current_bucket(self.root)?)?;
@@ -182,7 +175,7 @@ impl Monitor<'_> {
                 "{location} is missing or incomplete; {cause}"
             )));
         }
-        *uploaded() = Some(snapshot.name.clone());
+        *lock(&self.state.uploaded) = Some(snapshot.name.clone());
         Ok(())
     }
 }
@@ -200,11 +193,8 @@ fn key_repair(root: &Root) -> String {
 fn scheduled_snapshots(root: &Root, settings: &Map<String, Value>) -> Vec<Snapshot> {
     let setting = |key: &str, default| settings.get(key).and_then(Value::as_str).unwrap_or(default);
     let prefix = format!("{}-", setting("etcd-snapshot-name", "etcd-snapshot"));
-    let entries = fs::read_dir(K3sFiles::of(root).snapshot_directory());
+    let entries = readable_entries(&K3sFiles::of(root).snapshot_directory());
     let mut snapshots: Vec<Snapshot> = entries
-        .into_iter()
-        .flatten()
-        .flatten()
         .filter_map(|entry| {
             let name = entry.file_name().into_string().ok()?;
             let (_, time) = name

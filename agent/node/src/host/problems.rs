@@ -1,12 +1,13 @@
 //! The transient problems that each report repeats until they end.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 
 use agent_core::internal::{Duties, DutyProblem};
 use agent_core::limits::Limits;
 use agent_core::time::Monotonic;
 
+use super::support::lock;
 use super::task::TaskError;
 use crate::conditions::{Condition, Kind, node as kinds};
 use crate::crashes::uptime;
@@ -56,13 +57,9 @@ struct State {
 }
 
 impl Problems {
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) fn current(&self) -> Vec<Condition> {
         let now = now();
-        let mut state = self.lock();
+        let mut state = lock(&self.0);
         state.duties.expire(now, &Limits::REAL);
         let mut conditions: Vec<Condition> = state.findings.values().cloned().collect();
         let duties = state.duties.problems(now, &Limits::REAL);
@@ -72,7 +69,7 @@ impl Problems {
 
     /// Adds a problem to the reports, or removes it if there is no cause.
     pub(super) fn set(&self, kind: &Kind, problem: &'static str, cause: Option<String>) {
-        let findings = &mut self.lock().findings;
+        let findings = &mut lock(&self.0).findings;
         match cause {
             Some(cause) => findings.insert(problem, kind.with(format!("{problem}: {cause}"))),
             None => findings.remove(problem),
@@ -81,7 +78,7 @@ impl Problems {
 
     /// Records the outcome of one attempt at a duty.
     pub(super) fn record(&self, duty: HostDuty, outcome: Result<(), TaskError>) {
-        let duties = &mut self.lock().duties;
+        let duties = &mut lock(&self.0).duties;
         match outcome {
             Ok(()) => duties.succeed(duty),
             Err(TaskError(error)) => {

@@ -1,8 +1,9 @@
-//! Randomness, time, PEM encoding, and reading of large files.
+//! Randomness, time, locks, JSON lists, PEM encoding, and reading of files and directories.
 
-use std::fs::File;
+use std::fs::{self, DirEntry, File};
 use std::io::{self, Read as _};
 use std::path::Path;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use agent_core::port::Clock as _;
 use agent_drive::NodeClock;
@@ -11,6 +12,7 @@ use base64::prelude::BASE64_STANDARD;
 use protocol::hash::Sha256Hex;
 use rand::rngs::{StdRng, SysError, SysRng};
 use rand::{SeedableRng as _, TryRng as _};
+use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 
 /// How much of a large file is in memory at a time.
@@ -33,6 +35,29 @@ pub(super) fn secure_rng() -> Result<StdRng, SysError> {
 /// The node's wall clock.
 pub(super) fn now() -> jiff::Timestamp {
     jiff::Timestamp::from_millisecond(NodeClock::start().now().wall.unix_ms()).unwrap_or_default()
+}
+
+/// Locks a mutex, even if a thread has panicked while holding it.
+pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// The elements of a JSON array. Any other value has none.
+pub(super) fn items(list: &Value) -> std::slice::Iter<'_, Value> {
+    list.as_array().map(|it| it.iter()).unwrap_or_default()
+}
+
+/// The result of an operation on a file, or `None` if the file does not exist.
+pub(super) fn if_exists<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+/// The entries of a directory that can be read. A missing or unreadable directory has none.
+pub(super) fn readable_entries(directory: &Path) -> impl Iterator<Item = DirEntry> + use<> {
+    fs::read_dir(directory).into_iter().flatten().flatten()
 }
 
 /// Whether a file of any size contains `text`.

@@ -28,6 +28,7 @@ use self::bus::{with_reconnect, with_reconnect_for};
 use self::jobs::Job;
 pub(crate) use self::jobs::JobKind;
 use self::proxies::{list_unit, manager, service, unit_at};
+use super::support::if_exists;
 use crate::child;
 pub use crate::deprecated::in_host_systemd::*;
 
@@ -272,12 +273,7 @@ impl Units {
         crash_point!("unit.disabled");
         for unit in units {
             let path = directory.join(unit);
-            match fs::remove_file(&path) {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                    return Err(UnitError::File { path, error });
-                }
-                _ => {}
-            }
+            if_exists(fs::remove_file(&path)).map_err(|error| UnitError::File { path, error })?;
         }
         self.forget_removed().await;
         Ok(())

@@ -2,11 +2,13 @@
 //! agent uses systemd-boot's variables (the Boot Loader Interface), `SecureBoot` and one of its own.
 
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, ErrorKind, Write as _};
+use std::io::{self, Write as _};
 use std::path::PathBuf;
 
 use agent_drive::files::Root;
 use rustix::fs::{IFlags, ioctl_getflags, ioctl_setflags};
+
+use crate::host::support::if_exists;
 
 const EFIVARS: &str = "/sys/firmware/efi/efivars";
 /// systemd-boot's vendor GUID.
@@ -67,13 +69,8 @@ impl Variables {
 
     /// The raw value, or `None` if the variable is not set.
     pub(in crate::host) fn read(&self, variable: Variable) -> io::Result<Option<Vec<u8>>> {
-        match fs::read(self.path(variable)) {
-            Ok(bytes) => Ok(Some(
-                bytes.get(ATTRIBUTES.len()..).unwrap_or_default().into(),
-            )),
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(error),
-        }
+        let bytes = if_exists(fs::read(self.path(variable)))?;
+        Ok(bytes.map(|bytes| bytes.get(ATTRIBUTES.len()..).unwrap_or_default().into()))
     }
 
     /// The value decoded as UTF-16.
@@ -118,19 +115,15 @@ impl Variables {
     pub(in crate::host) fn remove(&self, variable: Variable) -> io::Result<()> {
         let path = self.path(variable);
         make_mutable(&path)?;
-        match fs::remove_file(path) {
-            Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
-            _ => Ok(()),
-        }
+        if_exists(fs::remove_file(path)).map(drop)
     }
 }
 
 /// Clears the immutable flag, which the kernel sets on unknown variables to prevent accidental
 /// changes.
 fn make_mutable(path: &PathBuf) -> io::Result<()> {
-    let file = match File::open(path) {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
-        opened => opened?,
+    let Some(file) = if_exists(File::open(path))? else {
+        return Ok(());
     };
     match ioctl_getflags(&file) {
         Ok(flags) if flags.contains(IFlags::IMMUTABLE) => {

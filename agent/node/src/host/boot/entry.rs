@@ -4,8 +4,8 @@
 //! A node that was not started by systemd-boot, such as a container, reports the entry `unknown`,
 //! the hash of empty input and a problem.
 
+use std::io;
 use std::path::{Path, PathBuf};
-use std::{fs, io};
 
 use agent_core::pbx::boot::UNKNOWN_ENTRY;
 use agent_drive::files::Root;
@@ -14,7 +14,7 @@ use protocol::id::{EntryName, InvalidId};
 use protocol::pbx::sync::BootReport;
 
 use super::efi::{Variable, Variables};
-use crate::host::support::hash_file;
+use crate::host::support::{hash_file, readable_entries};
 
 /// The directory of the ESP that holds the images.
 pub(in crate::host) const IMAGES: &str = "EFI/Linux";
@@ -40,10 +40,8 @@ pub(in crate::host) fn esp(root: &Root) -> PathBuf {
 
 /// The file name of an entry's image.
 pub(in crate::host) fn find_image(directory: &Path, entry: &str) -> Option<String> {
-    let mut names = fs::read_dir(directory)
-        .ok()?
-        .flatten()
-        .filter_map(|file| file.file_name().into_string().ok());
+    let mut names =
+        readable_entries(directory).filter_map(|file| file.file_name().into_string().ok());
     names.find(|name| without_counter(name).eq_ignore_ascii_case(&without_counter(entry)))
 }
 
@@ -112,6 +110,8 @@ pub(in crate::host) fn without_counter(entry: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     /// A node with one image, on which systemd-boot has set the selected entry.

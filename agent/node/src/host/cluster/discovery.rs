@@ -6,6 +6,7 @@ use kube::api::{ApiResource, GroupVersionKind};
 use serde_json::Value;
 
 use super::{ApiError, Cluster, Result};
+use crate::host::support::items;
 
 /// Kubernetes serves `v2` from 1.30 on, and `v2beta1` from 1.27 on.
 const MEDIA_TYPES: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList,\
@@ -88,10 +89,6 @@ impl Discovery {
         kinds.dedup_by(|a, b| a.resource.group == b.resource.group);
         kinds
     }
-}
-
-fn items(list: &Value) -> &[Value] {
-    list.as_array().map_or(&[], Vec::as_slice)
 }
 
 #[cfg(test)]

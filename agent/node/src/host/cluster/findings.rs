@@ -10,6 +10,7 @@ use serde_json::Value;
 
 use super::health::is_available;
 use super::{ApiError, Cluster, HTTPS_PORT, KUBE_SYSTEM, PROBE_TIMEOUT, Result};
+use crate::host::support::items;
 
 impl Cluster {
     /// `node` is this server's, if it runs a kubelet.
@@ -24,7 +25,6 @@ impl Cluster {
             let path = format!("/apis/admissionregistration.k8s.io/v1/{kind}webhookconfigurations");
             let list = self.read_json(&path).await?;
             let mut webhooks: Vec<_> = items(&list["items"])
-                .iter()
                 .flat_map(|it| items(&it["webhooks"]))
                 .collect();
             webhooks.retain(|it| it["failurePolicy"] != "Ignore");
@@ -65,9 +65,7 @@ impl Cluster {
             "/apis/discovery.k8s.io/v1/namespaces/{namespace}/endpointslices?labelSelector=kubernetes.io/service-name%3D{name}"
         );
         let slices = self.read_json(&path).await?;
-        let mut endpoints = items(&slices["items"])
-            .iter()
-            .flat_map(|it| items(&it["endpoints"]));
+        let mut endpoints = items(&slices["items"]).flat_map(|it| items(&it["endpoints"]));
         Ok(endpoints.any(|it| it["conditions"]["ready"] != false))
     }
 
@@ -77,10 +75,6 @@ impl Cluster {
         let request = request.map_err(|error| ApiError::Unexpected(error.to_string()))?;
         self.checked(self.client().await?.request(request).await)
     }
-}
-
-fn items(list: &Value) -> &[Value] {
-    list.as_array().map_or(&[], Vec::as_slice)
 }
 
 fn text(value: &Value) -> &str {

@@ -15,7 +15,7 @@ use crypto_secretbox::{AeadInPlace as _, XSalsa20Poly1305};
 use serde_json::Value;
 use zeroize::Zeroizing;
 
-use crate::host::support::hash_file;
+use crate::host::support::{hash_file, items};
 use crate::host::task::{TaskError, file_error};
 
 pub(in crate::host) const KEY_FILE: &str =
@@ -54,9 +54,6 @@ impl Keys {
     }
 
     fn parse(text: &[u8]) -> io::Result<Self> {
-        fn items(list: &Value) -> impl Iterator<Item = &Value> {
-            list.as_array().into_iter().flatten()
-        }
         // k3s replaces an empty file.
         if text.is_empty() {
             return Ok(Self::default());

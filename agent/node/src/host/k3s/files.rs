@@ -23,6 +23,8 @@ use protocol::seal::{Sealed, Secret};
 use serde_json::{Map, Value};
 use zeroize::Zeroizing;
 
+use crate::host::support::{if_exists, readable_entries};
+
 pub(in crate::host) const UNIT: &str = "k3s.service";
 
 pub(in crate::host) const ENCRYPTION: &str = "secrets-encryption";
@@ -100,11 +102,7 @@ impl K3sFiles {
     }
 
     fn files(&self) -> Vec<PathBuf> {
-        let drop_ins = fs::read_dir(self.0.path(DROP_INS))
-            .into_iter()
-            .flatten()
-            .flatten()
-            .map(|entry| entry.path());
+        let drop_ins = readable_entries(&self.0.path(DROP_INS)).map(|entry| entry.path());
         let mut files: Vec<PathBuf> = drop_ins
             .filter(|path| {
                 path.extension()
@@ -317,16 +315,10 @@ impl K3sFiles {
             let names = entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
             names.collect::<io::Result<Vec<_>>>()
         });
-        let names = match names {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
-            names => names.map_err(|error| K3sFileError::Io { path, error })?,
-        };
-        self.skip(
-            names
-                .iter()
-                .filter(|name| ManifestName::new(name.as_str()).is_ok()),
-        )
-        .map(drop)
+        let names = if_exists(names).map_err(io_error(&path))?;
+        let names = names.into_iter().flatten();
+        self.skip(names.filter(|name| ManifestName::new(name.as_str()).is_ok()))
+            .map(drop)
     }
 
     /// Writes the `.skip` files of these manifests, and returns whether any was new.

@@ -5,6 +5,8 @@ use std::{fs, io};
 
 use agent_drive::files::Root;
 
+use crate::host::support::readable_entries;
+
 /// The kubelet has a link `POD_NAMESPACE_CONTAINER-ID.log` here for each container.
 const CONTAINER_LOGS: &str = "/var/log/containers";
 
@@ -25,10 +27,7 @@ pub(in crate::host) fn running(root: &Root) -> io::Result<Option<BTreeSet<String
     if cgroups.is_empty() {
         return Ok(None);
     }
-    let logs = fs::read_dir(root.path(CONTAINER_LOGS))
-        .into_iter()
-        .flatten()
-        .flatten();
+    let logs = readable_entries(&root.path(CONTAINER_LOGS));
     let names = logs.filter_map(|log| {
         let file = log.file_name();
         let (names, id) = file.to_str()?.strip_suffix(".log")?.rsplit_once('-')?;

@@ -10,6 +10,7 @@ use protocol::id::SnapshotName;
 use super::datastore::DATA;
 use super::files::K3sFiles;
 use crate::host::bucket::Bucket;
+use crate::host::support::readable_entries;
 
 const SNAPSHOTS_RETAINED: usize = 5;
 const DATASTORES_RETAINED: usize = 3;
@@ -64,10 +65,7 @@ fn surplus(
     keep: usize,
     matches: impl Fn(&str) -> bool,
 ) -> Vec<(String, PathBuf)> {
-    let mut dated: Vec<_> = fs::read_dir(directory)
-        .into_iter()
-        .flatten()
-        .flatten()
+    let mut dated: Vec<_> = readable_entries(directory)
         .filter_map(|entry| {
             let name = entry
                 .file_name()

@@ -1,6 +1,6 @@
 //! Observes the node before each sync, and cleans up after earlier operations.
 
-use std::sync::{MutexGuard, PoisonError};
+use std::sync::MutexGuard;
 
 use agent_core::pbx::facts::Observation;
 use protocol::pbx::sync::{ApiState, K3sReport, UnitState};
@@ -10,6 +10,7 @@ use crate::conditions::{Condition, node as kinds};
 use crate::host::k3s;
 use crate::host::k3s::service::RESTART_DEFERRED;
 use crate::host::problems::HostDuty;
+use crate::host::support::lock;
 use crate::host::systemd::{UnitError, Units};
 use crate::host::task::TaskError;
 use crate::host::updates::slots;
@@ -100,8 +101,7 @@ impl Node<'_> {
     }
 
     pub(super) fn last_findings(&self) -> MutexGuard<'_, K3sFindings> {
-        let findings = self.0.last_findings.lock();
-        findings.unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0.last_findings)
     }
 
     /// The last findings, with the API's current state.

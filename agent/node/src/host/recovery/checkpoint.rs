@@ -16,6 +16,7 @@ use crate::host::k3s::etcd::Member;
 use crate::host::k3s::join::JoinPlan;
 use crate::host::k3s::service::Service;
 use crate::host::k3s::{self, ConfigFiles, K3sFiles, retention};
+use crate::host::support::if_exists;
 use crate::host::systemd::Units;
 use crate::host::task::{TaskError, file_error};
 use crate::records;
@@ -272,10 +273,9 @@ impl Checkpoints<'_> {
     fn remove_record(&self, name: &str) -> Result<(), TaskError> {
         let directory = self.state_dir.path();
         let path = directory.join(name);
-        match fs::remove_file(&path).and_then(|()| fs::File::open(directory)?.sync_all()) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(file_error(&path, &error)),
-            _ => Ok(()),
-        }
+        let removed = fs::remove_file(&path).and_then(|()| fs::File::open(directory)?.sync_all());
+        if_exists(removed).map_err(|error| file_error(&path, &error))?;
+        Ok(())
     }
 
     pub(in crate::host) fn stored(&self) -> Result<Option<Checkpoint>, TaskError> {
@@ -291,12 +291,9 @@ impl Checkpoints<'_> {
 
     fn read_record(&self, name: &str) -> Result<Option<Checkpoint>, TaskError> {
         let path = self.state_dir.path().join(name);
-        match fs::read(&path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(file_error(&path, &error)),
-            // A damaged record must not block a restore. Without it, nothing is undone.
-            Ok(text) => Ok(serde_json::from_slice(&text).ok()),
-        }
+        let text = if_exists(fs::read(&path)).map_err(|error| file_error(&path, &error))?;
+        // A damaged record must not block a restore. Without it, nothing is undone.
+        Ok(text.and_then(|text| serde_json::from_slice(&text).ok()))
     }
 
     pub(in crate::host) fn store(&self, checkpoint: &Checkpoint) -> Result<(), TaskError> {

@@ -44,7 +44,7 @@ use super::binaries::DIRECTORY as BIN_DIR;
 use crate::host::boot::efi::{Variable, Variables};
 use crate::host::boot::entry::{self, IMAGES, IdentifyError, is_entry, without_counter};
 use crate::host::download::{DownloadError, Downloads, FileDigest};
-use crate::host::support::hash_file;
+use crate::host::support::{hash_file, if_exists};
 use crate::host::systemd::{UNITS, UnitError, Units};
 use crate::state::{self, StateDir, StateError};
 
@@ -481,12 +481,8 @@ fn write_trial(state: &StateDir, trial: &Trial) -> Result<(), StateError> {
 
 /// Removes a file if it exists.
 fn remove(path: &Path) -> Result<(), SlotError> {
-    match fs::remove_file(path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            Err(io_error(path, "removing it")(error))
-        }
-        _ => Ok(()),
-    }
+    if_exists(fs::remove_file(path)).map_err(io_error(path, "removing it"))?;
+    Ok(())
 }
 
 fn io_error(path: &Path, action: &'static str) -> impl FnOnce(io::Error) -> SlotError + use<> {

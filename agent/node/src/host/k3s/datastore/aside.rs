@@ -20,6 +20,7 @@ use serde::{Deserialize, Serialize};
 use super::member::{HIDDEN_TOMBSTONE, TOMBSTONE};
 use super::{DATA, Datastore, DatastoreError, io_error};
 use crate::host::k3s::files::SERVER;
+use crate::host::support::readable_entries;
 
 /// k3s exits if these are newer than its cluster's, and fetches them if they are missing.
 const CREDENTIALS: [&str; 2] = ["tls", "cred"];
@@ -71,15 +72,11 @@ impl Datastore {
 
     /// The directories that were `db` before a rejoin or its undo.
     pub(super) fn directories_aside(&self) -> impl Iterator<Item = PathBuf> {
-        fs::read_dir(self.0.path(SERVER))
-            .into_iter()
-            .flatten()
-            .flatten()
-            .filter_map(|entry| {
-                let name = entry.file_name().into_string().ok()?;
-                (name.starts_with("db-before-") || name.starts_with("db-rejected-"))
-                    .then(|| entry.path())
-            })
+        readable_entries(&self.0.path(SERVER)).filter_map(|entry| {
+            let name = entry.file_name().into_string().ok()?;
+            (name.starts_with("db-before-") || name.starts_with("db-rejected-"))
+                .then(|| entry.path())
+        })
     }
 
     pub(in crate::host) fn has_rejected_credentials(&self, operation: &OperationId) -> bool {

@@ -2,12 +2,13 @@
 //!
 //! It is inside the datastore, so it moves with it: an undo takes it away, and the undo of a later operation brings it back.
 
-use std::{fs, io};
+use std::fs;
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::{Datastore, DatastoreError, io_error, store_json};
+use crate::host::support::if_exists;
 
 const RECORD: &str = "/var/lib/rancher/k3s/server/db/etcd/pbx-cleanup.json";
 
@@ -34,13 +35,9 @@ impl Datastore {
         &self,
     ) -> Result<Option<CleanupRecord<T>>, DatastoreError> {
         let path = self.0.path(RECORD);
-        match fs::read(&path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(io_error(&path, "reading it")(error)),
-            Ok(text) => serde_json::from_slice(&text)
-                .map(Some)
-                .map_err(|error| DatastoreError::DamagedCleanupRecord { path, error }),
-        }
+        let text = if_exists(fs::read(&path)).map_err(io_error(&path, "reading it"))?;
+        let record = text.map(|text| serde_json::from_slice(&text)).transpose();
+        record.map_err(|error| DatastoreError::DamagedCleanupRecord { path, error })
     }
 
     pub(in crate::host) fn store_cleanup_record<T: Serialize>(

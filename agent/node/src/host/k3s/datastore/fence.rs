@@ -3,14 +3,15 @@
 //! The fence is a file in the datastore, and a drop-in makes systemd refuse to start k3s while that exists. So a rejoin or a restore
 //! lifts the fence by moving the datastore, and an undo brings it back, whichever agent version performs them.
 
+use std::fs;
 use std::path::PathBuf;
-use std::{fs, io};
 
 use agent_drive::crash_point;
 use agent_drive::files::{Durability, replace};
 use serde::{Deserialize, Serialize};
 
 use super::{Datastore, DatastoreError, io_error, store_json};
+use crate::host::support::if_exists;
 use crate::host::systemd::Units;
 
 const FENCE: &str = "/var/lib/rancher/k3s/server/db/etcd/pbx-fence";
@@ -37,10 +38,8 @@ impl Datastore {
 
     pub(in crate::host) fn fence_record(&self) -> Result<Option<FenceRecord>, DatastoreError> {
         let path = self.0.path(RECORD);
-        match fs::read(&path).and_then(|text| Ok(serde_json::from_slice(&text)?)) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            record => record.map(Some).map_err(io_error(&path, "reading it")),
-        }
+        let record = fs::read(&path).and_then(|text| Ok(serde_json::from_slice(&text)?));
+        if_exists(record).map_err(io_error(&path, "reading it"))
     }
 
     pub(in crate::host) fn store_fence_record(

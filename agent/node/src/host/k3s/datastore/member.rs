@@ -7,6 +7,7 @@ use super::{DATA, Datastore, DatastoreError, io_error};
 use crate::host::k3s::etcd::Member;
 use crate::host::k3s::files::Settings;
 use crate::host::k3s::snapshot::{current_token_hash, members};
+use crate::host::support::if_exists;
 
 const CLIENT_URLS: &str = "advertise-client-urls";
 const DATABASE: &str = "member/snap/db";
@@ -40,11 +41,8 @@ impl Datastore {
     /// `None` if this server has no member. Unlike [`Self::own_member`], fails if that cannot be read.
     pub(in crate::host) fn client_url(&self) -> Result<Option<String>, DatastoreError> {
         let path = self.0.path(DATA).join("etcd/config");
-        match fs::read_to_string(&path) {
-            Ok(config) => Ok(Settings::of_text(&config).list(CLIENT_URLS).pop()),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(io_error(&path, "reading it")(error)),
-        }
+        let config = if_exists(fs::read_to_string(&path)).map_err(io_error(&path, "reading it"))?;
+        Ok(config.and_then(|config| Settings::of_text(&config).list(CLIENT_URLS).pop()))
     }
 
     /// Whether etcd has run with this datastore, and has not reported its removal.

@@ -20,6 +20,7 @@ use super::{
     CONFIG, DROP_INS, ETCD_ONLY, JOINING, K3sFileError, K3sFiles, MEMBERSHIP, SERVER, has_content,
     io_error, remove, write,
 };
+use crate::host::support::{if_exists, readable_entries};
 
 /// Like the k3s that it describes, this does not survive a reboot.
 pub(crate) const RUNNING_CONFIG: &str = "/run/pbx-agent/k3s-config.json";
@@ -62,11 +63,7 @@ impl K3sFiles {
         let drop_ins = self.0.path(DROP_INS);
         let listing = fs::read_dir(&drop_ins)
             .and_then(|mut entries| entries.try_for_each(|entry| entry.map(drop)));
-        if let Err(error) = listing
-            && error.kind() != io::ErrorKind::NotFound
-        {
-            return Err(io_error(&drop_ins)(error));
-        }
+        if_exists(listing).map_err(io_error(&drop_ins))?;
         let mut files = ConfigFiles::default();
         for file in self.files() {
             let name = file.file_name().unwrap_or_default();
@@ -181,11 +178,8 @@ impl K3sFiles {
     /// The names of the copies that [`K3sFiles::revert_config`] has kept.
     pub(in crate::host) fn rejected_config(&self, operation: &OperationId) -> Vec<String> {
         let drop_ins = self.0.path(DROP_INS);
-        let directories = drop_ins.ancestors().take(2).flat_map(fs::read_dir);
-        let names = directories
-            .flatten()
-            .flatten()
-            .flat_map(|it| it.file_name().into_string());
+        let entries = drop_ins.ancestors().take(2).flat_map(readable_entries);
+        let names = entries.flat_map(|it| it.file_name().into_string());
         let suffix = format!(".rejected-{operation}");
         let names: BTreeSet<_> = names.filter(|it| it.ends_with(&suffix)).collect();
         names.into_iter().collect()

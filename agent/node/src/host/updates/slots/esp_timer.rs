@@ -25,6 +25,7 @@ use super::fallback::TIMER_TARGETS;
 use super::{SlotError, io_error};
 use crate::host::boot::efi::{Variable, Variables};
 use crate::host::boot::entry::{self, IMAGES};
+use crate::host::support::readable_entries;
 use crate::host::systemd::{UnitError, Units};
 
 /// The prefixes of the credentials' names.
@@ -200,8 +201,8 @@ pub(crate) async fn stop(units: &Units) -> Result<(), UnitError> {
 
 /// The agent's credentials on the ESP, for any image.
 pub(crate) fn files(root: &Root) -> Vec<PathBuf> {
-    let entries = fs::read_dir(entry::esp(root).join(IMAGES));
-    let directories = entries.into_iter().flatten().flatten().filter(|entry| {
+    let entries = readable_entries(&entry::esp(root).join(IMAGES));
+    let directories = entries.filter(|entry| {
         let name = entry.file_name().to_string_lossy().to_ascii_lowercase();
         name.starts_with("pbx-") && name.ends_with(".efi.extra.d")
     });
