@@ -47,6 +47,7 @@ use kube::{Api, Client, Config, Resource, ResourceExt as _};
 use protocol::id::NodeName;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
 pub(super) use self::drain::{Obstacles, Pods};
@@ -219,6 +220,12 @@ impl Cluster {
             api.patch(&object.name_any(), &apply_params(), &Patch::Apply(object))
                 .await,
         )
+    }
+
+    /// Sends a JSON merge patch, as the agent's field manager.
+    async fn merge_patch<K: Kind>(&self, api: &Api<K>, name: &str, patch: &Value) -> Result<K> {
+        let params = PatchParams::apply(FIELD_MANAGER);
+        self.checked(api.patch(name, &params, &Patch::Merge(patch)).await)
     }
 
     /// Unlike `Api::get_opt`, also accepts the plain-text 404 of a kind that is not installed.

@@ -124,13 +124,7 @@ impl Rbac {
             .iter()
             .filter(|it| self.is_sensitive(&it.role_ref, ""))
         {
-            pending.extend(
-                binding
-                    .subjects
-                    .iter()
-                    .flatten()
-                    .filter_map(account_namespace),
-            );
+            pending.extend(account_namespaces(binding.subjects.as_deref()));
         }
         let mut withheld = BTreeSet::new();
         while let Some(namespace) = pending.pop() {
@@ -141,13 +135,7 @@ impl Rbac {
                 if binding.metadata.namespace.as_deref() == Some(namespace)
                     && self.is_sensitive(&binding.role_ref, namespace)
                 {
-                    pending.extend(
-                        binding
-                            .subjects
-                            .iter()
-                            .flatten()
-                            .filter_map(account_namespace),
-                    );
+                    pending.extend(account_namespaces(binding.subjects.as_deref()));
                 }
             }
         }
@@ -202,4 +190,8 @@ fn account_namespace(subject: &Subject) -> Option<&str> {
             .split(':')
             .next(),
     }
+}
+
+fn account_namespaces(subjects: Option<&[Subject]>) -> impl Iterator<Item = &str> {
+    subjects.into_iter().flatten().filter_map(account_namespace)
 }

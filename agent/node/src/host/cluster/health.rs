@@ -4,7 +4,6 @@ use agent_core::internal::pbx::KubeletStatus;
 use agent_core::pbx::boot::{BootId, Rollout};
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::Deployment;
-use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use kube::ResourceExt as _;
 use kube::core::{Selector, SelectorExt as _};
@@ -37,17 +36,14 @@ impl Cluster {
 
     pub(in crate::host) async fn kubelet_status(&self, node: &NodeName) -> Result<KubeletStatus> {
         Ok(KubeletStatus {
-            heartbeat: self.heartbeat(node).await?.map(|it| it.0.as_microsecond()),
+            heartbeat: self.heartbeat(node).await?,
             is_ready: self.status_of(node).await?.is_ready,
         })
     }
 
     /// When a control-plane component last renewed its Lease, in Unix microseconds.
     pub(in crate::host) async fn renewal(&self, lease: &str) -> Result<Option<i64>> {
-        let lease = self
-            .find::<Lease>(&self.namespaced(KUBE_SYSTEM).await?, lease)
-            .await?;
-        Ok(lease.and_then(|it| Some(it.spec?.renew_time?.0.as_microsecond())))
+        self.renewed_at(KUBE_SYSTEM, lease).await
     }
 
     pub(in crate::host) async fn has_initialized_node(&self) -> Result<bool> {

@@ -13,7 +13,7 @@ use std::time::Duration;
 use agent_core::pbx::addon::object::ObjectKind;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::batch::v1::Job;
-use kube::api::{DynamicObject, Patch, PatchParams};
+use kube::api::DynamicObject;
 use kube::{Api, ResourceExt as _};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -21,7 +21,7 @@ use serde_json::{Value, json};
 use super::helm::{Revision, failed_revision, job_condition, job_name, release_of};
 use super::helm_errors::{ErrorSource, Origin, PodError};
 use super::managed::applied_at;
-use super::{ApiError, Cluster, FIELD_MANAGER, KUBE_SYSTEM, Kind, Result, uid};
+use super::{ApiError, Cluster, KUBE_SYSTEM, Kind, Result, uid};
 use crate::host::support::now;
 
 /// The HelmChart's annotation that holds [`Attempts`], so that they outlive the Job and the leader.
@@ -252,11 +252,7 @@ impl Cluster {
     /// Patches an object, unless it is gone or has been replaced. Returns whether it did.
     async fn merge<K: Kind>(&self, api: &Api<K>, object: &K, mut patch: Value) -> Result<bool> {
         patch["metadata"]["uid"] = uid(object).0.into();
-        let params = PatchParams::apply(FIELD_MANAGER);
-        match self.checked(
-            api.patch(&object.name_any(), &params, &Patch::Merge(patch))
-                .await,
-        ) {
+        match self.merge_patch(api, &object.name_any(), &patch).await {
             Err(ApiError::Status {
                 code: 404 | 409, ..
             }) => Ok(false),

@@ -104,12 +104,8 @@ impl Cluster {
     ) -> Result<()> {
         let change = empty_object(ObjectKind::Secret, name)
             .data(json!({"data": {key: text.map(|text| BASE64.encode(text))}}));
-        let patch = Patch::Merge(&change.data);
         let api = self.api_of(ObjectKind::Secret).await?;
-        let patched = self.checked(
-            api.patch(name, &PatchParams::apply(FIELD_MANAGER), &patch)
-                .await,
-        );
+        let patched = self.merge_patch(&api, name, &change.data).await;
         self.redact_error(&change, patched).await.map(drop)
     }
 

@@ -10,15 +10,13 @@ use agent_core::pbx::task::Uid;
 use agent_drive::crash_point;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::Node;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 use kube::ResourceExt as _;
-use kube::api::{Patch, PatchParams};
 use protocol::id::NodeName;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::time::sleep;
 
-use super::{ApiError, Cluster, FIELD_MANAGER, Result, uid};
+use super::{ApiError, Cluster, Result, uid};
 
 // Node annotations of k3s's etcd member controller.
 const MEMBER: &str = "etcd.k3s.cattle.io/node-name";
@@ -43,15 +41,8 @@ impl Cluster {
 
     pub(super) async fn patch_node(&self, name: &NodeName, patch: serde_json::Value) -> Result<()> {
         let api = self.all::<Node>().await?;
-        self.checked(
-            api.patch(
-                name.as_str(),
-                &PatchParams::apply(FIELD_MANAGER),
-                &Patch::Merge(patch),
-            )
-            .await,
-        )
-        .map(drop)
+        self.merge_patch(&api, name.as_str(), &patch).await?;
+        Ok(())
     }
 
     /// The other servers.
@@ -131,20 +122,24 @@ impl Cluster {
     }
 
     async fn observation_of(&self, name: NodeName, node: &Node) -> Result<NodeObservation> {
-        let renewal = self.heartbeat(&name).await?;
+        let lease_renewed_at = self.heartbeat(&name).await?;
         Ok(NodeObservation {
             name,
             uid: uid(node).0,
-            lease_renewed_at: renewal.map(|time| time.0.as_microsecond()),
+            lease_renewed_at,
             status_posted_at: status_posted_at(node),
         })
     }
 
-    pub(super) async fn heartbeat(&self, node: &NodeName) -> Result<Option<MicroTime>> {
-        let lease = self
-            .find::<Lease>(&self.namespaced("kube-node-lease").await?, node.as_str())
-            .await?;
-        Ok(lease.and_then(|lease| lease.spec?.renew_time))
+    pub(super) async fn heartbeat(&self, node: &NodeName) -> Result<Option<i64>> {
+        self.renewed_at("kube-node-lease", node.as_str()).await
+    }
+
+    /// When a Lease was last renewed, in Unix microseconds.
+    pub(super) async fn renewed_at(&self, namespace: &str, name: &str) -> Result<Option<i64>> {
+        let api = self.namespaced::<Lease>(namespace).await?;
+        let lease = self.find(&api, name).await?;
+        Ok(lease.and_then(|it| Some(it.spec?.renew_time?.0.as_microsecond())))
     }
 
     /// Deletes a Node, unless it has been replaced. k3s then removes its etcd member.
