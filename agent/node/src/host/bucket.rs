@@ -23,7 +23,7 @@ use rusty_s3::{Credentials, S3Action, UrlStyle};
 
 use super::credentials::SecretSource;
 use super::download::retry::{Failure, with_retries};
-use super::download::{DownloadError, Downloads, check_status};
+use super::download::{DownloadError, Downloads, check_status, failed, next_chunk, too_large};
 use super::scratch::ScratchFile;
 use super::support::now;
 use super::task::TaskError;
@@ -184,14 +184,10 @@ impl<'a> Bucket<'a> {
             file.clear().map_err(write_failure)?;
             let mut writer = file;
             let mut size = 0;
-            let read_failure = |error| Failure::of_transport(&label, error);
-            while let Some(chunk) = response.chunk().await.map_err(read_failure)? {
+            while let Some(chunk) = next_chunk(&mut response, &label).await? {
                 size += chunk.len() as u64;
                 if size > SNAPSHOT_BYTES_MAX {
-                    return Err(failure(
-                        &label,
-                        format!("the download exceeds {SNAPSHOT_BYTES_MAX} bytes"),
-                    ));
+                    return Err(too_large(&label, SNAPSHOT_BYTES_MAX));
                 }
                 writer.write_all(&chunk).map_err(write_failure)?;
             }
@@ -260,10 +256,7 @@ impl<'a> Bucket<'a> {
 
 /// A failure that another attempt would not change.
 fn failure(label: &str, reason: impl ToString) -> Failure {
-    Failure::from(DownloadError::Failed {
-        url: label.to_owned(),
-        why: reason.to_string(),
-    })
+    failed(label, reason.to_string()).into()
 }
 
 /// The credentials that an operation would use now: those of the last accepted document, or of the enrollment if there is none.

@@ -97,7 +97,7 @@ impl Downloads {
     /// Like [`Downloads::new`], with a TLS configuration that other clients share.
     #[doc(hidden)]
     pub fn with_tls(tls: &ClientConfig, proxy: Option<&str>) -> Result<Self, DownloadError> {
-        let client_error = |reason: String| DownloadError::Client(reason);
+        let client_error = |reason: reqwest::Error| DownloadError::Client(error_chain(&reason));
         let builder = || {
             client_builder()
                 .tls_backend_preconfigured(tls.clone())
@@ -106,16 +106,12 @@ impl Downloads {
         let proxy = proxy
             .map(reqwest::Proxy::all)
             .transpose()
-            .map_err(|reason| client_error(error_chain(&reason)))?;
+            .map_err(client_error)?;
         let external = || match &proxy {
             Some(proxy) => builder().proxy(proxy.clone()),
             None => builder(),
         };
-        let build = |builder: reqwest::ClientBuilder| {
-            builder
-                .build()
-                .map_err(|reason| client_error(error_chain(&reason)))
-        };
+        let build = |builder: reqwest::ClientBuilder| builder.build().map_err(client_error);
         Ok(Self {
             external: build(external())?,
             artifacts: build(
@@ -149,7 +145,7 @@ impl Downloads {
 
     /// Reads a short UTF-8 value from the metadata service.
     pub async fn fetch_metadata(&self, url: &str) -> Result<String, DownloadError> {
-        let bytes = get(&self.metadata, url, METADATA_BYTES_MAX).await?;
+        let bytes = get_once(&self.metadata, url, METADATA_BYTES_MAX).await?;
         let text =
             String::from_utf8(bytes).map_err(|_| failed(url, "the response is not UTF-8"))?;
         Ok(text.trim().to_owned())
@@ -217,11 +213,11 @@ impl Downloads {
     }
 }
 
-fn too_large(label: &str, bytes_max: u64) -> Failure {
+pub(super) fn too_large(label: &str, bytes_max: u64) -> Failure {
     failed(label, format!("the download exceeds {bytes_max} bytes")).into()
 }
 
-fn failed(label: &str, reason: impl Into<String>) -> DownloadError {
+pub(super) fn failed(label: &str, reason: impl Into<String>) -> DownloadError {
     DownloadError::Failed {
         url: label.to_owned(),
         why: reason.into(),
@@ -229,15 +225,11 @@ fn failed(label: &str, reason: impl Into<String>) -> DownloadError {
 }
 
 /// Reads a small resource with a single request.
-pub(super) async fn get(
+pub(super) async fn get_once(
     client: &Client,
     url: &str,
     bytes_max: usize,
-) -> Result<Vec<u8>, DownloadError> {
-    Ok(get_once(client, url, bytes_max).await?)
-}
-
-async fn get_once(client: &Client, url: &str, bytes_max: usize) -> Result<Vec<u8>, Failure> {
+) -> Result<Vec<u8>, Failure> {
     let parsed = url
         .parse()
         .map_err(|reason| failed(url, format!("{reason}")))?;
@@ -262,17 +254,12 @@ async fn send(
     response.map_err(|error| Failure::of_transport(label, error))
 }
 
-async fn next_chunk(
+pub(super) async fn next_chunk(
     response: &mut Response,
     label: &str,
 ) -> Result<Option<impl Deref<Target = [u8]> + use<>>, Failure> {
     let chunk = response.chunk().await;
     chunk.map_err(|error| Failure::of_transport(label, error))
-}
-
-/// Like [`check_status`], for a caller that does not retry.
-pub(super) async fn require_ok(response: Response, label: &str) -> Result<Response, DownloadError> {
-    Ok(check_status(response, label).await?)
 }
 
 /// Returns a 200 response unchanged, and turns any other into an error. The error includes the code

@@ -25,7 +25,8 @@ use super::encryption::Keys;
 use super::etcd::{Etcd, Member};
 use super::files::{K3sFiles, Token};
 use crate::host::cluster::KUBECONFIG;
-use crate::host::download::{get, require_ok};
+use crate::host::download::retry::Failure;
+use crate::host::download::{DownloadError, check_status, get_once};
 
 const RESPONSE_BYTES_MAX: usize = 1024 * 1024;
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -57,6 +58,12 @@ pub(in crate::host) enum SupervisorError {
     Rejected(String),
 }
 
+impl From<Failure> for SupervisorError {
+    fn from(failure: Failure) -> Self {
+        unavailable(DownloadError::from(failure))
+    }
+}
+
 type Result<T> = std::result::Result<T, SupervisorError>;
 
 fn unavailable(error: impl std::error::Error) -> SupervisorError {
@@ -79,8 +86,7 @@ impl Supervisor {
         let unverified = builder().tls_danger_accept_invalid_certs(true).build();
         let unverified = unverified.map_err(unavailable)?;
         let cacerts = format!("{url}/cacerts");
-        let bundle = get(&unverified, &cacerts, RESPONSE_BYTES_MAX).await;
-        let bundle = bundle.map_err(unavailable)?;
+        let bundle = get_once(&unverified, &cacerts, RESPONSE_BYTES_MAX).await?;
         let mut trust = Trust::only_pem(&bundle).map_err(unavailable)?;
         for hash in [token, agent_token].map(|it| Token::parse(it).ca_hash) {
             if hash.is_some_and(|hash| !pin(&mut trust, &bundle, hash)) {
@@ -187,7 +193,7 @@ impl Supervisor {
         if matches!(response.status().as_u16(), 401 | 403) {
             return Err(SupervisorError::Rejected(mask_url(&self.url)));
         }
-        let mut response = require_ok(response, &url).await.map_err(unavailable)?;
+        let mut response = check_status(response, &url).await?;
         let mut body = Zeroizing::new(Vec::new());
         while let Some(chunk) = response.chunk().await.map_err(unavailable)? {
             body.extend_from_slice(&chunk);
