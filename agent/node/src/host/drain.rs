@@ -4,12 +4,11 @@ use std::fs;
 
 use agent_core::internal::pbx::{Task, TaskOutput};
 use agent_core::journal::Recorded;
-use agent_drive::files::{Durability, replace};
 use protocol::id::{NodeName, OperationId};
 use protocol::pbx::operation::DrainOptions;
 
 use super::cluster::{Cluster, Obstacles, Pods};
-use super::task::{LogSink, TaskError, file_error, operation};
+use super::task::{LogSink, TaskError, operation, write_private};
 use crate::state::StateDir;
 
 /// The ID of the latest drain and the pods that it found, so that a restarted agent does not evict their replacements.
@@ -30,8 +29,7 @@ impl Drain<'_> {
         let pods = self.cluster.pods_to_evict(node).await?;
         let path = self.state_dir.path().join(PLAN);
         let plan = serde_json::to_vec(&(operation(task)?, &pods))?;
-        replace(&path, 0o600, &plan, Durability::PowerLoss)
-            .map_err(|error| file_error(&path, &error))?;
+        write_private(&path, &plan)?;
         Ok(TaskOutput::Cordoned {
             pods: pods.into_keys().collect(),
         })

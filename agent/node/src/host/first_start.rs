@@ -7,7 +7,6 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use agent_core::internal::pbx::FIRST_START_MS;
-use agent_drive::files::{Durability, replace};
 use jiff::Timestamp;
 use protocol::pbx::sync::UnitState;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -19,7 +18,7 @@ use super::k3s::service::{API_POLL_INTERVAL, RESTART_WAIT, Service};
 use super::k3s::setup::Setup;
 use super::recovery::checkpoint::Checkpoints;
 use super::support::now;
-use super::task::{TaskError, file_error, task_error};
+use super::task::{TaskError, file_error, task_error, write_private};
 use crate::state::StateDir;
 
 /// Exists once the agent has enabled k3s. Before that, a stopped or disabled unit is only what the image came with.
@@ -54,8 +53,7 @@ impl FirstStart<'_> {
         {
             Box::pin(self.setup.prepare_first_start()).await?;
             self.service.enable_k3s().await?;
-            replace(&marker, 0o600, b"", Durability::PowerLoss)
-                .map_err(|error| file_error(&marker, &error))?;
+            write_private(&marker, b"")?;
         } else if units.state(UNIT).await? == UnitState::Active {
             return Ok(());
         } else if let Some(suspension) = self.service.suspension_since_enabling().await? {

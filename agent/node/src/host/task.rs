@@ -7,6 +7,7 @@ use std::path::Path;
 
 use agent_core::internal::pbx::Task;
 use agent_core::journal::{Recorded, Work};
+use agent_drive::files::{Durability, replace};
 use agent_drive::internal::error_chain;
 use protocol::id::OperationId;
 
@@ -29,6 +30,11 @@ pub(super) fn task_error(reason: &str) -> TaskError {
 
 pub(super) fn file_error(path: &Path, error: &io::Error) -> TaskError {
     TaskError(format!("{}: {error}", path.display()))
+}
+
+/// Replaces a file durably with one that only its owner can read.
+pub(super) fn write_private(path: &Path, content: &[u8]) -> Result<(), TaskError> {
+    replace(path, 0o600, content, Durability::PowerLoss).map_err(|error| file_error(path, &error))
 }
 
 pub(super) fn operation(task: &Recorded<Task>) -> Result<&OperationId, TaskError> {

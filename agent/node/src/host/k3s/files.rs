@@ -136,10 +136,7 @@ impl K3sFiles {
 
     /// Sets `secrets-encryption` in the main file, and keeps the rest of it.
     pub(super) fn set_encryption(&self, is_on: bool) -> Result<(), K3sFileError> {
-        let path = self.0.path(CONFIG);
-        let text = Zeroizing::new(fs::read_to_string(&path).map_err(io_error(&path))?);
-        let edited = Zeroizing::new(settings::with_setting(&text, ENCRYPTION, is_on.into()));
-        write_if_changed(&path, edited.as_bytes())
+        write_setting(&self.0.path(CONFIG), ENCRYPTION, is_on.into())
     }
 
     /// Fails if [`K3sFiles::set_membership`] would have no effect, because a later drop-in has another value.
@@ -413,6 +410,13 @@ fn write(file: &Path, content: &[u8], durability: Durability) -> Result<(), K3sF
     let created = file.parent().map_or(Ok(()), fs::create_dir_all);
     let written = created.and_then(|()| replace(file, 0o600, content, durability));
     written.map_err(io_error(file))
+}
+
+/// Sets one key in an existing file, and keeps the rest of it.
+fn write_setting(file: &Path, key: &str, value: Value) -> Result<(), K3sFileError> {
+    let text = Zeroizing::new(fs::read_to_string(file).map_err(io_error(file))?);
+    let edited = Zeroizing::new(settings::with_setting(&text, key, value));
+    write_if_changed(file, edited.as_bytes())
 }
 
 #[cfg(test)]

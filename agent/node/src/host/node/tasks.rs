@@ -10,7 +10,6 @@ use agent_core::machine::Evidence;
 use agent_core::pbx::k3s::{Value, secrets};
 use agent_core::pbx::task::{Secrets, StopReason};
 use agent_drive::crash_point;
-use agent_drive::files::{Durability, replace};
 use protocol::pbx::enroll::BootstrapSecrets;
 use protocol::pbx::operation::DrainOptions;
 use protocol::seal::{Sealed, seal};
@@ -22,7 +21,7 @@ use crate::host::credentials::SecretSource as _;
 use crate::host::problems::HostDuty;
 use crate::host::recovery::fence::FENCED;
 use crate::host::support::secure_rng;
-use crate::host::task::{LogSink, TaskError, file_error, operation, task_error};
+use crate::host::task::{LogSink, TaskError, file_error, operation, task_error, write_private};
 use crate::host::{backups, drain};
 use crate::server_id::Binding;
 
@@ -350,8 +349,7 @@ impl Node<'_> {
         let text = fs::read_to_string(&path).map_err(|error| file_error(&path, &error))?;
         let stripped = config::without_token(&text)?;
         if stripped != text {
-            replace(&path, 0o600, stripped.as_bytes(), Durability::PowerLoss)
-                .map_err(|error| file_error(&path, &error))?;
+            write_private(&path, stripped.as_bytes())?;
         }
         Ok(())
     }

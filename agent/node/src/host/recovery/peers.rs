@@ -3,7 +3,7 @@
 use std::time::Duration;
 use std::{fs, io};
 
-use agent_drive::files::{Durability, Root, replace};
+use agent_drive::files::Root;
 use futures_util::future::join_all;
 use protocol::id::NodeName;
 
@@ -14,7 +14,7 @@ use crate::host::k3s::datastore::Datastore;
 use crate::host::k3s::etcd::{Etcd, Member, Quorum};
 use crate::host::k3s::service::Service;
 use crate::host::k3s::supervisor::Supervisor;
-use crate::host::task::{LogSink, TaskError, file_error};
+use crate::host::task::{LogSink, TaskError, write_private};
 use crate::state;
 
 const RECORD: &str = "etcd-members.json";
@@ -42,8 +42,7 @@ impl Peers<'_> {
         {
             let path = self.root.path(state::PATH).join(RECORD);
             let text = serde_json::to_vec(&members)?;
-            replace(&path, 0o600, &text, Durability::PowerLoss)
-                .map_err(|error| file_error(&path, &error))?;
+            write_private(&path, &text)?;
         }
         Ok(())
     }

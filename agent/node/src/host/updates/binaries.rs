@@ -19,7 +19,6 @@ use agent_drive::files::{self, Durability, Root, replace};
 use protocol::hash::Sha256Hex;
 use protocol::id::{AgentVersion, KeyId};
 use serde::{Deserialize, Serialize};
-use serde_json::value::RawValue;
 use tokio::process::Command;
 use tokio::time::timeout;
 
@@ -404,8 +403,7 @@ fn read_trial(state: &StateDir) -> Result<Option<Trial>, StateError> {
 
 fn write_trial(state: &StateDir, trial: &Trial) -> Result<(), StateError> {
     let (mut file, _) = state.record(TRIAL)?;
-    let text = serde_json::to_string(trial).expect("a trial serializes to JSON");
-    let record = RawValue::from_string(text).expect("serde_json produces valid JSON");
+    let record = serde_json::value::to_raw_value(trial).expect("a trial serializes to JSON");
     file.write(&record)
 }
 

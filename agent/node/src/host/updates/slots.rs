@@ -33,7 +33,6 @@ use protocol::id::{EntryName, OperationId};
 use protocol::pbx::sync::BootReport;
 use rustix::fs::{Advice, fadvise, statvfs, syncfs};
 use serde::{Deserialize, Serialize};
-use serde_json::value::RawValue;
 
 pub(crate) use self::etc_backup::FILES as ETC_BACKUP_FILES;
 pub(in crate::host) use self::etc_backup::save_etc;
@@ -301,12 +300,9 @@ impl Slots {
             return Err(SlotError::NotFetched(image.entry.clone()));
         }
         self.check_bootable(if is_staged { &path } else { &download })?;
-        let variable = self.variables.path(Variable::Default);
         // Set the default first. Without one, the boot loader picks the newest image as soon as it
         // exists.
-        self.variables
-            .set(Variable::Default, keep.as_str())
-            .map_err(io_error(&variable, "setting it"))?;
+        set_variable(&self.variables, Variable::Default, keep)?;
         Uncommitted::new(&image.entry, Some(keep)).write(&self.root)?;
         crash_point!("upgrade.default");
         if !is_staged {
@@ -355,9 +351,7 @@ impl Slots {
         remove(path)?;
         files::rename(&partial, path, Durability::PowerLoss)
             .map_err(io_error(path, "renaming it"))?;
-        let directory = File::open(&staging).and_then(|directory| Ok(syncfs(&directory)?));
-        directory.map_err(io_error(&staging, "syncing it"))?;
-        Ok(())
+        sync_file_system(&staging)
     }
 
     /// Reboots into an entry once. The node goes down, so this returns only on failure.
@@ -380,10 +374,7 @@ impl Slots {
         };
         write_trial(state, &trial)?;
         crash_point!("upgrade.noted");
-        let variable = self.variables.path(Variable::OneShot);
-        self.variables
-            .set(Variable::OneShot, entry.as_str())
-            .map_err(io_error(&variable, "setting it"))?;
+        set_variable(&self.variables, Variable::OneShot, entry)?;
         crash_point!("upgrade.set");
         reboot::reboot(&self.root).await?;
         std::future::pending().await
@@ -427,10 +418,7 @@ impl Slots {
         if booted.entry != *entry {
             return Ok(booted);
         }
-        let variable = self.variables.path(Variable::Default);
-        self.variables
-            .set(Variable::Default, entry.as_str())
-            .map_err(io_error(&variable, "setting it"))?;
+        set_variable(&self.variables, Variable::Default, entry)?;
         crash_point!("upgrade.kept");
         // A record that is left is cleared after the operation.
         let _ = Uncommitted::clear(&self.root);
@@ -474,9 +462,18 @@ fn read_trial(root: &Root) -> Option<Trial> {
 
 fn write_trial(state: &StateDir, trial: &Trial) -> Result<(), StateError> {
     let (mut file, _) = state.record(TRIAL)?;
-    let text = serde_json::to_string(trial).expect("a trial serializes to JSON");
-    let record = RawValue::from_string(text).expect("serde_json produces valid JSON");
+    let record = serde_json::value::to_raw_value(trial).expect("a trial serializes to JSON");
     file.write(&record)
+}
+
+fn set_variable(variables: &Variables, name: Variable, entry: &EntryName) -> Result<(), SlotError> {
+    let result = variables.set(name, entry.as_str());
+    result.map_err(io_error(&variables.path(name), "setting it"))
+}
+
+fn sync_file_system(directory: &Path) -> Result<(), SlotError> {
+    let synced = File::open(directory).and_then(|it| Ok(syncfs(it)?));
+    synced.map_err(io_error(directory, "syncing it"))
 }
 
 /// Removes a file if it exists.

@@ -107,11 +107,7 @@ impl Datastore {
         }
         // The datastore goes last, because its new name is the evidence.
         let data = self.0.path(DATA);
-        if data.exists() {
-            rename(&data, &before(&data, operation))
-        } else {
-            Ok(())
-        }
+        rename_if_exists(&data, &before(&data, operation))
     }
 
     /// Gives a new server a directory to set aside, without which [`Self::join_evidence`] would be unclear.
@@ -198,11 +194,7 @@ fn reject(path: &Path, operation: &OperationId) -> Result<()> {
     while target.exists() {
         target.add_extension("again");
     }
-    if path.exists() {
-        rename(path, &target)
-    } else {
-        Ok(())
-    }
+    rename_if_exists(path, &target)
 }
 
 /// Finds the directory with this inode, at `current` or beside it.
@@ -245,12 +237,14 @@ fn rename(path: &Path, target: &Path) -> Result<()> {
 }
 
 fn rename_within(directory: &Path, name: &str, target: &str) -> Result<()> {
-    let path = directory.join(name);
+    rename_if_exists(&directory.join(name), &directory.join(target))
+}
+
+fn rename_if_exists(path: &Path, target: &Path) -> Result<()> {
     if path.exists() {
-        rename(&path, &directory.join(target))
-    } else {
-        Ok(())
+        rename(path, target)?;
     }
+    Ok(())
 }
 
 fn delete(path: &Path) -> Result<()> {

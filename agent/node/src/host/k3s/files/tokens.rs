@@ -8,7 +8,8 @@ use zeroize::Zeroizing;
 
 use super::settings::{self, Settings};
 use super::{
-    CONFIG, K3sFileError, K3sFiles, MEMBERSHIP, SERVER, io_error, read_settings, write_if_changed,
+    CONFIG, K3sFileError, K3sFiles, MEMBERSHIP, SERVER, read_settings, write_if_changed,
+    write_setting,
 };
 
 /// k3s writes its token here at each start, and when the token is rotated.
@@ -140,10 +141,7 @@ impl K3sFiles {
     }
 
     fn write_token(&self, token: &str) -> Result<(), K3sFileError> {
-        let file = self.token_source();
-        let text = Zeroizing::new(fs::read_to_string(&file).map_err(io_error(&file))?);
-        let edited = Zeroizing::new(settings::with_setting(&text, "token", token.into()));
-        write_if_changed(&file, edited.as_bytes())
+        write_setting(&self.token_source(), "token", token.into())
     }
 
     fn drop_membership_token(&self) -> Result<(), K3sFileError> {

@@ -22,7 +22,7 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::process::Command;
 
 use super::fallback::TIMER_TARGETS;
-use super::{SlotError, io_error};
+use super::{SlotError, io_error, sync_file_system};
 use crate::host::boot::efi::{Variable, Variables};
 use crate::host::boot::entry::{self, IMAGES};
 use crate::host::support::readable_entries;
@@ -231,9 +231,7 @@ pub(super) fn remove(root: &Root) -> Result<(), SlotError> {
 
 /// Also fails if the ESP is not mounted.
 fn sync(root: &Root) -> Result<(), SlotError> {
-    let images = entry::esp(root).join(IMAGES);
-    let synced = fs::File::open(&images).and_then(|it| Ok(rustix::fs::syncfs(it)?));
-    synced.map_err(io_error(&images, "syncing it"))
+    sync_file_system(&entry::esp(root).join(IMAGES))
 }
 
 /// Returns the command's output. Errors name the command.

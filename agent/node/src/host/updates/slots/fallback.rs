@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     FETCHED, RETURN_UNITS, STAGING, SlotError, esp_timer, io_error, read_trial, reboot, remove,
+    set_variable, sync_file_system,
 };
 use crate::host::boot::efi::{Variable, Variables};
 use crate::host::boot::entry::{self, IMAGES, is_entry};
@@ -86,9 +87,7 @@ impl Uncommitted {
             .text(Variable::Default)
             .map_err(io_error(&path, "reading it"))?;
         if let (Some(_), None, Some(previous)) = (&selected, &default, &self.previous) {
-            variables
-                .set(Variable::Default, previous.as_str())
-                .map_err(io_error(&path, "setting it"))?;
+            set_variable(&variables, Variable::Default, previous)?;
             default = Some(previous.to_string());
         }
         Ok(image_state(
@@ -115,8 +114,7 @@ impl Uncommitted {
             remove(&images.join(name))?;
         }
         // The record must outlive the image. This also fails if the ESP is not mounted.
-        let synced = fs::File::open(&images).and_then(|it| Ok(rustix::fs::syncfs(it)?));
-        synced.map_err(io_error(&images, "syncing it"))
+        sync_file_system(&images)
     }
 }
 
