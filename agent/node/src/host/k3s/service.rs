@@ -126,6 +126,11 @@ impl Service<'_> {
     }
 
     /// The settings that k3s would start with, from its files and its unit's command line.
+    pub(in crate::host) async fn settings(&self) -> Result<files::Settings, TaskError> {
+        self.with_command_line(self.k3s.merged()).await
+    }
+
+    /// Adds the flags of the unit's command line to `settings`.
     pub(in crate::host) async fn with_command_line(
         &self,
         mut settings: files::Settings,
@@ -139,10 +144,7 @@ impl Service<'_> {
         &self,
         wanted: &[(&'static str, Value)],
     ) -> Result<(), TaskError> {
-        let directory = self
-            .with_command_line(self.k3s.merged())
-            .await?
-            .text("data-dir");
+        let directory = self.settings().await?.text("data-dir");
         if directory.is_some_and(|it| Path::new(&it).join("server") != Path::new(files::SERVER)) {
             return Err(task_error(
                 "k3s has its own `data-dir`, which the agent does not support; mount it at /var/lib/rancher/k3s",

@@ -86,7 +86,6 @@ impl Node<'_> {
         Checkpoints {
             root: &self.0.root,
             state_dir: self.0.state_dir,
-            units: &self.0.units,
             k3s: &self.0.k3s,
             datastore: &self.0.datastore,
             service: self.service(),
@@ -141,10 +140,8 @@ impl Node<'_> {
     pub(super) fn removal(&self) -> MemberRemoval<'_> {
         MemberRemoval {
             root: &self.0.root,
-            units: &self.0.units,
             k3s: &self.0.k3s,
             datastore: &self.0.datastore,
-            k3s_log: self.k3s_log(),
             service: self.service(),
             peers: self.peers(),
         }
@@ -153,7 +150,6 @@ impl Node<'_> {
     pub(super) fn restore(&self) -> Restore<'_> {
         Restore {
             root: &self.0.root,
-            units: &self.0.units,
             k3s: &self.0.k3s,
             datastore: &self.0.datastore,
             buckets: self.buckets(),
@@ -168,7 +164,6 @@ impl Node<'_> {
             root: &self.0.root,
             name: &self.0.name,
             secrets: &self.0.credentials,
-            units: &self.0.units,
             k3s: &self.0.k3s,
             datastore: &self.0.datastore,
             service: self.service(),
@@ -198,11 +193,9 @@ impl Node<'_> {
             state_dir: self.0.state_dir,
             name: &self.0.name,
             problems: &self.0.problems,
-            units: &self.0.units,
             k3s: &self.0.k3s,
             cluster: &self.0.cluster,
             datastore: &self.0.datastore,
-            k3s_log: self.k3s_log(),
             service: self.service(),
             checkpoints: self.checkpoints(),
             peers: self.peers(),

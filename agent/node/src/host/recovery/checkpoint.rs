@@ -17,7 +17,6 @@ use crate::host::k3s::join::JoinPlan;
 use crate::host::k3s::service::Service;
 use crate::host::k3s::{self, ConfigFiles, K3sFiles, retention};
 use crate::host::support::if_exists;
-use crate::host::systemd::Units;
 use crate::host::task::{TaskError, file_error};
 use crate::records;
 use crate::state::StateDir;
@@ -130,7 +129,6 @@ pub(in crate::host) fn is_replacement_running(root: &Root) -> Result<bool, TaskE
 pub(in crate::host) struct Checkpoints<'a> {
     pub(in crate::host) root: &'a Root,
     pub(in crate::host) state_dir: &'a StateDir,
-    pub(in crate::host) units: &'a Units,
     pub(in crate::host) k3s: &'a K3sFiles,
     pub(in crate::host) datastore: &'a Datastore,
     pub(in crate::host) service: Service<'a>,
@@ -213,10 +211,10 @@ impl Checkpoints<'_> {
     /// Records the configuration of a k3s whose API is ready, unless an operation is testing it.
     pub(in crate::host) async fn record_running_config(&self) -> Result<(), TaskError> {
         let k3s = self.k3s;
-        let units = self.units;
+        let units = self.service.units;
         if let Some(invocation) = self.service.k3s_invocation().await?
             && k3s.running_config(&invocation).is_none()
-            && self.stored()?.is_none_or(|it| it.is_undone())
+            && !self.is_recovery_unfinished()?
         {
             k3s.record_running_config(&invocation, units.started_at(k3s::UNIT).await?)?;
         }

@@ -163,9 +163,8 @@ impl Fence<'_> {
     /// Whether no restore, rejoin or undo is about to move the datastore.
     fn is_datastore_stable(&self) -> Result<bool, TaskError> {
         let durable = records::peek(self.root)?.durable;
-        let checkpoint = self.checkpoints.stored()?;
-        Ok(durable.operation.is_none()
-            && checkpoint.is_none_or(|checkpoint| checkpoint.is_undone()))
+        let is_recovering = self.checkpoints.is_recovery_unfinished()?;
+        Ok(durable.operation.is_none() && !is_recovering)
     }
 
     /// systemd checks the fence only when it starts k3s.

@@ -12,11 +12,9 @@ use tokio::time::sleep;
 use super::peers::Peers;
 use crate::host::k3s::datastore::Datastore;
 use crate::host::k3s::etcd::{Etcd, Member, RETRY_DELAY};
-use crate::host::k3s::log::K3sLog;
 use crate::host::k3s::service::Service;
 use crate::host::k3s::{self, K3sFiles};
 use crate::host::support::now;
-use crate::host::systemd::Units;
 use crate::host::task::{LogSink, TaskError, task_error};
 
 /// The other server may be restarting after the loss of its quorum, and etcd removes no member in the first seconds of one.
@@ -25,10 +23,8 @@ const TIME_MAX: Duration = Duration::from_secs(150);
 
 pub(in crate::host) struct MemberRemoval<'a> {
     pub(in crate::host) root: &'a Root,
-    pub(in crate::host) units: &'a Units,
     pub(in crate::host) k3s: &'a K3sFiles,
     pub(in crate::host) datastore: &'a Datastore,
-    pub(in crate::host) k3s_log: K3sLog<'a>,
     pub(in crate::host) service: Service<'a>,
     pub(in crate::host) peers: Peers<'a>,
 }
@@ -41,7 +37,7 @@ impl MemberRemoval<'_> {
         known: &[Member],
         log: LogSink<'_>,
     ) -> Result<Option<String>, TaskError> {
-        let units = self.units;
+        let units = self.service.units;
         let datastore = self.datastore;
         let known = &[known, &self.peers.local_members().await].concat();
         units.disable(k3s::UNIT).await?;
@@ -65,7 +61,7 @@ impl MemberRemoval<'_> {
         match repeat(|| self.remove_new_member(known)).await {
             Err(TaskError(cause)) if datastore.may_vote() => {
                 units.enable(k3s::UNIT).await?;
-                Ok(Some(match self.k3s_log.exit_reason(since).await {
+                Ok(Some(match self.service.k3s_log.exit_reason(since).await {
                     Some(reason) => format!(
                         "{cause}; k3s exits even with only etcd, so correct this first: {reason}"
                     ),

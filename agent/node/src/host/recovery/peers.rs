@@ -129,7 +129,7 @@ impl Peers<'_> {
 
         // The server that this one has joined knows the current members. With the token, any server replaces a lost CA.
         let mut etcd = Etcd::of_node(self.root);
-        let settings = self.service.with_command_line(k3s.merged()).await?;
+        let settings = self.service.settings().await?;
         let mut servers: Vec<_> = settings.text("server").into_iter().collect();
         if etcd.is_err() {
             servers.extend(self.server_urls(&known));

@@ -83,7 +83,7 @@ impl Preflight<'_> {
             .await?;
         let plan = async {
             self.datastore.binary()?;
-            let settings = self.service.with_command_line(self.k3s.merged()).await;
+            let settings = self.service.settings().await;
             let settings = settings.map_err(PreflightError::Incomplete)?;
             let own = Restorer {
                 // An unreadable key file counts as none. A restore is the way to replace it, and it is copied first.
@@ -126,7 +126,7 @@ impl Preflight<'_> {
     }
 
     pub(super) async fn own_token(&self) -> Result<Zeroizing<String>, TaskError> {
-        let settings = self.service.with_command_line(self.k3s.merged()).await?;
+        let settings = self.service.settings().await?;
         let token = self.k3s.token_with(&settings);
         token.ok_or_else(|| {
             task_error("cannot find the server token; set `token` in k3s's config.yaml")

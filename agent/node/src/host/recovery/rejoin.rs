@@ -23,14 +23,12 @@ use crate::host::k3s::join::{JoinError, JoinPlan, JoinTarget, plan_join};
 use crate::host::k3s::service::Service;
 use crate::host::k3s::supervisor::Supervisor;
 use crate::host::k3s::{self, ENCRYPTION, K3sFiles};
-use crate::host::systemd::Units;
 use crate::host::task::{LogSink, TaskError, task_error};
 
 pub(in crate::host) struct Rejoin<'a> {
     pub(in crate::host) root: &'a Root,
     pub(in crate::host) name: &'a NodeName,
     pub(in crate::host) secrets: &'a dyn SecretSource,
-    pub(in crate::host) units: &'a Units,
     pub(in crate::host) k3s: &'a K3sFiles,
     pub(in crate::host) datastore: &'a Datastore,
     pub(in crate::host) service: Service<'a>,
@@ -161,7 +159,7 @@ impl Rejoin<'_> {
                     "k3s has restarted and joined by itself, and cannot leave: {cause}"
                 )));
             }
-            self.units.enable(k3s::UNIT).await?;
+            self.service.units.enable(k3s::UNIT).await?;
         }
         datastore.save_credentials(operation)?;
         k3s.skip_all_manifests()?;
@@ -179,10 +177,7 @@ impl Rejoin<'_> {
         let k3s = self.k3s;
         let token = self.join_token(params)?;
         let url = &params.server_url;
-        let agent_token = k3s.token_in(
-            &self.service.with_command_line(k3s.merged()).await?,
-            "agent-token",
-        );
+        let agent_token = k3s.token_in(&self.service.settings().await?, "agent-token");
         let target = plan_join(self.name, url, &token, &agent_token.unwrap_or_default()).await?;
         let mut settings = join_settings(params, target.plan).to_vec();
         k3s.check_membership(&settings)?;

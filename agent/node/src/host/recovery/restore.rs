@@ -20,12 +20,10 @@ use crate::host::k3s::encryption::stale_key_state;
 use crate::host::k3s::service::Service;
 use crate::host::k3s::snapshot::SnapshotError;
 use crate::host::k3s::{self, K3sFiles};
-use crate::host::systemd::Units;
 use crate::host::task::{LogSink, TaskError, file_error};
 
 pub(in crate::host) struct Restore<'a> {
     pub(in crate::host) root: &'a Root,
-    pub(in crate::host) units: &'a Units,
     pub(in crate::host) k3s: &'a K3sFiles,
     pub(in crate::host) datastore: &'a Datastore,
     pub(in crate::host) buckets: Buckets<'a>,
@@ -62,7 +60,7 @@ impl Restore<'_> {
         log: LogSink<'_>,
     ) -> Result<(), TaskError> {
         let datastore = self.datastore;
-        let units = self.units;
+        let units = self.service.units;
         let checkpoint = self.checkpoints.record(operation).await?;
         let plan = self.plan_restore(snapshot, source).await?;
         // A reboot may have started k3s again.

@@ -14,11 +14,9 @@ use super::saved_nodes::SavedNodes;
 use crate::conditions::node as kinds;
 use crate::host::cluster::{ApiError, Cluster};
 use crate::host::k3s::datastore::Datastore;
-use crate::host::k3s::log::K3sLog;
 use crate::host::k3s::service::Service;
 use crate::host::k3s::{self, K3sFiles, Settings};
 use crate::host::problems::Problems;
-use crate::host::systemd::Units;
 use crate::host::task::{LogSink, TaskError};
 use crate::state::StateDir;
 
@@ -30,11 +28,9 @@ pub(in crate::host) struct Verification<'a> {
     pub(in crate::host) state_dir: &'a StateDir,
     pub(in crate::host) name: &'a NodeName,
     pub(in crate::host) problems: &'a Problems,
-    pub(in crate::host) units: &'a Units,
     pub(in crate::host) k3s: &'a K3sFiles,
     pub(in crate::host) cluster: &'a Cluster,
     pub(in crate::host) datastore: &'a Datastore,
-    pub(in crate::host) k3s_log: K3sLog<'a>,
     pub(in crate::host) service: Service<'a>,
     pub(in crate::host) checkpoints: Checkpoints<'a>,
     pub(in crate::host) peers: Peers<'a>,
@@ -48,12 +44,12 @@ impl Verification<'_> {
         operation: &OperationId,
     ) -> Result<TaskOutput, TaskError> {
         let before = self.service.k3s_invocation().await?;
-        let settings = self.service.with_command_line(self.k3s.merged()).await?;
+        let settings = self.service.settings().await?;
         let cluster = self
             .cluster_status(&settings)
             .await
             .map_err(|it| it.summary());
-        let state = self.units.state(k3s::UNIT).await?;
+        let state = self.service.units.state(k3s::UNIT).await?;
         let invocation = self.service.k3s_invocation().await?;
         Ok(TaskOutput::K3sChecked(Box::new(K3sStatus {
             cluster: cluster.and_then(|cluster| {
@@ -67,7 +63,7 @@ impl Verification<'_> {
             }),
             invocation,
             is_running: self.service.is_k3s_running().await?,
-            exit_reason: self.k3s_log.recent_exit_reason().await,
+            exit_reason: self.service.k3s_log.recent_exit_reason().await,
             failure: self.checkpoints.failure_of(operation)?,
         })))
     }
@@ -167,7 +163,7 @@ impl Verification<'_> {
     }
 
     async fn findings(&self) -> Result<Vec<String>, TaskError> {
-        let settings = self.service.with_command_line(self.k3s.merged()).await?;
+        let settings = self.service.settings().await?;
         let node = (!settings.is_on("disable-agent")).then_some(self.name);
         let mut findings = self.cluster.findings(node).await?;
         if self.scheduler_waits(&settings).await? {
@@ -191,7 +187,7 @@ impl Verification<'_> {
             return Ok(TaskOutput::RestartDeferred);
         }
         self.k3s.end_join(None)?;
-        let restart = self.units.restart(k3s::UNIT);
+        let restart = self.service.units.restart(k3s::UNIT);
         let result = self.service.with_exit_reason(restart).await;
         self.service.allow_one_exit(result).await?;
         Ok(TaskOutput::Plain)
