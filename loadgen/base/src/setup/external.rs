@@ -442,20 +442,19 @@ async fn wait_until_reachable(transport: &Transport, within: Duration) -> Result
     let clock = SystemClock::start();
     let deadline = Monotonic::from_ms(u64::try_from(within.as_millis()).unwrap_or(u64::MAX));
 
-    let mut last_error = String::new();
+    let mut last_error = None;
+    let mut is_waiting = false;
     let mut unreadable = None;
     let attempts = async {
         loop {
-            // If the deadline interrupts this attempt, report that instead of an earlier error.
-            last_error = "it did not respond".to_owned();
-            match get_root(transport).await {
-                Ok(()) => return,
-                Err(failure) => {
-                    last_error = describe_failure(&failure);
-                    if failure.outcome() == Outcome::BrokenAnswer {
-                        unreadable = Some(last_error.clone());
-                    }
-                }
+            is_waiting = true;
+            let Err(failure) = get_root(transport).await else {
+                return;
+            };
+            is_waiting = false;
+            last_error = Some(describe_failure(&failure));
+            if failure.outcome() == Outcome::BrokenAnswer {
+                unreadable.clone_from(&last_error);
             }
             clock
                 .sleep_until(clock.now().monotonic.plus_ms(RETRY_DELAY_MS))
@@ -469,9 +468,15 @@ async fn wait_until_reachable(transport: &Transport, within: Duration) -> Result
         () = clock.sleep_until(deadline) => {}
     }
 
-    let (problem, error) = match unreadable {
-        Some(error) => ("sent no readable response", error),
-        None => ("did not respond", last_error),
+    // The deadline can interrupt an attempt that would have failed like the earlier ones, or one that hangs.
+    let (problem, error) = match (unreadable, last_error) {
+        (Some(error), _) => ("sent no readable response", error),
+        (None, Some(error)) if is_waiting => (
+            "did not respond",
+            format!("{error}; the next attempt had not ended by then"),
+        ),
+        (None, Some(error)) => ("did not respond", error),
+        (None, None) => ("did not respond", "it did not respond".to_owned()),
     };
     Err(preflight_failed(format!(
         "the portal at {} {problem} within {} s: {error}",
