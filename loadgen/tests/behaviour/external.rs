@@ -541,12 +541,15 @@ fn trusts_private_ca_from_ssl_cert_file() {
         &portal.running.agents_url,
         "--tokens",
         "tokens",
+        "--identities",
+        "kept",
     ];
-    let mut trusting = dir.loadgen(&arguments);
-    trusting.env("SSL_CERT_FILE", dir.path("ca.pem"));
-    RunningProcess::start(&mut trusting)
-        .wait()
-        .assert_verdict(0, "PASS");
+    let trusting = |extra: &[&str]| {
+        let mut command = dir.loadgen(&[&arguments, extra].concat());
+        RunningProcess::start(command.env("SSL_CERT_FILE", dir.path("ca.pem")))
+    };
+    trusting(&["--duration=10m"]).interrupt_once_enrolled(5);
+    trusting(&[]).wait().assert_verdict(0, "PASS");
     let connections = dir.result().samples.connections;
     assert_eq!(
         connections.full.count(),
@@ -563,6 +566,24 @@ fn trusts_private_ca_from_ssl_cert_file() {
     misconfigured.env("SSL_CERT_FILE", dir.path("nowhere.pem"));
     let failed = RunningProcess::start(&mut misconfigured).wait();
     assert!(failed.stderr.contains("nowhere.pem"), "{}", failed.stderr);
+}
+
+#[test]
+fn attempt_that_the_deadline_interrupts_does_not_hide_the_earlier_error() {
+    let portal = Portal::plain();
+    let proxy = Proxy::start(portal.address(), |count, _| match count {
+        0 => ProxyAction::DropResponse,
+        _ => ProxyAction::Hang,
+    });
+    let dir = TestDir::with_scenario(&scenario_expecting(ENROLLED));
+    dir.write("tokens", portal.tokens(5));
+    let output = dir.run(&["--portal", &proxy.url, "--tokens", "tokens"]);
+    let last = output.assert_verdict(4, "ABORTED");
+    assert!(last.contains("closed"), "{last}");
+    assert!(
+        last.ends_with("; the next attempt had not ended by then"),
+        "{last}"
+    );
 }
 
 #[test]

@@ -2,6 +2,8 @@
 //! loses its data or hangs.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::SeqCst;
 use std::sync::mpsc::channel;
 use std::sync::{Arc, Barrier, Mutex};
 use std::time::Duration;
@@ -170,16 +172,24 @@ fn invalid_responses_fail_run_cleanly() {
 #[test]
 fn hanging_portal_does_not_hang_run() {
     let portal = Portal::plain();
-    let proxy = Proxy::start(portal.address(), |count, _| {
-        if count < 30 {
-            ProxyAction::Forward
-        } else {
-            ProxyAction::Hang
+    let is_hanging = Arc::new(AtomicBool::new(false));
+    let has_begun = Arc::clone(&is_hanging);
+    let proxy = Proxy::start(portal.address(), move |_, request| {
+        // The sixth agent gets its responses, because a run without any is aborted.
+        let is_spared = String::from_utf8_lossy(&request.body).contains("\"n-6\"");
+        match request.endpoint() {
+            "sync" if has_begun.load(SeqCst) && !is_spared => ProxyAction::Hang,
+            _ => ProxyAction::Forward,
         }
     });
     let dir = TestDir::with_scenario(&scenario_expecting(ENROLLED));
-    dir.write("tokens", portal.tokens(5));
-    let output = dir.run(&["--portal", &proxy.url, "--tokens", "tokens"]);
+    dir.write("tokens", portal.tokens(6));
+    let options = ["--portal", &proxy.url, "--identities=kept", "--agents=6"];
+    dir.start(&[&options[..], &["--tokens=tokens", "--duration=10m"]].concat())
+        .interrupt_once_enrolled(6);
+
+    is_hanging.store(true, SeqCst);
+    let output = dir.run(&options);
     output.assert_verdict(0, "PASS");
     let result = dir.result();
     assert_counters_consistent(&result);

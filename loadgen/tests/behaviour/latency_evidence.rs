@@ -10,23 +10,32 @@ use super::program::TestDir;
 /// Far above the response time of a busy machine, and below the injected delays.
 const LIMIT: Micros = Micros::from_ms(1_500);
 
-/// The exchanges of each failed expectation. `nodes` has more agents than the embedded portal's sample.
-fn evidence(timeline: &str, expect: &str) -> Vec<Vec<RecordedExchange>> {
+/// The exchanges of each failed expectation. The run lasts until one fails.
+///
+/// `nodes` has more agents than the embedded portal's sample. Only its first and its last agent start, because a busy machine
+/// would exceed the limit for a hundred enrollments. The `faults` begin once those two and `others-1` have enrolled.
+fn evidence(faults: [&str; 2], expect: &str) -> Vec<Vec<RecordedExchange>> {
+    let idle: Vec<String> = (2..100).map(|number| format!("nodes-{number}")).collect();
+    let [first, second] = faults;
     let dir = TestDir::with_scenario(&format!(
         r#"
 name = "slow"
-duration = "8s"
+duration = "10m"
 warm_up = "0s"
 generator = {{ lateness_p99_at_most = "30s", dropped_share_at_most = 1.0 }}
 population = [
-  {{ name = "nodes", count = 100, tempo = 0.05, node = {{ boot_time = "0s" }} }},
-  {{ name = "others", count = 1, tempo = 0.05, node = {{ boot_time = "0s" }} }},
+  {{ name = "nodes", count = 100, tempo = 0.05, node = {{ boot_time = "30s" }} }},
+  {{ name = "others", count = 1, tempo = 0.05, node = {{ boot_time = "30s" }} }},
 ]
-timeline = [{timeline}]
+timeline = [
+  {{ at = "0s", do.inject = {{ name = "idle", fault.boot_delay = "1h", when.node = {idle:?} }} }},
+  {{ once.requests = {{ endpoint = "enroll", count = 3 }}, do.inject = {first} }},
+  {{ once.requests = {{ endpoint = "enroll", count = 3 }}, do.inject = {second} }},
+]
 expect = [{expect}]
 "#
     ));
-    dir.run(&[]).assert_verdict(1, "FAIL");
+    dir.run(&["--abort-on-failure"]).assert_verdict(1, "FAIL");
     let result = RunResult::read(&fs::read(dir.path("out/result.json")).unwrap()).unwrap();
     result
         .details
@@ -51,8 +60,10 @@ fn assert_slow_requests_of(agent: &str, exchanges: &[RecordedExchange]) {
 #[test]
 fn each_limit_shows_the_slow_requests_of_its_own_population() {
     let evidence = evidence(
-        r#"{ at = "0s", do.inject = { name = "a", fault.delay = "3s", when = { endpoint = "sync", node = "nodes-100" } } },
-           { at = "0s", do.inject = { name = "b", fault.delay = "4s", when = { endpoint = "sync", node = "others-1" } } }"#,
+        [
+            r#"{ name = "a", fault.delay = "3s", when = { endpoint = "sync", node = "nodes-100" } }"#,
+            r#"{ name = "b", fault.delay = "4s", when = { endpoint = "sync", node = "others-1" } }"#,
+        ],
         r#"{ latency = { of = "service", percentile = 100, at_most = "1500ms", population = "nodes" } },
            { latency = { of = "service", percentile = 100, at_most = "1500ms", population = "others" } }"#,
     );
@@ -63,8 +74,11 @@ fn each_limit_shows_the_slow_requests_of_its_own_population() {
 #[test]
 fn slow_errors_are_shown_and_quick_ones_are_not() {
     let evidence = evidence(
-        r#"{ at = "0s", do.inject = { name = "a", fault.delay = "3s", when = { endpoint = "sync", node = "others-1" } } },
-           { at = "0s", do.inject = { name = "b", fault.problem.code = "internal", when = { endpoint = "sync", node = ["others-1", "nodes-1"] } } }"#,
+        [
+            // In this order, no sync is slow without failing.
+            r#"{ name = "a", fault.problem.code = "internal", when = { endpoint = "sync", node = ["others-1", "nodes-1"] } }"#,
+            r#"{ name = "b", fault.delay = "3s", when = { endpoint = "sync", node = "others-1" } }"#,
+        ],
         r#"{ latency = { of = "service", percentile = 100, at_most = "1500ms" } }"#,
     );
     assert_slow_requests_of("others-1", &evidence[0]);

@@ -231,6 +231,15 @@ impl RunningProcess {
         line.rsplit(' ').next().unwrap().to_owned()
     }
 
+    /// Interrupts a long run once this many agents have enrolled.
+    ///
+    /// With `--identities`, this prepares a short run on any machine: its agents only have to start a request before the end.
+    pub(crate) fn interrupt_once_enrolled(mut self, agents: u64) {
+        self.wait_for_line(&format!(" {agents}/{agents} enrolled"));
+        self.signal("-INT");
+        self.wait().assert_verdict(130, "ABORTED");
+    }
+
     pub(crate) fn id(&self) -> u32 {
         self.child.id()
     }
