@@ -7,7 +7,7 @@ import pytest
 
 from release_files import MANIFEST, TEMPLATE, agent, image, sh
 
-pytest.register_assert_rewrite("guide")
+pytest.register_assert_rewrite("guide", "site_host")
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:

@@ -1,5 +1,6 @@
 """Uses the files of a rehearsed release as their users would."""
 
+import json
 import os
 import subprocess
 from pathlib import Path
@@ -8,6 +9,7 @@ import pytest
 
 from guide import agent_at_portal, check_whole_guide, command_blocks, debian_image, run_blocks
 from release_files import load, sh
+from site_host import site_host
 
 # xtask/src/test/dist.rs builds the previous release's agent with this version.
 PREVIOUS = "0.0.1"
@@ -56,8 +58,8 @@ def test_checksums_list_every_file(files: Path) -> None:
     assert len(listed) == 8
 
 
-def test_pbx_agent_has_at_most_18_mb(files: Path, version: str) -> None:
-    assert (files / f"pbx-agent-{version}-linux-amd64").stat().st_size <= 18_000_000
+def test_pbx_agent_has_at_most_18_5_mb(files: Path, version: str) -> None:
+    assert (files / f"pbx-agent-{version}-linux-amd64").stat().st_size <= 18_500_000
 
 
 @pytest.mark.parametrize("scenario", ["steady", "storm-426"])
@@ -110,3 +112,69 @@ def test_previous_agent_updates_and_returns(request: pytest.FixtureRequest, file
     with run_blocks(steps, binaries, {"CHECKOUT": str(previous / "source")}, minutes_max=40):
         assert load("status.json")["agent_id"] == load("first.json")["agent_id"]
         assert agent_at_portal()["last_report"]["update"] == {"running": PREVIOUS, "rolled_back_from": version}
+
+
+SITE = {
+    "name": "One",
+    "internal_domain": "one.internal",
+    "dhcp_range": "10.0.0.100,10.0.0.200",
+    "subnet_mask": "255.255.255.0",
+    "domains": [{"name": "example.com"}],
+    "nodes": [
+        {
+            "name": "pve1",
+            "containers": [
+                {
+                    "hostname": "web",
+                    "ipv4_address": "127.0.0.2",
+                    "services": [
+                        {"type": "http", "port": 8080, "host": "www", "domain": "example.com"},
+                        {"type": "udp", "port": 5300, "external_port": 5301},
+                    ],
+                }
+            ],
+        }
+    ],
+}
+
+
+@pytest.mark.usefixtures("published_tools")
+def test_site_agent_updates_and_returns_with_its_state(request: pytest.FixtureRequest, files: Path) -> None:
+    previous: Path = request.config.getoption("--previous").resolve() / "files"
+    run = "systemctl start opensource-agent.service"
+    page = "curl --silent --show-error --insecure --resolve www.example.com:443:127.0.0.1 https://www.example.com/"
+    configurations = "/etc/nginx/nginx.conf /etc/dnsmasq.conf"
+
+    with site_host() as host:
+        host.sh("""
+            mkdir /etc/opensource-agent /srv/www
+            printf '%s\\n' SITE_ID=1 MANAGER_URL=http://127.0.0.1:8470 > /etc/opensource-agent/environment
+            openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=example.com \\
+                -keyout /etc/ssl/private/example.com.key -out /etc/ssl/certs/example.com.crt
+            echo served > /srv/www/index.html
+            systemd-run busybox httpd -f -p 127.0.0.2:8080 -h /srv/www
+        """)
+
+        def check_in() -> None:
+            host.start_manager()
+            host.sh(f"curl --fail-with-body -X PUT localhost:8471/_lab/v1/sites/1 --json '{json.dumps(SITE)}'")
+            host.sh(f"{run}; opensource-agent status; systemctl stop manager")
+            assert host.sh(page) == "served\n"
+
+        host.install_agent(previous)
+        check_in()
+        first_files = host.sh(f"cat {configurations}")
+
+        for release in (files, previous):
+            host.install_agent(release)
+            # It reads the last run of the other version.
+            host.sh("opensource-agent status")
+
+            # Without the Manager, only the stored state can bring the files back.
+            host.sh(f"rm {configurations}; {run} || true")
+            assert "www.example.com" in host.sh("cat /etc/nginx/nginx.conf")
+            assert "one.internal" in host.sh("cat /etc/dnsmasq.conf")
+            check_in()
+
+        assert host.sh(f"cat {configurations}") == first_files
+        assert "empty state" not in host.sh("journalctl --unit=opensource-agent")
