@@ -118,15 +118,14 @@ impl TokenSource {
                 if !path.exists() {
                     secrets::add_command(&name);
                 }
-                (name, read_file(path, bytes_max))
+                (name, read_file(path, bytes_max)?)
             }
             Self::Command(command) => (
                 format!("cmd:{}", mask_command(command)),
-                running.run_command(command, bytes_max),
+                running.run_command(command, bytes_max)?,
             ),
-            Self::Url(url) => (mask_url(url), fetch_text(url, bytes_max, client)),
+            Self::Url(url) => (mask_url(url), fetch_text(url, bytes_max, client)?),
         };
-        let text = text.map_err(|error| CredentialError::new(&origin, error))?;
         parse_tokens(&text).map_err(|error| CredentialError::new(origin, error))
     }
 }
@@ -146,9 +145,12 @@ fn too_large(bytes_max: usize) -> String {
     format!("it is larger than {} KiB", bytes_max / 1024)
 }
 
-fn read_file(path: &Path, bytes_max: usize) -> io::Result<String> {
-    let bytes = read_at_most(File::open(path)?, bytes_max)?;
-    decode(&bytes).ok_or_else(|| io::Error::other("it is not UTF-8"))
+fn read_file(path: &Path, bytes_max: usize) -> Result<String, CredentialError> {
+    let to_error = |reason: String| CredentialError::new(path.display(), reason);
+    let bytes = File::open(path)
+        .and_then(|file| read_at_most(file, bytes_max))
+        .map_err(|error| to_error(error.to_string()))?;
+    decode(&bytes).ok_or_else(|| to_error("it is not UTF-8".to_owned()))
 }
 
 /// A handle to the running token command, so that cancelling the run can kill it.
@@ -181,22 +183,25 @@ impl TokenCommand {
         matches!(*lock(&self.0), CommandState::Group(_))
     }
 
-    fn run_command(&self, command: &str, bytes_max: usize) -> io::Result<String> {
+    fn run_command(&self, command: &str, bytes_max: usize) -> Result<String, CredentialError> {
+        let to_error =
+            |reason: String| CredentialError::new(format!("cmd:{}", mask_command(command)), reason);
+        let failed = |error: io::Error| to_error(error.to_string());
         secrets::add_command(command);
-        let (_log, stderr) = CommandLog::start()?;
-        let (mut child, leader) = self.start(command, stderr.into())?;
+        let (_log, stderr) = CommandLog::start().map_err(failed)?;
+        let (mut child, leader) = self.start(command, stderr.into()).map_err(failed)?;
         let stdout = child.stdout.take().expect("stdout is piped");
         let output = read_at_most(stdout, bytes_max);
         if output.is_err() {
             // The command might never stop writing.
             kill_group(leader);
         }
-        let status = self.wait(&mut child, leader)?;
-        let output = output?;
+        let status = self.wait(&mut child, leader).map_err(failed)?;
+        let output = output.map_err(failed)?;
         if !status.success() {
-            return Err(io::Error::other(format!("it ended with {status}")));
+            return Err(to_error(format!("it ended with {status}")));
         }
-        decode(&output).ok_or_else(|| io::Error::other("its output is not UTF-8"))
+        decode(&output).ok_or_else(|| to_error("its output is not UTF-8".to_owned()))
     }
 
     fn start(&self, command: &str, stderr: Stdio) -> io::Result<(Child, Pid)> {
@@ -306,17 +311,22 @@ async fn fetch(request: reqwest::RequestBuilder, bytes_max: usize) -> Result<Vec
     }
 }
 
-fn fetch_text(url: &str, bytes_max: usize, client: &Client) -> io::Result<String> {
+fn fetch_text(url: &str, bytes_max: usize, client: &Client) -> Result<String, CredentialError> {
     secrets::add_url(url);
+    let to_error = |reason: String| CredentialError {
+        origin: mask_url(url),
+        reason,
+    };
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
-        .build()?;
-    let client =
-        http_client(client, Duration::from_secs(HTTP_SECONDS_MAX)).map_err(io::Error::other)?;
+        .build()
+        .map_err(|error| to_error(error.to_string()))?;
+    let client = http_client(client, Duration::from_secs(HTTP_SECONDS_MAX))
+        .map_err(|error| to_error(error.to_string()))?;
     let body = runtime
         .block_on(fetch(client.get(url), bytes_max))
-        .map_err(io::Error::other)?;
-    decode(&body).ok_or_else(|| io::Error::other("its response is not UTF-8"))
+        .map_err(|error| to_error(error.to_string()))?;
+    decode(&body).ok_or_else(|| to_error("its response is not UTF-8".to_owned()))
 }
 
 /// Reads one or two release keys from a file.
@@ -324,7 +334,10 @@ fn fetch_text(url: &str, bytes_max: usize, client: &Client) -> io::Result<String
 /// The file has one base64 public key per line, and `#` starts a comment line. The mock portal's
 /// ready line and the `release.json` of `keys make` are also accepted, and so is either half of a key in PEM or DER.
 pub fn read_release_keys(path: &Path) -> Result<Vec<SigningPublicKey>, CredentialError> {
-    let to_error = |reason: String| CredentialError::new(path.display(), reason);
+    let to_error = |reason: String| CredentialError {
+        origin: path.display().to_string(),
+        reason,
+    };
 
     #[derive(Deserialize)]
     struct KeyList {
