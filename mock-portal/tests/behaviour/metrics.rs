@@ -185,7 +185,7 @@ async fn injected_429s_and_those_of_the_manager_add_up() {
 
     // The Manager limits an address after ten rejections.
     for _ in 0..10 {
-        assert_eq!(check_in().await, 400);
+        assert_eq!(check_in().await, 422);
     }
     assert_eq!(check_in().await, 429);
 
