@@ -37,7 +37,8 @@ class SiteHost:
     def start_manager(self) -> None:
         """Starts the `mock-portal` from PATH on the host's loopback address, as the unit `manager`."""
         sh(f"docker cp --follow-link '{shutil.which('mock-portal')}' {self.container}:/usr/local/bin/")
-        self.sh("systemd-run --unit=manager mock-portal serve; until curl -sfo /dev/null localhost:8471/_lab/v1; do sleep 0.2; done")
+        self.sh("systemd-run --unit=manager mock-portal serve")
+        self.sh("until curl -sfo /dev/null localhost:8471/_lab/v1; do sleep 0.2; done")
 
 
 @contextmanager
