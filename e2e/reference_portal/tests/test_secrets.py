@@ -27,6 +27,14 @@ HEADERS = [
 ]
 PASSWORD = f"PGPASSWORD='{SECRETS['command']}'"
 LOGS_PASSWORD = f"export {PASSWORD}; echo connecting with $PGPASSWORD $DB_SECRET >&2;"
+# A histogram holds only measured times. Compressed and encoded in base64, they can spell the mark by chance.
+HISTOGRAM = re.compile('"HISTF[A-Za-z0-9+/]+=*"')
+
+
+def leaks(text: str) -> list[str]:
+    """Each occurrence of the mark, plain or in base64, with the text that follows it."""
+    encoded = base64.b64encode(MARK.encode()).decode()[:5]
+    return re.findall(f"(?:{MARK}|{encoded}).{{0,40}}", HISTOGRAM.sub("", text))
 
 
 def quoted(*names: str) -> str:
@@ -83,14 +91,20 @@ def outputs(lab: Any, *arguments: str, exits: int) -> str:
         assert report.returncode == 0
         texts[name] = report.stdout
     for name, text in texts.items():
-        for mark in (MARK, base64.b64encode(MARK.encode()).decode()[:5]):
-            assert not re.findall(f"{mark}.{{0,40}}", text), name
+        assert not leaks(text), name
     return "".join(texts.values())
 
 
 def run(lab: Any, *options: str, top: str = "", protocol: str = "pbx", exits: int = 1) -> str:
     lab.write("s.toml", scenario([ENROLLED], top=top, seconds=5, protocol=protocol))
     return outputs(lab, "run", "s.toml", "--out=out", *options, exits=exits)
+
+
+def test_search_ignores_a_histogram_but_no_form_of_a_secret() -> None:
+    encoded = "HISTFAAAAEp4nC3IsQmAMBQG4f/dQwKClZZq7xSO5BJuYC3aOovLCKnsEkiu+eDG/eglzSp51SS2c7i1fmXEFmdhInBZpuExYscfeJ0EIpoJ+Q=="
+    assert MARK in encoded and not leaks(json.dumps({"service": encoded}))
+    for form in [MARK, *quoted("header").split()]:
+        assert leaks(json.dumps([encoded, form, encoded])), form
 
 
 @pytest.mark.parametrize("command", ["--shards=1", "--shards=2", "conformance", "probe"])

@@ -33,13 +33,15 @@ fn with_labels(scenario: &str) -> String {
     scenario.replace("count = 5", &format!("count = 5\n{LABELS}"))
 }
 
-/// The terminal's text and every file in `out`.
+/// The terminal's text and every file in `out`, without the histograms, whose base64 can spell a short word by chance.
 fn everything(dir: &TestDir, output: &ProcessOutput) -> String {
     let mut text = format!("{}{}", output.stdout, output.stderr);
     for entry in fs::read_dir(dir.path("out")).unwrap() {
         text += &fs::read_to_string(entry.unwrap().path()).unwrap();
     }
-    text
+    text.split_inclusive('"')
+        .filter(|part| !part.starts_with("HISTF"))
+        .collect()
 }
 
 #[track_caller]
