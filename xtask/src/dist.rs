@@ -27,6 +27,7 @@ use anyhow::{Context as _, Result, ensure};
 use crate::binaries::Build;
 use crate::mutants::ensure_no_mutants;
 use crate::project::Project;
+use crate::release::llvm_profdata;
 use crate::test_hooks;
 
 const AMD64: &str = "x86_64-unknown-linux-gnu";
@@ -332,6 +333,12 @@ pub(crate) fn run(project: &Project, options: &Options, out: &mut dyn Write) -> 
         ensure!(options.target == TARGET, "--quick builds only for {TARGET}");
         eprintln!("xtask: warning: quick builds contain test hooks; do not publish them");
     }
+    let with_tools = options.target == TARGET && !options.agents_only && !options.quick;
+    if with_tools {
+        // The tools are built last, so a missing program would otherwise show only after the
+        // agents' long builds.
+        llvm_profdata(project)?;
+    }
 
     let dist_dir = match &options.output {
         Some(directory) => std::path::absolute(directory)?,
@@ -344,7 +351,7 @@ pub(crate) fn run(project: &Project, options: &Options, out: &mut dyn Write) -> 
     for agent in [&PBX_AGENT, &OPENSOURCE_AGENT] {
         packed.extend(pack(project, agent, options, &dist_dir, out)?);
     }
-    if options.target == TARGET && !options.agents_only && !options.quick {
+    if with_tools {
         let tools = tools::build_and_pack(project, &dist_dir)?;
         packed.extend([tools.bare_loadgen, tools.archive]);
     }

@@ -190,7 +190,7 @@ fn is_newer(file: &Path, than: &Path) -> bool {
 
 /// Finds an `llvm-profdata` of the compiler's LLVM version, in rustup's component or in `PATH`.
 /// Others cannot read the profile.
-fn llvm_profdata(project: &Project) -> Result<PathBuf> {
+pub(crate) fn llvm_profdata(project: &Project) -> Result<PathBuf> {
     let output = |program: &Path, arguments: &[&str]| {
         let result = project.run("llvm version", Command::new(program).args(arguments));
         result.ok().filter(|it| it.success).map(|it| it.text)
@@ -220,7 +220,7 @@ fn llvm_profdata(project: &Project) -> Result<PathBuf> {
     matching.with_context(|| {
         format!(
             "no llvm-profdata of LLVM {major}: run `rustup component add llvm-tools`, \
-             or put one into PATH"
+             or put one into PATH as llvm-profdata-{major}"
         )
     })
 }
