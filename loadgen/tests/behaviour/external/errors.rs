@@ -106,7 +106,15 @@ fn long_rejection_is_whole_except_in_the_compact_summary() {
         let portal = Portal::plain();
         let proxy = responding(&portal, endpoint, 400, body.to_string());
         let dir = tolerant(&portal);
-        let target = ["--portal", &proxy.url, "--tokens=tokens", "--shards=2"];
+        // A failed check keeps the exchanges of three agents. A fourth could be the first to fail,
+        // and its exchange would then be in `errors.har`.
+        let target = [
+            "--portal",
+            &proxy.url,
+            "--tokens=tokens",
+            "--shards=2",
+            "--agents=3",
+        ];
         let full = dir.run(&target).stdout;
         assert!(full.contains(&body.to_string()), "{full}");
         // The failed check of the first case has the exchanges already.
