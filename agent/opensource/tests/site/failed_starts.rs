@@ -58,6 +58,35 @@ fn dhcp_arrives_after_a_failed_start() {
 
 // rule SVC-17
 #[test]
+fn reason_omits_the_previous_process_although_the_journal_is_late() {
+    let host = Host::new(&IMAGE, "AGENT_SERVICES=dnsmasq\n");
+    set_range(&host, "10.0.0.100,10.0.0.100");
+    assert_eq!(run(&host, "dnsmasq"), "success");
+
+    // journald remembers a process for five seconds after a message, and looks up its unit's
+    // invocation ID again after one. So the last message of dnsmasq gets the ID of the next start.
+    let journald = "$(systemctl show --value -p MainPID systemd-journald)";
+    host.write(
+        "/srv/pause-journal",
+        &format!("kill -USR1 $MAINPID; sleep 1.5; kill -STOP {journald}"),
+    );
+    host.write(
+        "/srv/resume-journal",
+        &format!("kill -CONT {journald}; journalctl --sync; echo last words; kill -KILL $$"),
+    );
+    host.sh(r"printf '[Service]\nExecStop=sh /srv/pause-journal\nExecStartPre=sh /srv/resume-journal\n' | systemctl edit --stdin dnsmasq");
+
+    set_range(&host, "10.0.0.101,10.0.0.101");
+    let report = run(&host, "dnsmasq");
+    let (of_restart, _) = report.split_once("restart ended").expect(&report);
+    assert!(
+        of_restart.contains("status=9/KILL; last words; ") && !report.contains("SIGTERM"),
+        "{report}"
+    );
+}
+
+// rule SVC-17
+#[test]
 fn failed_start_has_the_reason_of_that_start_without_secrets() {
     let host = Host::new(&IMAGE, "AGENT_SERVICES=nginx\n");
     set_range(&host, "10.0.0.100,10.0.0.200");

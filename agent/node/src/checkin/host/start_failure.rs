@@ -19,7 +19,7 @@ const LOG_NOTICE: u8 = 5;
 const LAST_LINES_MAX: usize = 3;
 
 /// An entry of `journalctl --output=json`. One whose message is binary or too long is not parsed.
-#[derive(Deserialize)]
+#[derive(Default, Deserialize)]
 struct Entry {
     #[serde(rename = "MESSAGE")]
     message: String,
@@ -27,11 +27,26 @@ struct Entry {
     priority: String,
     #[serde(rename = "_PID", default)]
     pid: String,
+    /// The invocation that the sender's unit had when journald read the entry.
     #[serde(rename = "_SYSTEMD_INVOCATION_ID")]
     invocation: Option<String>,
+    /// The invocation that a message of systemd is about.
+    #[serde(rename = "INVOCATION_ID")]
+    about_invocation: Option<String>,
+    /// In microseconds. Lines of stdout and stderr have none.
+    #[serde(rename = "_SOURCE_REALTIME_TIMESTAMP")]
+    sent_at: Option<String>,
 }
 
 impl Entry {
+    fn sent_at(&self) -> Option<u64> {
+        self.sent_at.as_ref()?.parse().ok()
+    }
+
+    fn is_of_systemd(&self) -> bool {
+        self.pid == "1"
+    }
+
     fn is_at_least(&self, level: u8) -> bool {
         self.priority.parse().is_ok_and(|it: u8| it <= level)
     }
@@ -62,8 +77,10 @@ impl Host<'_> {
         let since = format!("--since=@{}.{:03}", unix_ms / 1_000, unix_ms % 1_000);
         let mut entries = self.journal(&[format!("--unit={unit}"), since]).await?;
         // A restart begins with the messages of the process that ends.
-        if previous.is_some() && previous != self.invocation(unit).await {
-            entries.retain(|entry| entry.invocation != previous);
+        if let Some(previous) = previous
+            && Some(&previous) != self.invocation(unit).await.as_ref()
+        {
+            remove_daemon_messages(&mut entries, &previous);
         }
         self.redacted_reason(entries)
     }
@@ -97,7 +114,8 @@ impl Host<'_> {
         let mut journal = self.command("journalctl").ok()?;
         journal.args(selection).args([
             "--output=json",
-            "--output-fields=MESSAGE,PRIORITY,_PID,_SYSTEMD_INVOCATION_ID",
+            "--output-fields=MESSAGE,PRIORITY,_PID,_SYSTEMD_INVOCATION_ID,\
+             INVOCATION_ID,_SOURCE_REALTIME_TIMESTAMP",
         ]);
         let output = child::output(&mut journal, child::LINES_MAX);
         let output = timeout(JOURNAL_TIMEOUT, output).await.ok()?.ok()?;
@@ -125,11 +143,30 @@ pub(super) fn with_reason(reason: Option<String>, message: String) -> String {
     }
 }
 
+/// Removes what the daemon logged in an invocation that has ended.
+///
+/// If journald is late, it gives these entries the next invocation's ID, or none. They were still
+/// sent before systemd's last message about their own invocation.
+fn remove_daemon_messages(entries: &mut Vec<Entry>, invocation: &str) {
+    let ended_at = entries
+        .iter()
+        .filter(|entry| entry.about_invocation.as_deref() == Some(invocation))
+        .filter_map(Entry::sent_at)
+        .max();
+
+    entries.retain(|entry| {
+        let has_its_id = entry.invocation.as_deref() == Some(invocation);
+        let times = entry.sent_at().zip(ended_at);
+        let is_earlier = times.is_some_and(|(sent_at, ended_at)| sent_at < ended_at);
+        entry.is_of_systemd() || !(has_its_id || is_earlier)
+    });
+}
+
 /// The daemon's first error. If it marked none, systemd's description of how it ended, and its last
 /// lines.
 fn reason(entries: &[Entry]) -> Option<String> {
     let (of_systemd, of_daemon): (Vec<&Entry>, Vec<&Entry>) =
-        entries.iter().partition(|entry| entry.pid == "1");
+        entries.iter().partition(|entry| entry.is_of_systemd());
     let fatal = of_daemon.iter().find_map(|entry| entry.fatal_error());
     let logged = of_daemon.iter().find(|entry| entry.is_at_least(LOG_ERR));
     // Node.js and Python print an exception's class and message amid its stack.
@@ -152,7 +189,62 @@ fn reason(entries: &[Entry]) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
+
+    // rule SVC-17
+    #[test]
+    fn only_messages_of_the_ended_invocation_are_removed() {
+        let of_daemon = |message, invocation: Option<&str>, sent_at: Option<&str>| {
+            json!({
+                "MESSAGE": message,
+                "_PID": "9",
+                "_SYSTEMD_INVOCATION_ID": invocation,
+                "_SOURCE_REALTIME_TIMESTAMP": sent_at,
+            })
+        };
+        let of_systemd = |message, invocation, sent_at| {
+            json!({
+                "MESSAGE": message,
+                "_PID": "1",
+                "INVOCATION_ID": invocation,
+                "_SOURCE_REALTIME_TIMESTAMP": sent_at,
+            })
+        };
+        let remaining = |journal| {
+            let mut entries: Vec<Entry> = serde_json::from_value(journal).unwrap();
+            remove_daemon_messages(&mut entries, "old");
+            entries.into_iter().map(|it| it.message).collect::<Vec<_>>()
+        };
+
+        let restart = json!([
+            of_systemd("Stopping", "old", "90"),
+            of_daemon("old stderr", Some("old"), None),
+            of_systemd("Stopped", "old", "100"),
+            of_daemon("late, with the next ID", Some("new"), Some("98")),
+            of_daemon("late, without an ID", None, Some("99")),
+            of_daemon("new, without an ID", None, Some("101")),
+            of_daemon("new stderr", Some("new"), None),
+            of_systemd("Failed", "new", "102"),
+        ]);
+        assert_eq!(
+            remaining(restart),
+            [
+                "Stopping",
+                "Stopped",
+                "new, without an ID",
+                "new stderr",
+                "Failed"
+            ]
+        );
+
+        let start = json!([
+            of_daemon("no port", None, Some("101")),
+            of_systemd("Failed", "new", "102"),
+        ]);
+        assert_eq!(remaining(start), ["no port", "Failed"]);
+    }
 
     // rule SVC-17
     #[test]
@@ -201,7 +293,7 @@ mod tests {
                     message: message.to_owned(),
                     priority: priority.to_owned(),
                     pid: pid.to_owned(),
-                    invocation: None,
+                    ..Entry::default()
                 })
                 .collect();
             assert_eq!(reason(&entries).as_deref(), expected);
