@@ -102,7 +102,9 @@ pub(super) const MEASUREMENTS: &[Measurement] = &[
                  the generator's peak, fixed costs included. Then each other program posts a report, unsigned, over as many TLS \
                  connections and at the same rate to a server that returns a fixed response, for 60 s; over HTTP/2 it goes through \
                  the same nginx. There oha opens all its connections at the start, so about a third of its measured requests are the first \
-                 on their connection; later ones cost about a quarter less. These costs decide how large a fleet fits on a machine.",
+                 on their connection; later ones cost about a quarter less. These costs decide how large a fleet fits on a machine. \
+                 Each is measured once, one after another, and can differ by more than half between two runs. So one run does not \
+                 show whether a limit on a ratio is met reliably.",
         metrics: &[
             metric("sync_us", "`loadgen`, per signed sync", "µs"),
             metric("portal_us", "Mock portal, per signed sync", "µs"),
