@@ -1,7 +1,7 @@
 //! Runs the fuzz targets in `fuzz/`, which cover the parsers of external input.
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context as _, Result};
@@ -44,7 +44,7 @@ impl Fuzzer {
         let corpus_dir = self.output_dir.join(target);
         fs::create_dir_all(&corpus_dir)
             .with_context(|| format!("create {}", corpus_dir.display()))?;
-        let mut fuzz = Command::new(&self.binary);
+        let mut fuzz = with_own_memory_peak(&self.binary);
         fuzz.env("FUZZ_TARGET", target)
             .arg(format!("-max_total_time={seconds}"))
             .arg(format!(
@@ -65,5 +65,38 @@ impl Fuzzer {
             .find_map(|line| line.strip_prefix("stat::number_of_executed_units:"));
         let runs = runs.and_then(|runs| runs.trim().parse().ok());
         runs.with_context(|| format!("fuzz target {target} did not report its number of runs"))
+    }
+}
+
+/// A command that runs `program` as the child of a shell.
+///
+/// libFuzzer compares its memory limit with `ru_maxrss`. On Linux, that value starts at the memory
+/// of the parent process, and xtask exceeds the limit after the `api` tier.
+fn with_own_memory_peak(program: &Path) -> Command {
+    let mut shell = Command::new("sh");
+    // Without `exit`, the shell would replace itself with the program, which would keep the peak.
+    shell.args(["-c", r#""$0" "$@"; exit $?"#]).arg(program);
+    shell
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn program_is_not_a_child_of_xtask() {
+        let mut command = with_own_memory_peak(Path::new("sh"));
+        let output = command.args(["-c", "echo $PPID"]).output().unwrap();
+        let parent = str::from_utf8(&output.stdout).unwrap().trim();
+        assert_ne!(parent.parse::<u32>().unwrap(), std::process::id());
+    }
+
+    #[test]
+    fn arguments_and_exit_code_pass_through_the_shell() {
+        let mut command = with_own_memory_peak(Path::new("sh"));
+        command.args(["-c", r#"printf %s "$0"; exit 71"#, "a  b $HOME *"]);
+        let output = command.output().unwrap();
+        assert_eq!(output.stdout, b"a  b $HOME *");
+        assert_eq!(output.status.code(), Some(71));
     }
 }
