@@ -130,6 +130,10 @@ impl State {
 
 /// A directory with the key, and a scenario of four hosts that check in twice a second.
 fn four_hosts(duration: &str, rest: &str) -> TestDir {
+    four_hosts_with_boot_time("0s", duration, rest)
+}
+
+fn four_hosts_with_boot_time(boot_time: &str, duration: &str, rest: &str) -> TestDir {
     let dir = TestDir::with_scenario(&format!(
         r#"
 name = "hosts"
@@ -141,7 +145,7 @@ name = "hosts"
 protocol = "check-in"
 count = 4
 tempo = 0.02
-node = {{ boot_time = "0s" }}
+node = {{ boot_time = "{boot_time}" }}
 "#
     ));
     dir.write("key", KEY);
@@ -333,7 +337,8 @@ fn capacity_search_stops_when_sites_are_missing() {
 #[test]
 fn run_continues_unless_a_needed_site_is_missing() {
     let run = |url: &str, expectations: &str, code: i32, verdict: &str| {
-        let dir = four_hosts("12s", expectations);
+        // One second at the hosts' tempo, so that a fault at 0s precedes their first check-in.
+        let dir = four_hosts_with_boot_time("50s", "12s", expectations);
         dir.run(&["--manager", url]).assert_verdict(code, verdict);
         assert_eq!(dir.result().stopped, None);
         note(&dir, "had no site")

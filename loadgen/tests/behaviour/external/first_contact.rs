@@ -100,10 +100,8 @@ fn verdict_is_unchanged_if_an_agent_enrolled_or_the_rejection_is_intended() {
         }
     });
     let django = Proxy::start(portal.address(), |_, _| respond(400, DJANGO));
-    let fault = "[[timeline]]\nat = '0s'\ndo.inject = { name = 'f', fault.page = 400 }";
     for (url, expected, code, verdict) in [
         (&partly.url, ENROLLED.to_owned(), 1, "FAIL"),
-        (&partly.url, format!("{ENROLLED}\n{fault}"), 1, "FAIL"),
         (
             &django.url,
             format!("enrolled.exactly = 0\n[[expect]]\n{SYNCS}"),
@@ -116,6 +114,29 @@ fn verdict_is_unchanged_if_an_agent_enrolled_or_the_rejection_is_intended() {
         let reason = output.assert_verdict(code, verdict);
         assert!(!reason.contains("no agent enrolled: "), "{reason}");
     }
+}
+
+#[test]
+fn injected_rejection_is_not_blamed_on_the_portal() {
+    // A first request can precede the fault. It must neither succeed nor get a real rejection.
+    let portal = Portal::plain();
+    let silent = Proxy::start(portal.address(), |_, request| match request.endpoint() {
+        "enroll" => ProxyAction::DropResponse,
+        _ => ProxyAction::Forward,
+    });
+    let fault = "[[timeline]]\nat = '0s'\ndo.inject = { name = 'f', fault.page = 400 }";
+    let dir = with_tokens(&portal, &(scenario_expecting(ENROLLED) + fault));
+    let output = dir.run(&["--portal", &silent.url, "--tokens=tokens"]);
+
+    let reason = output.assert_verdict(1, "FAIL");
+    assert!(!reason.contains("no agent enrolled: "), "{reason}");
+    let errors = dir.result().fleet.responses.errors;
+    assert!(
+        errors
+            .iter()
+            .any(|it| it.kind.injected && it.kind.status == Some(400)),
+        "{errors:#?}"
+    );
 }
 
 #[test]
