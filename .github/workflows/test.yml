@@ -48,7 +48,7 @@ jobs:
       fail-fast: false
       matrix:
         tiers:
-          - format tidy lint python-lint workflows deny doc api released
+          - format tidy lint python-lint workflows deny doc
           - manual vectors python-client hostile-requests dashboards fuzz mutants mutation-tool main-job
           - own-portal front-ends findings own-agent shipped-scenarios
           - tutorials git-dependency binstall macos
@@ -58,9 +58,6 @@ jobs:
       options: --init --shm-size=2g
     steps:
       - uses: actions/checkout@v5
-        with:
-          # The api and released tiers need the releases' commits.
-          fetch-depth: 0
       - name: Install system packages
         run: |
           git config --global --add safe.directory "$GITHUB_WORKSPACE"

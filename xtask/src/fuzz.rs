@@ -71,7 +71,7 @@ impl Fuzzer {
 /// A command that runs `program` as the child of a shell.
 ///
 /// libFuzzer compares its memory limit with `ru_maxrss`. On Linux, that value starts at the memory
-/// of the parent process, and xtask exceeds the limit after the `api` tier.
+/// of the parent process, which may exceed the limit.
 fn with_own_memory_peak(program: &Path) -> Command {
     let mut shell = Command::new("sh");
     // Without `exit`, the shell would replace itself with the program, which would keep the peak.

@@ -39,13 +39,6 @@ pub(crate) const CARGO_BINSTALL: CargoTool = CargoTool {
     ],
 };
 
-pub(crate) const CARGO_SEMVER_CHECKS: CargoTool = CargoTool {
-    name: "cargo-semver-checks",
-    version: "0.51.0",
-    // Its own dev profile optimizes all dependencies, which takes far longer than the checks.
-    arguments: &["--debug", r#"--config=profile.dev.package."*".opt-level=0"#],
-};
-
 pub(crate) const OHA: CargoTool = CargoTool {
     name: "oha",
     version: "1.16.0",

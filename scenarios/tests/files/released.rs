@@ -1,5 +1,4 @@
-//! Uses scenarios as a program does that was written against a release. The `released` tier runs
-//! this too.
+//! Uses scenarios as a program does that was written against a release.
 
 #![expect(
     clippy::disallowed_types,

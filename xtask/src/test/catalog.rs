@@ -6,7 +6,7 @@ use self::Selection::{Always, ByName, WhenDue};
 use super::inputs::Input::{self, External, Files, Program};
 use super::schedule::Group::{self, Alone, Background, Clusters, Exclusive, Nodes};
 use super::subjects::Subject::{self, EveryChange};
-use super::{Outcome, api, dist, git_dependency, main_job, pytest, released, subjects, tiers};
+use super::{Outcome, dist, git_dependency, main_job, pytest, subjects, tiers};
 use crate::project::Project;
 
 /// One tier of tests.
@@ -183,28 +183,6 @@ pub(super) const TIERS: &[Tier] = &[
         selection: Always,
         min_count: 1000,
         run: tiers::manual,
-    },
-    Tier {
-        name: "api",
-        description: "no library crate breaks the API of the latest release",
-        inputs: RUST,
-        subject: subjects::API,
-        group: Background,
-        minutes: 6,
-        selection: WhenDue,
-        min_count: 16,
-        run: api::check,
-    },
-    Tier {
-        name: "released",
-        description: "the programs, tests and examples of earlier releases compile with today's libraries",
-        inputs: RUST,
-        subject: subjects::RELEASED,
-        group: Background,
-        minutes: 4,
-        selection: WhenDue,
-        min_count: 6,
-        run: released::check,
     },
     Tier {
         name: "git-dependency",

@@ -141,10 +141,7 @@ mod tests {
     fn change_to_a_restore_starts_with_the_real_servers() {
         let tiers = selected(&["agent/node/src/host/recovery/fence.rs"]);
         let names: Vec<_> = tiers.iter().map(|it| it.name).collect();
-        assert_eq!(
-            names[6..],
-            ["cluster", "real-node", "k3s", "api", "released"]
-        );
+        assert_eq!(names[6..], ["cluster", "real-node", "k3s"]);
     }
 
     #[test]

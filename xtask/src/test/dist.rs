@@ -8,14 +8,14 @@ use std::process::Command;
 
 use anyhow::{Context as _, Result};
 
-use super::api::{export, recreate};
+use super::release::{export, recreate};
 use super::{MissingTool, Outcome, pytest};
 use crate::binaries::Build;
 use crate::project::Project;
 use crate::tools;
 
 /// The latest release, whose agent must update to the new one and come back from it.
-const PREVIOUS: &str = super::api::RELEASE;
+const PREVIOUS: &str = super::release::RELEASE;
 /// The version that its agent is given, which no release has. `e2e/release/test_dist.py` repeats
 /// it.
 const PREVIOUS_VERSION: &str = "0.0.1";

@@ -12,7 +12,7 @@ use std::process::{Child, Command, Stdio};
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 
-use super::api::recreate;
+use super::release::recreate;
 use super::{Outcome, count};
 use crate::binaries::Build;
 use crate::project::Project;

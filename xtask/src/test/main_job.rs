@@ -16,7 +16,7 @@ pub(super) fn check(project: &Project) -> Result<Outcome> {
     let loadgen = Build::Plain.binary(project, "loadgen")?;
     let out = project.target.join("xtask/main-job");
     repeat_if_overloaded(|| {
-        super::api::recreate(&out)?;
+        super::release::recreate(&out)?;
         let mut run = Command::new(&loadgen);
         let output = project.run("main-job", run.args(["run", "steady", "--out"]).arg(&out))?;
         if !output.success {

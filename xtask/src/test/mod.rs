@@ -3,7 +3,6 @@
 //! A tier's count comes from the output of its tests. A tier that counted no tests fails, and in CI
 //! so does a tier that could not run. A failed tier does not stop the others.
 
-mod api;
 mod catalog;
 mod changed;
 pub(crate) mod count;
@@ -14,7 +13,7 @@ mod inputs;
 mod main_job;
 mod passes;
 mod pytest;
-mod released;
+mod release;
 mod schedule;
 mod subjects;
 mod tiers;
@@ -53,7 +52,7 @@ pub(crate) struct Options {
     /// Run the lints, `cargo test`, `main-job` and the tiers whose subject differs from REV, unless
     /// they have passed since their subject last changed. With --due, the other due tiers follow
     /// [default: the latest release].
-    #[arg(long, value_name = "REV", num_args = 0..=1, default_missing_value = api::RELEASE, conflicts_with = "with")]
+    #[arg(long, value_name = "REV", num_args = 0..=1, default_missing_value = release::RELEASE, conflicts_with = "with")]
     changed: Option<String>,
     /// Leave these tiers out.
     #[arg(long, value_name = "TIER,…", value_delimiter = ',', value_parser = tier_names())]

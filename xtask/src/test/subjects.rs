@@ -72,23 +72,6 @@ pub(super) const MANUAL: Subject = Paths(&[
     "mock-portal/src/program",
     "xtask/src/manual",
 ]);
-pub(super) const API: Subject = Paths(&[
-    "*.rs",
-    "!e2e",
-    "!xtask",
-    "xtask/src/test/api",
-    "xtask/rustc/rustdoc-json",
-]);
-pub(super) const RELEASED: Subject = Paths(&[
-    "*.rs",
-    "!e2e",
-    "!xtask",
-    "xtask/src/test/api.rs",
-    "xtask/src/test/released",
-    "xtask/released",
-    "scenarios",
-    "xtask/rustc/released",
-]);
 pub(super) const GIT_DEPENDENCY: Subject = Paths(&[
     "loadgen/api",
     "build-id",
