@@ -144,6 +144,21 @@ groups:
         annotations:
           summary: "The agent keeps k3s from starting, because another server restored a snapshot"
           description: "Send `server.rejoin`. `pbx-agent status` has the message."
+      - alert: PbxAgentProblems
+        expr: >-
+          count_over_time(pbx_agent_condition{code="k3s_settings_differ", severity!="info"}[35m:30s]) > 4
+          and ignoring (alertname, alertstate, severity) (
+          count_over_time(pbx_agent_condition{code="k3s_settings_differ", severity!="info"}[60m:30s]) > 30
+          or ALERTS{alertname="PbxAgentProblems", code="k3s_settings_differ"})
+        labels: { code: k3s_settings_differ, severity: warning }
+        annotations:
+          summary: "A setting or the token of k3s defeats what the portal asked, or the agent cannot read one of k3s's files"
+          description: "Follow the message. `pbx-agent status` has the message."
+          subjects: >-
+            {{ range printf "count_over_time(pbx_agent_condition{code=%q, instance=%q, severity!='info'}[35m:30s]) > 4" $labels.code $labels.instance | query | sortByLabel "subject" -}}
+            {{ $same := eq (len .Labels) (len $labels) -}}
+            {{ range $name, $value := .Labels }}{{ if and (ne $name "subject") (ne $value (index $labels $name)) }}{{ $same = false }}{{ end }}{{ end -}}
+            {{ if $same }}{{ .Labels.subject }} {{ end }}{{ end }}
       - alert: PbxAgentNotReady
         expr: >-
           count_over_time(pbx_agent_condition{code="k3s_down", severity!="info"}[35m:30s]) > 4

@@ -15,6 +15,7 @@ mod crashes;
     reason = "defines the facades"
 )]
 mod deprecated;
+mod environment_file;
 pub mod host;
 #[doc(hidden)]
 pub mod login_path;

@@ -62,6 +62,9 @@ pub use crate::deprecated::in_status::*;
 /// The running agent's last successful sync report.
 pub(crate) const REPORT: &str = "/run/pbx-agent/report.json";
 
+/// When the newest snapshot on this node was taken, as of the latest observation.
+pub(crate) const LAST_SNAPSHOT: &str = "/run/pbx-agent/last-snapshot.json";
+
 /// Holds the cause while the agent's latest request has failed.
 pub(crate) const FAILURE: &str = "/run/pbx-agent/failure";
 
@@ -111,6 +114,8 @@ pub struct Health {
     release_keys: Option<Vec<KeyId>>,
     /// When the maintenance window opens, if a change of k3s's settings is waiting for that.
     restart_waits_until: Option<Timestamp>,
+    /// When the newest snapshot on this node was taken.
+    last_snapshot: Option<Timestamp>,
     last_operation: Option<LastOperation>,
     conditions: Vec<Condition>,
     #[serde(skip)]
@@ -299,6 +304,7 @@ impl Health {
             stale: overdue.is_some(),
             release_keys: progress.release_keys.filter(|_| !is_stopped),
             restart_waits_until: progress.restart_waits_until.filter(|_| is_working),
+            last_snapshot: process_file::read_last(root, LAST_SNAPSHOT),
             last_operation: LastOperation::of(&durable),
             conditions,
             phase,

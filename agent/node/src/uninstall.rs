@@ -20,7 +20,9 @@ use crate::login_path;
 use crate::records;
 use crate::server_id::Binding;
 use crate::state::{self, StateDir, StateError};
-use crate::status::{FAILURE, HEARTBEAT, PHASE, PROGRESS, REPORT, RESTARTS, WATCHDOG_DROP_IN};
+use crate::status::{
+    FAILURE, HEARTBEAT, LAST_SNAPSHOT, PHASE, PROGRESS, REPORT, RESTARTS, WATCHDOG_DROP_IN,
+};
 use crate::textfile;
 
 pub use crate::deprecated::in_uninstall::*;
@@ -93,6 +95,7 @@ pub fn leftovers(root: &Root) -> Vec<Leftover> {
         PHASE,
         PROGRESS,
         HEARTBEAT,
+        LAST_SNAPSHOT,
         HOST_CONDITIONS,
         RESTARTS,
         crate::host::UNIT_RESTARTS,

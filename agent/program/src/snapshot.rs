@@ -4,9 +4,7 @@ use std::path::Path;
 
 use agent_drive::files::Root;
 use agent_node::host::download::Downloads;
-use agent_node::host::snapshots::{
-    AgentView, CheckReport, Listing, Snapshots, Verdict, directory_for_copies,
-};
+use agent_node::host::snapshots::{AgentView, CheckReport, Listing, Snapshots, Verdict};
 use agent_node::trust::{self, CaFile};
 use anyhow::{Context as _, anyhow};
 use protocol::dialect::Dialect;
@@ -22,13 +20,14 @@ const UNKNOWN: &str = "-";
 pub(crate) fn run(root: &Root, command: SnapshotCommand) -> Result<(), Failure> {
     let view =
         AgentView::enter(root).context("cannot look at the files as the running agent does")?;
-    let directory = directory_for_copies(root);
     runtime()?.block_on(async {
+        let snapshots = open(root).await?;
         match command {
             SnapshotCommand::List { source, json } => {
-                print_listing(&open(root)?.list(source).await, json)
+                print_listing(&snapshots.list(source).await, json)
             }
             SnapshotCommand::Check { name, source, json } => {
+                let directory = snapshots.directory_for_copies();
                 let name = parse_name(&name, &directory).map_err(Failure::Usage)?;
                 if view.is_none() {
                     tracing::warn!(
@@ -37,7 +36,7 @@ pub(crate) fn run(root: &Root, command: SnapshotCommand) -> Result<(), Failure> 
                     );
                 }
                 let searched = source.is_none().then_some(directory.as_path());
-                print_report(&open(root)?.check(&name, source).await, searched, json)
+                print_report(&snapshots.check(&name, source).await, searched, json)
             }
         }
     })
@@ -60,11 +59,11 @@ fn parse_name(text: &str, directory: &Path) -> anyhow::Result<SnapshotName> {
     ))
 }
 
-fn open(root: &Root) -> anyhow::Result<Snapshots> {
+async fn open(root: &Root) -> anyhow::Result<Snapshots> {
     let config = read_config(root, &Dialect::default())?.base;
     let tls = trust::client_config(CaFile::of(root, &config))?;
     let downloads = Downloads::with_tls(&tls, config.proxy.as_deref())?;
-    Ok(Snapshots::new(root, config.agent.node_name, downloads))
+    Ok(Snapshots::open(root, config.agent.node_name, downloads).await)
 }
 
 fn print_text(text: &str) -> Result<(), Failure> {

@@ -18,6 +18,7 @@ use agent_drive::files::Root;
 
 use super::settings::ValidationErrors;
 use super::status::AGENT_UNIT;
+use crate::environment_file::parse;
 
 const SHARED: &str = "/etc/environment";
 const PRIVATE: &str = "/etc/opensource-agent/environment";
@@ -173,21 +174,4 @@ fn init_variables(root: &Root) -> Variables {
         .filter_map(|entry| entry.split_once('='))
         .map(|(name, value)| (name.to_owned(), value.to_owned()))
         .collect()
-}
-
-fn parse(bytes: &[u8]) -> Variables {
-    // Other programs' lines may be in any encoding.
-    let text = String::from_utf8_lossy(bytes);
-    let parse_line = |line: &str| {
-        let (name, value) = line
-            .trim_start_matches('\u{feff}')
-            .trim()
-            .trim_start_matches("export ")
-            .split_once('=')?;
-        let value = value.trim();
-        let unquoted = |quote| value.strip_prefix(quote)?.strip_suffix(quote);
-        let value = unquoted('"').or(unquoted('\'')).unwrap_or(value);
-        Some((name.trim().to_owned(), value.to_owned()))
-    };
-    text.split(['\n', '\r']).filter_map(parse_line).collect()
 }

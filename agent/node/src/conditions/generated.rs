@@ -198,6 +198,7 @@ fn example_subject(agent: &str, kind: &Kind) -> &'static str {
         ("pbx-agent", "unit_restarting") => "k3s.service",
         ("pbx-agent", "addon_failed" | "addon_pending") => "database",
         ("pbx-agent", "duty_failing") => "lease",
+        ("pbx-agent", "k3s_settings_differ") => "token",
         (_, "service_down" | "service_restarting") => "nginx",
         (_, "change_not_applied" | "not_applied_yet") => "dnsmasq",
         (_, "certificate_expired") => "/etc/ssl/certs/example.com.crt",

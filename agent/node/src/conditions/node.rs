@@ -21,6 +21,7 @@ pub(crate) const KINDS: &[&Kind] = &[
     &CLUSTER_REPLACED,
     &FENCED_WITH_PODS,
     &FENCED,
+    &K3S_SETTINGS_DIFFER,
     &K3S_DOWN,
     &K3S_NOT_ENABLED,
     &REQUEST_FAILED,
@@ -45,6 +46,7 @@ pub(crate) const KINDS: &[&Kind] = &[
     &DUTY_FAILING,
     &OTHER_PROBLEM,
     &START_PROBLEM,
+    &CUSTOM_DATA_DIR,
     &IMAGE_UNIDENTIFIED,
     &EVENTS_UNDELIVERABLE,
 ];
@@ -179,6 +181,15 @@ pub(crate) const FENCED: Kind = Kind {
     alert: Alert::After("PbxAgentProblems", 15),
     meaning: "The agent keeps k3s from starting, because another server restored a snapshot",
     remedy: "Send `server.rejoin`",
+    ..Kind::DEFAULT
+};
+
+pub(crate) const K3S_SETTINGS_DIFFER: Kind = Kind {
+    code: "k3s_settings_differ",
+    has_subjects: true,
+    alert: Alert::After("PbxAgentProblems", 15),
+    meaning: "A setting or the token of k3s defeats what the portal asked, or the agent cannot read one of k3s's files",
+    remedy: "Follow the message",
     ..Kind::DEFAULT
 };
 
@@ -379,6 +390,14 @@ pub(crate) const START_PROBLEM: Kind = Kind {
     severity: Severity::Info,
     meaning: "The agent found a problem when it started, such as a damaged file that it replaced",
     remedy: "None; it is listed until the next start",
+    ..Kind::DEFAULT
+};
+
+pub(crate) const CUSTOM_DATA_DIR: Kind = Kind {
+    code: "custom_data_dir",
+    severity: Severity::Info,
+    meaning: "k3s has its own `data-dir`, so the agent cannot restore or rejoin this server",
+    remedy: "Mount the directory at `/var/lib/rancher/k3s` instead",
     ..Kind::DEFAULT
 };
 

@@ -85,7 +85,6 @@ impl PrivateCa {
 }
 
 pub(super) struct Backups<'a> {
-    pub(super) root: &'a Root,
     pub(super) name: &'a NodeName,
     pub(super) k3s: &'a K3sFiles,
     pub(super) datastore: &'a Datastore,
@@ -119,7 +118,7 @@ impl Backups<'_> {
             .server_count(self.name)
             .await?
             .max(stored_number(SERVERS));
-        let per_server = self.k3s.merged().text("etcd-snapshot-retention");
+        let per_server = self.k3s.effective().text("etcd-snapshot-retention");
         let per_server = per_server.and_then(|text| text.parse::<u64>().ok());
         let mut retention = per_server
             .unwrap_or(DEFAULT_RETENTION)
@@ -217,7 +216,7 @@ impl Backups<'_> {
                 local.size
             ))),
             Some(size) => {
-                retention::prune_snapshots(self.root, &bucket).await;
+                retention::prune_snapshots(self.k3s, &bucket).await;
                 Ok(TaskOutput::SnapshotConfirmed {
                     size,
                     sha256: local.sha256,

@@ -25,6 +25,9 @@ pub(super) trait SecretSource: Sync {
 
     /// The stored enrollment response.
     fn bootstrap(&self) -> Result<EnrollResponse, TaskError>;
+
+    /// Whether the portal has accepted the node. It does not read the response.
+    fn has_bootstrap(&self) -> bool;
 }
 
 pub(super) struct Credentials<'a> {
@@ -119,6 +122,10 @@ impl SecretSource for Credentials<'_> {
         let (_, loaded) = self.state_dir.record(BOOTSTRAP)?;
         required_bootstrap(loaded)
     }
+
+    fn has_bootstrap(&self) -> bool {
+        self.state_dir.path().join(BOOTSTRAP).exists()
+    }
 }
 
 /// The secrets as another process than the agent reads them: without the lock, and without setting
@@ -140,6 +147,10 @@ impl SecretSource for StoredSecrets {
         required_bootstrap(state::load_read_only(&self.0, BOOTSTRAP, |record| {
             Ok(record.to_owned())
         })?)
+    }
+
+    fn has_bootstrap(&self) -> bool {
+        self.0.path(state::PATH).join(BOOTSTRAP).exists()
     }
 }
 

@@ -1,6 +1,8 @@
 //! The local k3s, and clients for the other servers of its cluster.
 //!
 //! - `files`: its configuration; `setup`: the first version of that.
+//! - `review`, `differences`: whether that is what the portal asked; `portal_tokens`: the tokens to
+//!   compare.
 //! - `service`: its unit; `suspension`: whether the operator keeps that down; `log`: its output;
 //!   `pods`: the pods that outlive it.
 //! - `datastore`: its etcd data; `snapshot`: a snapshot's content; `encryption`: its keys;
@@ -10,13 +12,16 @@
 
 pub(super) mod compatibility;
 pub(super) mod datastore;
+mod differences;
 pub(super) mod encryption;
 pub(super) mod etcd;
 mod files;
 pub(super) mod join;
 pub(super) mod log;
 pub(super) mod pods;
+pub(super) mod portal_tokens;
 pub(super) mod retention;
+pub(super) mod review;
 pub(super) mod schedule;
 pub(super) mod service;
 pub(super) mod setup;

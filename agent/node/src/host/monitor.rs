@@ -16,19 +16,21 @@ use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, RootCertStore};
-use serde_json::{Map, Value};
 
 use super::bucket::{Buckets, current_bucket};
 use super::k3s::datastore::DATA;
-use super::k3s::encryption::{KEY_FILE, KEY_STATE, Keys, stale_key_state};
+use super::k3s::encryption::{KEY_FILE, Keys, stale_key_state};
 use super::k3s::log::K3sLog;
+use super::k3s::retention::snapshot_time;
 use super::k3s::schedule::{RunningSchedule, ScheduleTracker};
 use super::k3s::supervisor::Supervisor;
-use super::k3s::{ENCRYPTION, K3sFiles, OUTDATED_TOKEN};
+use super::k3s::{ENCRYPTION, K3sFiles, OUTDATED_TOKEN, Settings};
 use super::problems::{HostDuty, Problems};
 use super::support::{lock, now, readable_entries};
 use super::task::{TaskError, task_error};
 use crate::conditions::node as kinds;
+use crate::process_file;
+use crate::status::LAST_SNAPSHOT;
 
 /// The checks run in every fourth cycle, which is about every two minutes.
 const CYCLES: u32 = 4;
@@ -84,21 +86,24 @@ pub(super) struct Monitor<'a> {
 impl Monitor<'_> {
     /// Updates the node's problems. `invocation` is the invocation ID of k3s.
     pub(super) async fn update_problems(&self, invocation: Option<&str>, api_is_up: bool) {
+        let k3s = self.k3s;
+        process_file::write(self.root, LAST_SNAPSHOT, &last_snapshot(k3s));
+
         let cycle = self.state.cycles.fetch_add(1, Relaxed);
         if !cycle.is_multiple_of(CYCLES) {
             return;
         }
-        let root = self.root;
-        let settings = self.k3s.settings();
+        let settings = k3s.effective();
+        let data = k3s.data_path(K3S);
         self.problems.set(
             &kinds::DISK_FULL,
             "the disk is nearly full",
-            full_disk(root),
+            full_disk(&data),
         );
         self.problems.set(
             &kinds::CERTIFICATE_EXPIRING,
             "a k3s certificate needs renewal",
-            expiring_certificate(root),
+            expiring_certificate(&data),
         );
         self.problems.set(
             &kinds::TOKEN_OUTDATED,
@@ -114,7 +119,7 @@ impl Monitor<'_> {
                 self.problems.set(
                     &kinds::ENCRYPTION_KEY_UNSTORED,
                     "snapshots cannot be restored on another machine",
-                    is_unstored.then(|| key_repair(root)),
+                    is_unstored.then(|| key_repair(k3s)),
                 );
             }
             Err(error) if api_is_up => {
@@ -122,9 +127,9 @@ impl Monitor<'_> {
             }
             Err(TaskError(cause)) => tracing::debug!("cannot check the encryption keys: {cause}"),
         }
-        let snapshots = scheduled_snapshots(root, &settings);
-        let schedule = self.state.schedule.running(root);
-        let overdue = schedule.and_then(|schedule| overdue(root, &schedule, snapshots.last()));
+        let snapshots = scheduled_snapshots(k3s, &settings);
+        let schedule = self.state.schedule.running(self.root);
+        let overdue = schedule.and_then(|schedule| overdue(k3s, &schedule, snapshots.last()));
         self.problems.set(
             &kinds::SNAPSHOTS_OVERDUE,
             "k3s takes no scheduled snapshots",
@@ -145,19 +150,18 @@ impl Monitor<'_> {
     /// Whether k3s encrypts Secrets with a key that is not in its datastore.
     async fn has_unstored_key(
         &self,
-        settings: &Map<String, Value>,
+        settings: &Settings,
         invocation: Option<&str>,
     ) -> Result<bool, TaskError> {
-        let is_on = |value: &Value| *value == true || *value == "true";
-        if !settings.get(ENCRYPTION).is_some_and(is_on) {
+        if !settings.is_on(ENCRYPTION) {
             return Ok(false);
         }
         let checked = || lock(&self.state.keys_stored_by);
-        let own = Keys::of_node(self.root)?;
+        let own = Keys::of_node(self.k3s)?;
         if own.is_empty() || (invocation.is_some() && checked().as_deref() == invocation) {
             return Ok(false);
         }
-        let k3s = Supervisor::local(self.root)?;
+        let k3s = Supervisor::local(self.k3s)?;
         let (stored, _) = tokio::time::timeout(REQUEST_TIMEOUT, k3s.bootstrap()).await??;
         let is_stored = stored.is_some_and(|stored| stored.contains_all(&own));
         *checked() = invocation.filter(|_| is_stored).map(str::to_owned);
@@ -182,20 +186,29 @@ impl Monitor<'_> {
     }
 }
 
-fn key_repair(root: &Root) -> String {
-    let first = stale_key_state(root).map(|_| format!("delete {KEY_STATE}, restart k3s, "));
+fn key_repair(k3s: &K3sFiles) -> String {
+    let first =
+        stale_key_state(k3s).map(|file| format!("delete {}, restart k3s, ", file.display()));
     format!(
-        "Secrets are encrypted with a key that is only in {KEY_FILE}; keep a copy of it, {}run `k3s secrets-encrypt rotate-keys` and \
+        "Secrets are encrypted with a key that is only in {}; keep a copy of it, {}run `k3s secrets-encrypt rotate-keys` and \
          take a new snapshot",
+        k3s.data_path(KEY_FILE).display(),
         first.unwrap_or_default()
     )
 }
 
+/// When the newest snapshot on this node was taken, on schedule or on demand.
+fn last_snapshot(k3s: &K3sFiles) -> Option<Timestamp> {
+    let entries = readable_entries(&k3s.snapshot_directory());
+    let names = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+    names.filter_map(|name| snapshot_time(&name)).max()
+}
+
 /// Oldest first, by the time that k3s appends to their names.
-fn scheduled_snapshots(root: &Root, settings: &Map<String, Value>) -> Vec<Snapshot> {
-    let setting = |key: &str, default| settings.get(key).and_then(Value::as_str).unwrap_or(default);
-    let prefix = format!("{}-", setting("etcd-snapshot-name", "etcd-snapshot"));
-    let entries = readable_entries(&K3sFiles::of(root).snapshot_directory());
+fn scheduled_snapshots(k3s: &K3sFiles, settings: &Settings) -> Vec<Snapshot> {
+    let name = settings.text("etcd-snapshot-name");
+    let prefix = format!("{}-", name.as_deref().unwrap_or("etcd-snapshot"));
+    let entries = readable_entries(&k3s.snapshot_directory());
     let mut snapshots: Vec<Snapshot> = entries
         .filter_map(|entry| {
             let name = entry.file_name().into_string().ok()?;
@@ -224,22 +237,29 @@ fn last_finished(snapshots: &[Snapshot], now: i64) -> Option<&Snapshot> {
         .rfind(|it| !is_in_progress || it.taken_at < newest)
 }
 
-fn overdue(root: &Root, schedule: &RunningSchedule, newest: Option<&Snapshot>) -> Option<String> {
-    if !root.path(DATA).join("etcd").exists() {
+fn overdue(
+    k3s: &K3sFiles,
+    schedule: &RunningSchedule,
+    newest: Option<&Snapshot>,
+) -> Option<String> {
+    // k3s takes no snapshots of another datastore than etcd, so those are missing too.
+    let data = k3s.data_path(DATA);
+    let is_local = ["etcd", "state.db"].iter().any(|it| data.join(it).exists());
+    if !is_local && !k3s.has_datastore_elsewhere() {
         return None;
     }
     let cron = schedule.cron.as_deref()?;
     let taken_at = newest.and_then(|snapshot| Timestamp::from_second(snapshot.taken_at).ok());
     let since = Timestamp::from_second(schedule.counts_from(taken_at).as_second()).ok()?;
-    let deadline = schedule.deadline(root, since)?;
+    let deadline = schedule.deadline(k3s.root(), since)?;
     (now().as_second() - deadline.as_second() > UPLOAD_SECONDS).then(|| {
-        format!("none since {since}, although the schedule is {cron:?}; see `journalctl -u k3s`")
+        format!("none since {since}, although the schedule {cron:?} requires one; see `journalctl -u k3s`")
     })
 }
 
 /// Checks the file systems of the datastore and of the container images.
-fn full_disk(root: &Root) -> Option<String> {
-    [root.path(DATA), root.path(K3S).join("agent")]
+fn full_disk(data: &Path) -> Option<String> {
+    [data.join("server/db"), data.join("agent")]
         .iter()
         .find_map(|path| {
             let disk = rustix::fs::statvfs(path).ok()?;
@@ -259,8 +279,8 @@ fn is_nearly_full(free: u64, size: u64) -> bool {
     free < (size / 10).min(10 << 30)
 }
 
-fn expiring_certificate(root: &Root) -> Option<String> {
-    let paths = CERTIFICATES.iter().map(|name| root.path(K3S).join(name));
+fn expiring_certificate(data: &Path) -> Option<String> {
+    let paths = CERTIFICATES.iter().map(|name| data.join(name));
     let (expiry, path) = paths
         .filter_map(|path| Some((near_expiry(&path)?, path)))
         .min()?;

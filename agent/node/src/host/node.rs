@@ -141,6 +141,8 @@ impl<'a> Node<'a> {
         let config = &config.base;
         let units = Units::of(root).await?;
         let findings = K3sFindings::of_unit(&units).await?;
+        let k3s = K3sFiles::of(root);
+        k3s.read_unit(&units).await?;
         let binaries = AgentBinaries::of(root);
         let abandoned = binaries.disarm_if_abandoned(state_dir, &units).await.err();
         let abandoned = abandoned.map(|error| format!("cannot end an abandoned update: {error}"));
@@ -164,8 +166,8 @@ impl<'a> Node<'a> {
             binaries,
             background_fetch: BackgroundFetch::default(),
             rehearsal: OnceLock::new(),
-            k3s: K3sFiles::of(root),
-            datastore: Datastore::of(root),
+            datastore: Datastore::of(&k3s),
+            k3s,
             cluster: Cluster::of(root),
             manifests_rescanned: AtomicBool::new(false),
             private_ca: backups::PrivateCa::of(root, config),

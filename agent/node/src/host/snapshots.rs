@@ -66,17 +66,24 @@ pub struct CheckReport {
 }
 
 /// The snapshots that a node can reach.
-#[derive(Debug)]
 pub struct Snapshots {
     root: Root,
+    k3s: K3sFiles,
     node: NodeName,
     downloads: Downloads,
 }
 
 impl Snapshots {
-    pub fn new(root: &Root, node: NodeName, downloads: Downloads) -> Self {
+    /// Works without systemd, but then misses a directory that only k3s's unit names.
+    pub async fn open(root: &Root, node: NodeName, downloads: Downloads) -> Self {
+        let k3s = K3sFiles::of(root);
+        let read = async { k3s.read_unit(&Units::of(root).await?).await };
+        if let Err(error) = read.await {
+            tracing::warn!("cannot read the flags of k3s's unit: {error}");
+        }
         Self {
             root: root.clone(),
+            k3s,
             node,
             downloads,
         }
@@ -86,7 +93,7 @@ impl Snapshots {
     pub async fn list(&self, source: Option<SnapshotSource>) -> Listing {
         let mut listing = Listing::default();
         if source != Some(SnapshotSource::S3) {
-            listing.add_local(&self.root);
+            listing.add_local(&self.k3s);
         }
         if source != Some(SnapshotSource::Local)
             && let Err(TaskError(cause)) = self.list_bucket(&mut listing).await
@@ -128,7 +135,7 @@ impl Snapshots {
     /// there is one, or else the bucket's.
     pub async fn check(&self, name: &SnapshotName, source: Option<SnapshotSource>) -> CheckReport {
         let source =
-            source.unwrap_or_else(|| match Datastore::of(&self.root).local_snapshot(name) {
+            source.unwrap_or_else(|| match Datastore::of(&self.k3s).local_snapshot(name) {
                 Err(DatastoreError::NoSnapshot { .. }) => SnapshotSource::S3,
                 Ok(_) | Err(_) => SnapshotSource::Local,
             });
@@ -179,8 +186,8 @@ impl Snapshots {
         let units = Units::of(root).await;
         let units = units.map_err(|error| PreflightError::Incomplete(error.into()))?;
         let secrets = StoredSecrets::of(root);
-        let k3s = &K3sFiles::of(root);
-        let datastore = &Datastore::of(root);
+        let k3s = &self.k3s;
+        let datastore = &Datastore::of(k3s);
         let cluster = &Cluster::of(root);
         let service = Service {
             name: &self.node,
@@ -205,7 +212,6 @@ impl Snapshots {
         };
         let workspace = self.workspace().map_err(PreflightError::Incomplete)?;
         let preflight = Preflight {
-            root,
             k3s,
             datastore,
             service: &service,
@@ -234,10 +240,10 @@ impl Snapshots {
         let reserve = space_needed(if is_replacing { DATASTORE_BYTES } else { 0 });
         Ok(Workspace::Temporary { reserve })
     }
-}
 
-/// The directory into which to copy a snapshot. The configured one can be missing, or hidden from
-/// the agent.
-pub fn directory_for_copies(root: &Root) -> PathBuf {
-    Datastore::of(root).directory_for_copies()
+    /// The directory into which to copy a snapshot. The configured one can be missing, or hidden
+    /// from the agent.
+    pub fn directory_for_copies(&self) -> PathBuf {
+        Datastore::of(&self.k3s).directory_for_copies()
+    }
 }

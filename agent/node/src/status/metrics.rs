@@ -53,6 +53,11 @@ impl Health {
                 status.last_sync.map_or(0, Timestamp::unix_seconds),
             ),
             (
+                "pbx_agent_last_snapshot_timestamp_seconds",
+                "When the newest snapshot on this node was taken, or 0.",
+                self.last_snapshot.map_or(0, Timestamp::unix_seconds),
+            ),
+            (
                 "pbx_agent_ready",
                 "Whether the latest sync succeeded with the Kubernetes API up.",
                 self.is_ready().into(),

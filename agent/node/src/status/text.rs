@@ -45,6 +45,7 @@ impl Health {
             line("ready", Some(yes_or_no(self.is_ready()))),
             line("leader", Some(yes_or_no(status.leader))),
             line("last sync", status.last_sync),
+            line("last snapshot", self.last_snapshot),
             line("document", document),
             line("update", status.update.as_ref()),
             line("operation", running),

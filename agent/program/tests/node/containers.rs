@@ -5,6 +5,7 @@
 
 mod failing_k3s;
 mod harmless_events;
+mod k3s_settings;
 mod watchdog;
 
 use std::collections::BTreeSet;

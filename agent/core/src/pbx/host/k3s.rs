@@ -13,6 +13,9 @@ use crate::pbx::addon::object::MANAGED_LABEL;
 
 pub use crate::deprecated::in_pbx_k3s::*;
 
+pub const SNAPSHOTS_DROP_IN: &str = "50-pbx-snapshots.yaml";
+pub const INGRESS_DROP_IN: &str = "50-pbx-ingress.yaml";
+
 /// The number of hex digits in k3s's hash of a token.
 const TOKEN_HASH_DIGITS: usize = 12;
 
@@ -42,7 +45,7 @@ impl DropIns {
         // A JSON string is always a valid YAML string.
         let schedule = serde_json::Value::from(self.snapshot_schedule.as_str());
         let snapshots = DropIn {
-            name: "50-pbx-snapshots.yaml",
+            name: SNAPSHOTS_DROP_IN,
             content: format!(
                 "etcd-snapshot-schedule-cron: {schedule}\netcd-snapshot-retention: {}\n",
                 self.snapshot_retention
@@ -54,7 +57,7 @@ impl DropIns {
             Some(IngressMode::Unknown(_)) | None => None,
         };
         let ingress = ingress.map(|content| DropIn {
-            name: "50-pbx-ingress.yaml",
+            name: INGRESS_DROP_IN,
             content: content.to_owned(),
         });
         let snapshots = cron::validate(&self.snapshot_schedule)

@@ -78,11 +78,11 @@ const SERVICE_RANGES: DefaultRange = DefaultRange {
 };
 
 /// Describes each critical setting that differs from the response of `/v1-k3s/config`. Fields that
-/// the other server's release lacks are left out, as are settings that may be hidden in a variable.
+/// the other server's release lacks are left out, as are settings that may be in an unreadable file.
 pub(in crate::host) fn differences(own: &Settings, cluster: &Map<String, Value>) -> Vec<String> {
     let mut found = Vec::new();
     let mut compare = |key: &str, set: Option<String>, default: String, theirs: Option<String>| {
-        let ours = set.or(Some(default).filter(|_| !own.is_incomplete));
+        let ours = set.or(Some(default).filter(|_| own.unreadable.is_empty()));
         if let Some((ours, theirs)) = ours.zip(theirs).filter(|(a, b)| a != b && !b.is_empty()) {
             found.push(format!("`{key}` is {ours} here and {theirs} there"));
         }
@@ -188,7 +188,7 @@ fn tenth_address(range: &IpNet) -> Option<IpAddr> {
 pub(super) fn foreign_pod_range<'a>(own: &Settings, pod_ranges: &'a [String]) -> Option<&'a str> {
     let mut allowed = own.list("cluster-cidr");
     if allowed.is_empty() {
-        if own.is_incomplete {
+        if !own.unreadable.is_empty() {
             return None;
         }
         allowed = vec![POD_RANGES.ipv4.to_owned(), POD_RANGES.ipv6.to_owned()];
@@ -239,9 +239,12 @@ impl Passwords {
 
 #[cfg(test)]
 mod tests {
+    use agent_drive::files::Root;
     use serde_json::json;
 
     use super::*;
+    use crate::host::k3s::files::{K3sFiles, UnreadableFile};
+    use crate::host::systemd::Launch;
 
     fn settings(entries: Value) -> Settings {
         Settings::new(entries.as_object().unwrap().clone())
@@ -287,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn unset_setting_has_its_default_unless_a_variable_may_set_it() {
+    fn unset_setting_has_its_default_unless_an_unreadable_file_may_set_it() {
         let mut cluster = default_cluster();
         cluster["FlannelBackend"] = "none".into();
         let mut own = Settings::default();
@@ -295,7 +298,8 @@ mod tests {
             differences(&own, &cluster),
             ["`flannel-backend` is vxlan here and none there"]
         );
-        own.add_arguments(&["$FLAGS".to_owned()]);
+        own.unreadable
+            .push(UnreadableFile::new("k3s.env".as_ref(), &"denied"));
         assert_eq!(differences(&own, &cluster), [""; 0]);
     }
 
@@ -344,8 +348,13 @@ mod tests {
             ("--cluster-init", "cluster-init", false.into(), false),
             ("--debug", "token", "new".into(), false),
         ] {
-            let mut flags = Settings::default();
-            flags.add_arguments(&line.split(' ').map(str::to_owned).collect::<Vec<_>>());
+            let words = ["k3s", "server"].into_iter().chain(line.split(' '));
+            let k3s = K3sFiles::of(&Root::new("/absent"));
+            k3s.set_unit(&Launch {
+                command_line: words.map(str::to_owned).collect(),
+                ..Launch::default()
+            });
+            let flags = k3s.unit().flags();
             assert_eq!(
                 overriding_flag(&flags, &[(key, value)]),
                 is_overridden.then_some(key),

@@ -45,7 +45,7 @@ use crate::uninstall::{Leftover, leftovers};
 
 /// The possible locations of the k3s binary.
 const K3S_BINARIES: [&str; 2] = ["/usr/local/bin/k3s", "/usr/bin/k3s"];
-/// `PATH`, the only environment variable that k3s receives.
+/// The `PATH` of k3s, which does not get the agent's environment.
 const SEARCH_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 /// etcd's data and its snapshots.
 pub(in crate::host) const DATA: &str = "/var/lib/rancher/k3s/server/db";
@@ -63,9 +63,11 @@ const SPACE_FACTOR: u64 = 3;
 /// etcd allocates two log files, whatever the size of its data.
 const LOG_BYTES: u64 = 2 * 64_000_000;
 
-/// The cluster's state on this node.
-#[derive(Debug)]
-pub(in crate::host) struct Datastore(Root);
+/// The cluster's state on this node. Restores and rejoins work only in the default `data-dir`.
+pub(in crate::host) struct Datastore {
+    root: Root,
+    k3s: K3sFiles,
+}
 
 #[derive(Debug, thiserror::Error)]
 pub(in crate::host) enum DatastoreError {
@@ -161,15 +163,23 @@ impl Reset {
 }
 
 impl Datastore {
-    pub(in crate::host) fn of(root: &Root) -> Self {
-        Self(root.clone())
+    pub(in crate::host) fn of(k3s: &K3sFiles) -> Self {
+        Self {
+            root: k3s.root().clone(),
+            k3s: k3s.clone(),
+        }
+    }
+
+    /// Whether k3s has stored a cluster, wherever that is.
+    pub(in crate::host) fn has_cluster(&self) -> bool {
+        !self.is_empty() || self.k3s.has_datastore_elsewhere()
     }
 
     /// Whether k3s has run on this node before.
     pub(in crate::host) fn exists(&self) -> bool {
         ["etcd", "state.db"]
             .iter()
-            .any(|name| self.0.path(DATA).join(name).exists())
+            .any(|name| self.root.path(DATA).join(name).exists())
     }
 
     /// Whether k3s has stored no cluster here. A k3s that fails to join leaves only the name of its
@@ -177,13 +187,13 @@ impl Datastore {
     pub(in crate::host) fn is_empty(&self) -> bool {
         !["etcd/member", "state.db"]
             .iter()
-            .any(|name| self.0.path(DATA).join(name).exists())
+            .any(|name| self.root.path(DATA).join(name).exists())
     }
 
     /// The hash of the token that opens this datastore. `None` if that cannot be read, which can
     /// happen while etcd writes.
     pub(in crate::host) async fn token_hash(&self) -> Option<String> {
-        let file = self.0.path(DATA).join("etcd/member/snap/db");
+        let file = self.root.path(DATA).join("etcd/member/snap/db");
         let hash = tokio::task::spawn_blocking(move || current_token_hash(&file));
         let hash = hash.await.ok()?;
         hash.inspect_err(|error| tracing::debug!("cannot read the datastore: {error}"))
@@ -192,11 +202,11 @@ impl Datastore {
 
     /// Deletes the snapshot that was downloaded or unpacked for a restore.
     pub(in crate::host) fn discard_fetched(&self) {
-        let _ = fs::remove_dir_all(self.0.path(FETCHED));
+        let _ = fs::remove_dir_all(self.root.path(FETCHED));
     }
 
     pub(in crate::host) fn binary(&self) -> Result<PathBuf, DatastoreError> {
-        let mut programs = K3S_BINARIES.iter().map(|path| self.0.path(path));
+        let mut programs = K3S_BINARIES.iter().map(|path| self.root.path(path));
         programs
             .find(|path| path.exists())
             .ok_or(DatastoreError::NoBinary)
@@ -210,11 +220,14 @@ impl Datastore {
         log_line: LogSink<'_>,
     ) -> Result<SnapshotName, DatastoreError> {
         let binary = self.binary()?;
+        // The command reads k3s's files, but not its unit.
+        let data_directory = self.k3s.custom_data_directory();
         let result = child::output(
             Command::new(&binary)
                 .args(["etcd-snapshot", "save", "--name", name.as_str()])
                 .env_clear()
-                .env("PATH", SEARCH_PATH),
+                .env("PATH", SEARCH_PATH)
+                .envs(data_directory.map(|directory| ("K3S_DATA_DIR", directory))),
             child::LINES_MAX,
         )
         .await;
@@ -240,10 +253,7 @@ impl Datastore {
     /// The directories with local snapshots, the current one first. A snapshot from before
     /// `etcd-snapshot-dir` was set is still in the default directory, which a rejoin sets aside.
     pub(in crate::host) fn snapshot_directories(&self) -> Vec<PathBuf> {
-        let mut directories = vec![
-            K3sFiles::of(&self.0).snapshot_directory(),
-            self.0.path(SNAPSHOTS),
-        ];
+        let mut directories = vec![self.k3s.snapshot_directory(), self.k3s.data_path(SNAPSHOTS)];
         directories.dedup();
         directories.extend(self.directories_aside().map(|db| db.join("snapshots")));
         directories
@@ -270,11 +280,11 @@ impl Datastore {
 
     /// The configured directory for snapshots if the agent sees it, or else the default one.
     pub(in crate::host) fn directory_for_copies(&self) -> PathBuf {
-        let configured = K3sFiles::of(&self.0).snapshot_directory();
+        let configured = self.k3s.snapshot_directory();
         if configured.is_dir() {
             configured
         } else {
-            self.0.path(SNAPSHOTS)
+            self.k3s.data_path(SNAPSHOTS)
         }
     }
 
@@ -293,7 +303,7 @@ impl Datastore {
 
     /// Fails unless a new datastore of this size fits beside the current one.
     pub(in crate::host) fn check_space(&self, size: u64) -> Result<(), DatastoreError> {
-        let path = self.0.path(DATA);
+        let path = self.root.path(DATA);
         let existing = path.ancestors().find(|it| it.exists()).unwrap_or(&path);
         let disk = rustix::fs::statvfs(existing)
             .map_err(|error| io_error(existing, "checking free space")(error.into()))?;
@@ -311,7 +321,7 @@ impl Datastore {
     }
 
     fn reset_files(&self, operation: &OperationId) -> Reset {
-        let directory = self.0.path(RESTORES);
+        let directory = self.root.path(RESTORES);
         Reset {
             unit: format!("{RESET_UNIT_PREFIX}{operation}.service"),
             log: directory.join(format!("{operation}.log")),
@@ -349,17 +359,17 @@ ExecStartPost=/bin/touch {}
 StandardOutput=append:{}
 ",
             reset.log.display(),
-            self.0.path(RESTORES).display(),
+            self.root.path(RESTORES).display(),
             launch_lines(&binary, &units.launch(files::UNIT).await?, &arguments),
             reset.done_marker.display(),
             reset.log.display(),
         );
         units
-            .install(&self.0.path(UNITS), &reset.unit, &text)
+            .install(&self.root.path(UNITS), &reset.unit, &text)
             .await?;
 
         crash_point!("restore.begun");
-        let result = if self.0.is_system_root() {
+        let result = if self.root.is_system_root() {
             units.start(&reset.unit).await.map_err(DatastoreError::from)
         } else {
             // An alternative root has no systemd, so its k3s binary is run directly.
@@ -445,7 +455,7 @@ StandardOutput=append:{}
 
     /// The installed units of resets.
     pub(in crate::host) fn reset_units(&self) -> Vec<String> {
-        let units = leftovers(&self.0)
+        let units = leftovers(&self.root)
             .into_iter()
             .filter_map(|leftover| match leftover {
                 Leftover::Unit(path) => Some(path.file_name()?.to_str()?.to_owned()),
@@ -485,7 +495,9 @@ StandardOutput=append:{}
     ) -> Result<(), DatastoreError> {
         for unit in names {
             if !is_busy(units.state(unit).await?) {
-                units.uninstall(&self.0.path(UNITS), [unit, unit]).await?;
+                units
+                    .uninstall(&self.root.path(UNITS), [unit, unit])
+                    .await?;
             }
         }
         Ok(())
@@ -564,8 +576,8 @@ mod tests {
 
     fn node() -> (tempfile::TempDir, Datastore) {
         let directory = tempfile::tempdir().unwrap();
-        let datastore = Datastore::of(&Root::new(directory.path()));
-        fs::create_dir_all(datastore.0.path(SNAPSHOTS)).unwrap();
+        let datastore = Datastore::of(&K3sFiles::of(&Root::new(directory.path())));
+        fs::create_dir_all(datastore.root.path(SNAPSHOTS)).unwrap();
         (directory, datastore)
     }
 
@@ -574,10 +586,10 @@ mod tests {
     #[tokio::test]
     async fn reset_counts_as_started_only_after_unit_ran() {
         let (_temp_dir, datastore) = node();
-        let units = Units::of(&datastore.0).await.unwrap();
+        let units = Units::of(&datastore.root).await.unwrap();
         let operation = "op_1".parse().unwrap();
         let reset = datastore.reset_files(&operation);
-        let directory = datastore.0.path(UNITS);
+        let directory = datastore.root.path(UNITS);
         units
             .install(&directory, &reset.unit, "[Unit]\n")
             .await
@@ -585,7 +597,7 @@ mod tests {
         let before = datastore.reset_evidence(&operation, &units).await;
         assert_eq!(before, Evidence::NotStarted);
 
-        fs::create_dir_all(datastore.0.path(RESTORES)).unwrap();
+        fs::create_dir_all(datastore.root.path(RESTORES)).unwrap();
         fs::write(&reset.log, "starting\n").unwrap();
         let started = datastore.reset_evidence(&operation, &units).await;
         assert!(matches!(started, Evidence::Unclear(reason) if reason.ends_with("starting")));
@@ -623,7 +635,7 @@ ExecStart=/k3s server "--node-ip" "${IP}" "--server" "https://a" "/a b/%%i$$c\"\
     #[test]
     fn unreadable_etcd_config_is_not_a_missing_member() {
         let (_directory, datastore) = node();
-        let config = datastore.0.path(DATA).join("etcd/config");
+        let config = datastore.root.path(DATA).join("etcd/config");
         assert_eq!(datastore.client_url().unwrap(), None);
 
         // Even root cannot read a directory as a file.

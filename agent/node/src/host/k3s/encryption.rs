@@ -9,21 +9,20 @@ use std::{fs, io};
 
 use aes::Aes256;
 use aes::cipher::{BlockDecrypt as _, KeyInit as _};
-use agent_drive::files::Root;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use crypto_secretbox::{AeadInPlace as _, XSalsa20Poly1305};
 use serde_json::Value;
 use zeroize::Zeroizing;
 
+use super::files::K3sFiles;
 use crate::host::support::{hash_file, items};
 use crate::host::task::{TaskError, file_error};
 
 pub(in crate::host) const KEY_FILE: &str =
     "/var/lib/rancher/k3s/server/cred/encryption-config.json";
 /// The stage of the last key rotation, and the hash of the key file.
-pub(in crate::host) const KEY_STATE: &str =
-    "/var/lib/rancher/k3s/server/cred/encryption-state.json";
+const KEY_STATE: &str = "/var/lib/rancher/k3s/server/cred/encryption-state.json";
 
 /// How far the end of a key's name is searched for in an encrypted value.
 const NAME_SUFFIX_BYTES_MAX: usize = 40;
@@ -41,8 +40,8 @@ pub(in crate::host) struct Keys(Zeroizing<Vec<Vec<u8>>>);
 
 impl Keys {
     /// The node's keys. There are none if k3s has never run with encryption.
-    pub(in crate::host) fn of_node(root: &Root) -> Result<Self, TaskError> {
-        let path = root.path(KEY_FILE);
+    pub(in crate::host) fn of_node(k3s: &K3sFiles) -> Result<Self, TaskError> {
+        let path = k3s.data_path(KEY_FILE);
         match fs::read(&path).and_then(|text| Self::parse(&Zeroizing::new(text))) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Self::default()),
             keys => keys.map_err(|error| file_error(&path, &error)),
@@ -107,9 +106,9 @@ pub(super) fn bootstrap_file(data: &[u8], name: &str) -> io::Result<Option<Zeroi
 
 /// The state file, if it describes another key file than the present one. k3s then refuses to
 /// rotate its keys. It creates a missing state file at its start, but never corrects one.
-pub(in crate::host) fn stale_key_state(root: &Root) -> Option<PathBuf> {
-    let file = root.path(KEY_STATE);
-    let hash = hash_file(&root.path(KEY_FILE)).ok()?;
+pub(in crate::host) fn stale_key_state(k3s: &K3sFiles) -> Option<PathBuf> {
+    let file = k3s.data_path(KEY_STATE);
+    let hash = hash_file(&k3s.data_path(KEY_FILE)).ok()?;
     let state = fs::read_to_string(&file).ok()?;
     (!state.contains(&hash.to_string())).then_some(file)
 }

@@ -5,16 +5,25 @@
 
 mod document;
 mod enrollment;
+mod flags;
+mod load;
 mod settings;
 mod tokens;
+mod unit;
 mod versions;
+mod written;
 
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
 use std::{fs, io};
 
 use self::document::{Document, SyntaxError};
+pub(super) use self::enrollment::{S3, S3_SECRET, S3_SECRET_NAME};
+pub(super) use self::load::DATA_DIR;
 pub(in crate::host) use self::settings::Settings;
+pub(super) use self::settings::{Source, UnreadableFile};
 pub(in crate::host) use self::tokens::{InvalidToken, OUTDATED_TOKEN, Token};
+use self::unit::UnitSettings;
 pub(in crate::host) use self::versions::ConfigFiles;
 pub(crate) use self::versions::RUNNING_CONFIG;
 use agent_core::pbx::task::DropIns;
@@ -24,7 +33,7 @@ use protocol::id::{AddonName, ManifestName};
 use serde_json::{Map, Value};
 use zeroize::Zeroizing;
 
-use crate::host::support::{if_exists, readable_entries};
+use crate::host::support::if_exists;
 
 pub(in crate::host) const UNIT: &str = "k3s.service";
 
@@ -32,12 +41,12 @@ pub(in crate::host) const ENCRYPTION: &str = "secrets-encryption";
 
 pub(in crate::host) const SERVER: &str = "/var/lib/rancher/k3s/server";
 pub(super) const SNAPSHOTS: &str = "/var/lib/rancher/k3s/server/db/snapshots";
-const CONFIG: &str = "/etc/rancher/k3s/config.yaml";
+pub(super) const CONFIG: &str = "/etc/rancher/k3s/config.yaml";
 const DROP_INS: &str = "/etc/rancher/k3s/config.yaml.d";
 /// The settings of the cluster that the server has joined or restored since its enrollment.
 const MEMBERSHIP: &str = "/etc/rancher/k3s/config.yaml.d/60-pbx-join.yaml";
 /// Overrides `disable` for the start at which a server joins.
-const JOINING: &str = "/etc/rancher/k3s/config.yaml.d/99-pbx-joining.yaml";
+pub(super) const JOINING: &str = "/etc/rancher/k3s/config.yaml.d/99-pbx-joining.yaml";
 /// Reduces k3s to its etcd member. Without a `server`, it cannot join again once that is removed.
 const ETCD_ONLY: &str = "/etc/rancher/k3s/config.yaml.d/zz-pbx-etcd-only.yaml";
 const ETCD_ONLY_SETTINGS: &str = "\
@@ -66,77 +75,50 @@ pub(in crate::host) enum K3sFileError {
     Invalid(PathBuf),
     #[error("{}: {error}; correct the file, which the agent has not changed", .path.display())]
     Syntax { path: PathBuf, error: SyntaxError },
+    #[error("{0}; correct or remove the file, which the agent has not changed")]
+    Unreadable(UnreadableFile),
+    #[error(
+        "k3s's `data-dir` is {}, which the agent's unit hides; move it out of /home, /root and /tmp",
+        .0.display()
+    )]
+    HiddenData(PathBuf),
 }
 
-/// k3s's files on a node.
-#[derive(Debug, Clone)]
-pub(in crate::host) struct K3sFiles(Root);
+/// k3s's files on a node. Clones share what was last read from k3s's unit, which can move files.
+#[derive(Clone)]
+pub(in crate::host) struct K3sFiles {
+    root: Root,
+    unit: Arc<Mutex<UnitSettings>>,
+}
 
 impl K3sFiles {
     pub(in crate::host) fn of(root: &Root) -> Self {
-        Self(root.clone())
+        Self {
+            root: root.clone(),
+            unit: Arc::default(),
+        }
     }
 
-    /// The settings as k3s reads them: the main file, then the drop-ins by name. Unreadable files
-    /// are left to k3s to report.
-    pub(in crate::host) fn settings(&self) -> Map<String, Value> {
-        self.entries().into_iter().collect()
-    }
-
-    pub(in crate::host) fn merged(&self) -> Settings {
-        Settings::new(self.entries())
-    }
-
-    pub(in crate::host) fn snapshot_directory(&self) -> PathBuf {
-        let directory = self.merged().text("etcd-snapshot-dir");
-        self.resolve(directory.as_deref().unwrap_or(SNAPSHOTS))
-    }
-
-    /// The file that k3s logs to in place of the journal.
-    pub(super) fn log_file(&self) -> Option<PathBuf> {
-        Some(self.resolve(&self.merged().text("log")?))
-    }
-
-    /// The keys and values of all files, in k3s's order.
-    fn entries(&self) -> Vec<(String, Value)> {
-        self.files()
-            .iter()
-            .flat_map(|it| read_settings(it))
-            .collect()
-    }
-
-    fn files(&self) -> Vec<PathBuf> {
-        let drop_ins = readable_entries(&self.0.path(DROP_INS)).map(|entry| entry.path());
-        let mut files: Vec<PathBuf> = drop_ins
-            .filter(|path| {
-                path.extension().is_some_and(|it| {
-                    it.eq_ignore_ascii_case("yaml") || it.eq_ignore_ascii_case("yml")
-                })
-            })
-            .collect();
-        files.sort();
-        files.insert(0, self.0.path(CONFIG));
-        files
-    }
-
-    /// The file whose value of a key is the effective one.
-    pub(super) fn source_of(&self, key: &str) -> Option<PathBuf> {
-        self.files()
-            .into_iter()
-            .rfind(|file| read_settings(file).contains_key(key))
+    pub(in crate::host) fn root(&self) -> &Root {
+        &self.root
     }
 
     /// Fails if the main file yields no settings, so that a missing `server` would mean nothing.
     pub(super) fn check_main_file(&self) -> Result<(), K3sFileError> {
-        if read_settings(&self.0.path(CONFIG)).is_empty() {
-            return Err(K3sFileError::Invalid(self.0.path(CONFIG)));
+        if read_settings(&self.root.path(CONFIG)).is_empty() {
+            return Err(K3sFileError::Invalid(self.root.path(CONFIG)));
         }
         Ok(())
     }
 
+    pub(super) fn main_file_sets(&self, key: &str) -> bool {
+        Settings::new(read_settings(&self.root.path(CONFIG))).is_set(key)
+    }
+
     /// Sets `secrets-encryption` in the main file, and keeps the rest of it.
     pub(super) fn set_encryption(&self, is_on: bool) -> Result<(), K3sFileError> {
-        write_setting(&self.0.path(CONFIG), ENCRYPTION, &is_on.into())
+        self.record_written_key(ENCRYPTION, &is_on.into())?;
+        write_setting(&self.root.path(CONFIG), ENCRYPTION, &is_on.into())
     }
 
     /// Fails if [`K3sFiles::set_membership`] would have no effect, because a later drop-in has
@@ -145,14 +127,15 @@ impl K3sFiles {
         &self,
         settings: &[(&'static str, Value)],
     ) -> Result<(), K3sFileError> {
-        let own = self.0.path(MEMBERSHIP);
-        let current = self.settings();
+        let own = self.root.path(MEMBERSHIP);
+        let current = self.merged();
         for (key, value) in settings {
             if let Some(path) = self.source_of(key)
                 && path.parent() == own.parent()
                 && path > own
-                && path != self.0.path(ETCD_ONLY)
-                && current.get(*key) != Some(value)
+                && path != self.root.path(ETCD_ONLY)
+                && current.text(key)
+                    != Settings::new([((*key).to_owned(), value.clone())]).text(key)
             {
                 return Err(K3sFileError::Overridden { path, key });
             }
@@ -165,7 +148,7 @@ impl K3sFiles {
         &self,
         settings: &[(&'static str, Value)],
     ) -> Result<(), K3sFileError> {
-        let path = self.0.path(MEMBERSHIP);
+        let path = self.root.path(MEMBERSHIP);
         let mut merged = read_settings(&path);
         merged.extend(
             settings
@@ -177,11 +160,11 @@ impl K3sFiles {
     }
 
     pub(in crate::host) fn is_etcd_only(&self) -> bool {
-        self.0.path(ETCD_ONLY).exists()
+        self.root.path(ETCD_ONLY).exists()
     }
 
     pub(in crate::host) fn set_etcd_only(&self, is_on: bool) -> Result<(), K3sFileError> {
-        let path = self.0.path(ETCD_ONLY);
+        let path = self.root.path(ETCD_ONLY);
         if is_on {
             write_if_changed(&path, ETCD_ONLY_SETTINGS.as_bytes())
         } else if path.exists() {
@@ -192,11 +175,8 @@ impl K3sFiles {
     }
 
     pub(in crate::host) fn supervisor_port(&self) -> Option<u16> {
-        match self.settings().remove("supervisor-port")? {
-            Value::String(port) => port.parse().ok(),
-            port => port.as_u64()?.try_into().ok(),
-        }
-        .filter(|port| *port != 0)
+        let port = self.effective().text("supervisor-port")?.parse().ok();
+        port.filter(|port| *port != 0)
     }
 
     /// Makes the next start of k3s use the cluster's ServiceLB setting, without which it cannot
@@ -211,26 +191,26 @@ impl K3sFiles {
         disabled.extend(is_disabled.then(|| SERVICELB.to_owned()));
         let text = format!("disable: {}\n", Value::from(disabled));
         write(
-            &self.0.path(JOINING),
+            &self.root.path(JOINING),
             text.as_bytes(),
             Durability::PowerLoss,
         )
     }
 
     pub(in crate::host) fn is_joining(&self) -> bool {
-        self.0.path(JOINING).exists()
+        self.root.path(JOINING).exists()
     }
 
     /// Returns to the server's own settings, which k3s compares only when it joins. `invocation`
     /// then needs a restart (SYNC-5).
     pub(in crate::host) fn end_join(&self, invocation: Option<&str>) -> Result<(), K3sFileError> {
-        let path = self.0.path(JOINING);
+        let path = self.root.path(JOINING);
         if !path.exists() {
             return Ok(());
         }
         if let Some(invocation) = invocation {
             write(
-                &self.0.path(UNREAD),
+                &self.root.path(UNREAD),
                 invocation.as_bytes(),
                 Durability::ProgramEnd,
             )?;
@@ -239,22 +219,14 @@ impl K3sFiles {
     }
 
     /// Whether k3s has run with a datastore outside its default directory.
-    pub(super) fn has_datastore_elsewhere(&self) -> bool {
-        let settings = self.merged();
-        let server = match (
-            settings.text("data-dir"),
-            settings.text("datastore-endpoint"),
-        ) {
-            (Some(directory), _) => Path::new(&directory).join("server"),
-            (None, Some(_)) => SERVER.into(),
-            (None, None) => return false,
-        };
-        self.0.path(server).join("token").exists()
+    pub(in crate::host) fn has_datastore_elsewhere(&self) -> bool {
+        let is_external = self.effective().text("datastore-endpoint").is_some();
+        (is_external || self.custom_data_directory().is_some()) && self.stored_token().is_some()
     }
 
     /// Whether k3s was configured.
     pub(super) fn is_configured(&self) -> bool {
-        self.0.path(CONFIG).exists()
+        self.root.path(CONFIG).exists()
     }
 
     /// Writes the drop-ins that differ (FILE-16). `invocation` identifies the running k3s, which
@@ -264,7 +236,7 @@ impl K3sFiles {
         drop_ins: &DropIns,
         invocation: Option<&str>,
     ) -> Result<(), K3sFileError> {
-        let directory = self.0.path(DROP_INS);
+        let directory = self.root.path(DROP_INS);
         for drop_in in drop_ins.files() {
             let file = directory.join(drop_in.name);
             if has_content(&file, drop_in.content.as_bytes()) {
@@ -272,7 +244,7 @@ impl K3sFiles {
             }
             // Record the pending restart first, so that a crash cannot lose it.
             if let Some(invocation) = invocation {
-                let unread = self.0.path(UNREAD);
+                let unread = self.root.path(UNREAD);
                 write(&unread, invocation.as_bytes(), Durability::ProgramEnd)?;
             }
             crash_point!("k3s.drop_in.noted");
@@ -283,7 +255,7 @@ impl K3sFiles {
 
     /// Whether this invocation of k3s predates a change to the drop-ins (SYNC-5).
     pub(in crate::host) fn needs_restart(&self, invocation: Option<&str>) -> bool {
-        let recorded = fs::read_to_string(self.0.path(UNREAD)).ok();
+        let recorded = fs::read_to_string(self.root.path(UNREAD)).ok();
         recorded.is_some() && recorded.as_deref() == invocation
     }
 
@@ -294,13 +266,14 @@ impl K3sFiles {
         addons: &[AddonName],
     ) -> Result<bool, K3sFileError> {
         let names = addons.iter().map(|addon| format!("pbx-{addon}.yaml"));
-        self.skip(names.filter(|name| self.0.path(MANIFESTS).join(name).exists()))
+        let directory = self.data_path(MANIFESTS);
+        self.skip(names.filter(|name| directory.join(name).exists()))
     }
 
     /// Keeps this server's first-start manifests from overwriting the objects of a cluster that it
     /// restores or rejoins.
     pub(in crate::host) fn skip_all_manifests(&self) -> Result<(), K3sFileError> {
-        let path = self.0.path(MANIFESTS);
+        let path = self.data_path(MANIFESTS);
         let names = fs::read_dir(&path).and_then(|entries| {
             let names = entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
             names.collect::<io::Result<Vec<_>>>()
@@ -339,14 +312,14 @@ impl K3sFiles {
     }
 
     fn skip_file(&self, manifest: &str) -> PathBuf {
-        self.0.path(MANIFESTS).join(format!("{manifest}.skip"))
+        self.data_path(MANIFESTS).join(format!("{manifest}.skip"))
     }
 }
 
+/// Empty if the file is unreadable, which [`K3sFiles::effective`] reports.
 fn read_settings(file: &Path) -> Map<String, Value> {
-    settings::parse(&Zeroizing::new(
-        fs::read_to_string(file).unwrap_or_default(),
-    ))
+    let document = read_document(file).ok().flatten();
+    settings::entries_of(&document.unwrap_or_default())
 }
 
 /// `None` if the file does not exist.
@@ -417,14 +390,19 @@ mod tests {
     }
 
     pub(in crate::host) fn put(k3s: &K3sFiles, path: &str, text: &str) {
-        write(&k3s.0.path(path), text.as_bytes(), Durability::ProgramEnd).unwrap();
+        write(
+            &k3s.root.path(path),
+            text.as_bytes(),
+            Durability::ProgramEnd,
+        )
+        .unwrap();
     }
 
     // rule OP-12
     #[test]
     fn membership_keeps_earlier_settings() {
         let (_directory, k3s) = node();
-        let text = || fs::read_to_string(k3s.0.path(MEMBERSHIP)).ok();
+        let text = || fs::read_to_string(k3s.root.path(MEMBERSHIP)).ok();
         let joined = "server: \"https://n-2:6443\"\ntoken: \"a\\\"b\"\n";
         k3s.set_membership(&[
             ("server", "https://n-2:6443".into()),

@@ -16,9 +16,8 @@ const SNAPSHOTS_RETAINED: usize = 5;
 const DATASTORES_RETAINED: usize = 3;
 
 /// Deletes older on-demand snapshots of which the bucket has a copy. k3s prunes the scheduled ones.
-pub(in crate::host) async fn prune_snapshots(root: &Root, bucket: &Bucket<'_>) {
-    let k3s = K3sFiles::of(root);
-    let scheduled = k3s.merged().text("etcd-snapshot-name");
+pub(in crate::host) async fn prune_snapshots(k3s: &K3sFiles, bucket: &Bucket<'_>) {
+    let scheduled = k3s.effective().text("etcd-snapshot-name");
     let scheduled = format!("{}-", scheduled.as_deref().unwrap_or("etcd-snapshot"));
     let is_on_demand = |name: &str| !name.starts_with(&scheduled);
     for (name, path) in surplus(&k3s.snapshot_directory(), SNAPSHOTS_RETAINED, is_on_demand) {

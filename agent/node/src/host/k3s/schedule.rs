@@ -1,4 +1,5 @@
-//! Tracks which snapshot schedule k3s is running, and since when.
+//! Tracks which snapshot schedule k3s should be running, and since when. That is the portal's, even
+//! if another setting defeats it, so that missing snapshots are noticed whatever their cause.
 //!
 //! k3s reads its settings only when it starts, so its files can be ahead of it for days. The record
 //! is on disk, because a reboot that loads the same schedule must not hide missing snapshots.
@@ -7,24 +8,25 @@ use std::fs;
 use std::sync::{Mutex, MutexGuard};
 
 use agent_core::internal::pbx::snapshot_deadline;
+use agent_core::pbx::k3s::SNAPSHOTS_DROP_IN;
 use agent_drive::files::Root;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use serde::{Deserialize, Serialize};
 
-use super::files::UNIT;
+use super::files::{Source, UNIT};
 use super::service::Service;
 use crate::host::support::lock;
 use crate::host::task::{TaskError, file_error, write_private};
 
 const RECORD: &str = "/var/lib/pbx-agent/snapshot-schedule.json";
-const SCHEDULE: &str = "etcd-snapshot-schedule-cron";
-const DISABLED: &str = "etcd-disable-snapshots";
+pub(super) const SCHEDULE: &str = "etcd-snapshot-schedule-cron";
+pub(super) const DISABLED: &str = "etcd-disable-snapshots";
 const NODE_ZONE: &str = "/etc/localtime";
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(in crate::host) struct RunningSchedule {
-    /// `None` if snapshots are disabled or have no configured schedule.
+    /// `None` if neither the portal nor k3s's own settings ask for snapshots.
     pub(in crate::host) cron: Option<String>,
     /// The latest invocation of k3s that has loaded it.
     invocation: String,
@@ -90,12 +92,13 @@ impl ScheduleTracker {
         invocation: &str,
     ) -> Result<(), TaskError> {
         let started_at = Timestamp::try_from(service.units.started_at(UNIT).await?)?;
-        let settings = service.settings().await?;
+        let settings = service.k3s.drop_in(SNAPSHOTS_DROP_IN);
+        let settings = settings.unwrap_or_else(|| service.k3s.effective());
         let mut written_at = None;
         for key in [SCHEDULE, DISABLED] {
-            if let Some(file) = service.k3s.source_of(key) {
-                let modified = fs::metadata(&file).and_then(|metadata| metadata.modified());
-                let modified = modified.map_err(|error| file_error(&file, &error))?;
+            if let Some(Source::File(file)) = settings.source(key) {
+                let modified = fs::metadata(file).and_then(|metadata| metadata.modified());
+                let modified = modified.map_err(|error| file_error(file, &error))?;
                 written_at = written_at.max(Some(Timestamp::try_from(modified)?));
             }
         }

@@ -1,6 +1,5 @@
 //! Starts, stops, restarts and monitors the k3s service (ENR-6, SYNC-5).
 
-use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use agent_core::internal::checkin::{Activity, Enablement};
@@ -128,33 +127,45 @@ impl Service<'_> {
         self.k3s_log.exit_reason(since).await
     }
 
-    /// The settings that k3s would start with, from its files and its unit's command line.
+    /// The settings that k3s would start with, from its files and its unit.
     pub(in crate::host) async fn settings(&self) -> Result<files::Settings, TaskError> {
-        self.with_command_line(self.k3s.merged()).await
+        self.k3s.read_unit(self.units).await?;
+        Ok(self.k3s.effective())
     }
 
-    /// Adds the flags of the unit's command line to `settings`.
-    pub(in crate::host) async fn with_command_line(
+    /// Adds the unit's flags and variables to `settings`.
+    pub(in crate::host) async fn with_unit(
         &self,
-        mut settings: files::Settings,
+        settings: files::Settings,
     ) -> Result<files::Settings, TaskError> {
-        settings.add_arguments(&self.units.launch(files::UNIT).await?.command_line);
-        Ok(settings)
+        self.k3s.read_unit(self.units).await?;
+        Ok(self.k3s.unit().apply_to(settings))
     }
 
-    /// Fails if k3s would not use these settings from its files, or keeps its data where an undo
-    /// does not reach it.
+    /// Fails if k3s has its data or its settings where a restore, a rejoin and their undo do not
+    /// reach them.
+    pub(in crate::host) fn check_locations(&self) -> Result<(), TaskError> {
+        if self.k3s.custom_data_directory().is_some() {
+            return Err(task_error(
+                "k3s has its own `data-dir`, with which the agent cannot replace the datastore; mount it at /var/lib/rancher/k3s",
+            ));
+        }
+        if let Some((_, source)) = self.k3s.other_config_file() {
+            return Err(TaskError(format!(
+                "{source} names another configuration file, so k3s would not read the operation's settings; remove that"
+            )));
+        }
+        Ok(())
+    }
+
+    /// Fails if k3s would not use these settings from its files.
     pub(in crate::host) async fn check_overrides(
         &self,
         wanted: &[(&'static str, Value)],
     ) -> Result<(), TaskError> {
-        let directory = self.settings().await?.text("data-dir");
-        if directory.is_some_and(|it| Path::new(&it).join("server") != Path::new(files::SERVER)) {
-            return Err(task_error(
-                "k3s has its own `data-dir`, which the agent does not support; mount it at /var/lib/rancher/k3s",
-            ));
-        }
-        let flags = self.with_command_line(files::Settings::default()).await?;
+        self.k3s.read_unit(self.units).await?;
+        self.check_locations()?;
+        let flags = self.k3s.unit().flags();
         let Some(key) = overriding_flag(&flags, wanted) else {
             return Ok(());
         };
@@ -196,6 +207,10 @@ impl Service<'_> {
         if suspension.is_none() && self.units.state(files::UNIT).await? == UnitState::Active {
             if self.k3s.has_outdated_token() {
                 return Ok(Some(files::OUTDATED_TOKEN.to_owned()));
+            }
+            // k3s would not come up again.
+            if let Err(error) = self.k3s.check_syntax() {
+                return Ok(Some(error.to_string()));
             }
             if let Err(obstacle) = self.cluster.acquire_restart_lease(self.name).await {
                 return Ok(Some(obstacle.to_string()));

@@ -5,13 +5,15 @@
 //! The settings that follow the cluster are added before the first start.
 
 use agent_core::pbx::task::DropIns;
+use protocol::hash::Sha256Hex;
 use protocol::id::NodeName;
 use protocol::text::mask_url;
-use serde_json::Value;
 
 use super::datastore::Datastore;
 use super::files::{ENCRYPTION, K3sFiles};
 use super::join::{JoinError, JoinPlan, plan_join};
+use super::portal_tokens::PortalTokens;
+use super::review::Review;
 use super::service::Service;
 use super::supervisor::SupervisorError;
 use crate::host::credentials::SecretSource;
@@ -23,29 +25,41 @@ pub(in crate::host) struct Setup<'a> {
     pub(in crate::host) k3s: &'a K3sFiles,
     pub(in crate::host) datastore: &'a Datastore,
     pub(in crate::host) service: Service<'a>,
+    pub(in crate::host) review: Review<'a>,
 }
 
 impl Setup<'_> {
     /// Adds the enrollment's settings and the agent's defaults to the configuration.
     pub(in crate::host) async fn configure_k3s(&self) -> Result<(), TaskError> {
+        let k3s = self.k3s;
         let mut response = self.secrets.bootstrap()?;
-        self.k3s.check_main_syntax()?;
-        let config = &mut response.k3s.config;
-        let existing = self.k3s.settings();
-        let server = config.get("server").or(existing.get("server"));
-        let is_joining = server
-            .and_then(Value::as_str)
-            .is_some_and(|it| !it.is_empty());
+        k3s.read_unit(self.service.units).await?;
+        k3s.check_main_syntax()?;
+        k3s.check_data_directory()?;
+        let has_datastore = self.datastore.has_cluster();
+        let is_emptied = !has_datastore && !self.datastore.exists();
+        if !has_datastore {
+            k3s.check_readable()?;
+        }
 
+        // The sealed token differs in each response, even if the token does not.
+        k3s.begin_enrollment(Sha256Hex::of(response.k3s.token.as_bytes()), is_emptied)?;
+        PortalTokens::of_enrollment(&response.k3s, self.secrets)?.store(k3s.root())?;
+
+        let config = &mut response.k3s.config;
+        let is_joining = match config.get("server") {
+            Some(server) => server.as_str().is_some_and(|it| !it.is_empty()),
+            None => k3s.effective().text("server").is_some(),
+        };
         // Neither setting can change on a server that already has data.
-        let has_datastore = self.has_datastore();
-        if !has_datastore && !self.datastore.exists() {
-            if !existing.contains_key("node-name") {
+        if is_emptied {
+            // A drop-in's name is no reason to leave it out: the operator may have to remove that.
+            if !k3s.main_file_sets("node-name") {
                 config
                     .entry("node-name")
                     .or_insert(self.name.as_str().into());
             }
-            if !is_joining && !existing.contains_key(ENCRYPTION) {
+            if !is_joining && !k3s.merged().is_set(ENCRYPTION) {
                 config.entry(ENCRYPTION).or_insert(true.into());
             }
         }
@@ -65,20 +79,19 @@ impl Setup<'_> {
         Ok(self.k3s.write_enrollment(&response, has_datastore, open)?)
     }
 
-    fn has_datastore(&self) -> bool {
-        !self.datastore.is_empty() || self.k3s.has_datastore_elsewhere()
-    }
-
     /// Checks that a new server can join its cluster, and adopts that cluster's settings. Does
     /// nothing once k3s has data, such as that of a restore or a rejoin.
     pub(in crate::host) async fn prepare_first_start(&self) -> Result<(), TaskError> {
         let k3s = self.k3s;
-        if !k3s.is_configured() || self.has_datastore() {
+        k3s.read_unit(self.service.units).await?;
+        if !k3s.is_configured() || self.datastore.has_cluster() {
             return Ok(());
         }
+        self.review.check_first_start()?;
         k3s.check_main_file()?;
-        let has_encryption = k3s.settings().contains_key(ENCRYPTION);
-        let Some(server) = k3s.merged().text("server") else {
+        let settings = k3s.effective();
+        let has_encryption = settings.is_set(ENCRYPTION);
+        let Some(server) = settings.text("server") else {
             // The operator has removed the `server`, so this server creates the cluster after all.
             if !has_encryption {
                 let manifests = self.secrets.bootstrap()?.manifests;

@@ -5,7 +5,6 @@
 
 use std::time::Duration;
 
-use agent_drive::files::Root;
 use agent_drive::internal::error_chain;
 use agent_drive::tls::{Trust, client_config, provider};
 use agent_drive::unmeasured::client_builder;
@@ -99,16 +98,15 @@ impl Supervisor {
     }
 
     /// This node's k3s, with the address and the CA in its kubeconfig.
-    pub(in crate::host) fn local(root: &Root) -> Result<Self> {
+    pub(in crate::host) fn local(k3s: &K3sFiles) -> Result<Self> {
         let missing = |part: &str| SupervisorError::Unavailable(format!("cannot find {part}"));
-        let kubeconfig = Kubeconfig::read_from(root.path(KUBECONFIG)).map_err(unavailable)?;
+        let kubeconfig = Kubeconfig::read_from(k3s.root().path(KUBECONFIG)).map_err(unavailable)?;
         let cluster = kubeconfig.clusters.into_iter().find_map(|it| it.cluster);
         let (url, ca) = cluster
             .and_then(|it| it.server.zip(it.certificate_authority_data))
             .ok_or_else(|| missing("the server and its CA in the kubeconfig"))?;
         let trust = Trust::only_pem(&BASE64.decode(ca).map_err(unavailable)?);
         let mut url = Url::parse(&url).map_err(unavailable)?;
-        let k3s = K3sFiles::of(root);
         if let Some(port) = k3s.supervisor_port() {
             url.set_port(Some(port))
                 .map_err(|()| missing("the server's host in the kubeconfig"))?;

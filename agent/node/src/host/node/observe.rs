@@ -8,6 +8,7 @@ use protocol::pbx::sync::{ApiState, K3sReport, UnitState};
 use super::{Node, NodeInner};
 use crate::conditions::{Condition, node as kinds};
 use crate::host::k3s;
+use crate::host::k3s::review::K3sActivity;
 use crate::host::k3s::service::RESTART_DEFERRED;
 use crate::host::problems::HostDuty;
 use crate::host::support::lock;
@@ -139,6 +140,7 @@ impl Node<'_> {
         // Otherwise each of the following requests would delay the sync, and report the same
         // failure.
         units.ping().await?;
+        k3s.read_unit(units).await?;
         let mut conditions = Box::pin(self.clean_up_operations()).await;
 
         let findings = K3sFindings::of_unit(units).await?;
@@ -174,6 +176,10 @@ impl Node<'_> {
         if unit == UnitState::Active && !awaits_rejoin && !k3s.is_etcd_only() {
             conditions.extend(self.service().check_enablement().await);
         }
+        conditions.extend(self.review().conditions(K3sActivity {
+            is_running: unit == UnitState::Active,
+            is_recovering: self.checkpoints().is_recovery_unfinished().unwrap_or(true),
+        }));
         conditions.extend(self.restart_counter().check().await);
         if matches!(unit, UnitState::Active | UnitState::Activating)
             && let Some(invocation) = &findings.invocation

@@ -8,6 +8,7 @@ use crate::host::diagnose::Diagnostics;
 use crate::host::drain::Drain;
 use crate::host::first_start::FirstStart;
 use crate::host::k3s::log::K3sLog;
+use crate::host::k3s::review::Review;
 use crate::host::k3s::service::Service;
 use crate::host::k3s::setup::Setup;
 use crate::host::monitor::Monitor;
@@ -58,6 +59,16 @@ impl Node<'_> {
             k3s: &self.0.k3s,
             datastore: &self.0.datastore,
             service: self.service(),
+            review: self.review(),
+        }
+    }
+
+    pub(super) fn review(&self) -> Review<'_> {
+        Review {
+            name: &self.0.name,
+            secrets: &self.0.credentials,
+            k3s: &self.0.k3s,
+            datastore: &self.0.datastore,
         }
     }
 
@@ -150,7 +161,6 @@ impl Node<'_> {
 
     pub(super) fn restore(&self) -> Restore<'_> {
         Restore {
-            root: &self.0.root,
             k3s: &self.0.k3s,
             datastore: &self.0.datastore,
             buckets: self.buckets(),
@@ -207,7 +217,6 @@ impl Node<'_> {
 
     pub(super) fn backups(&self) -> Backups<'_> {
         Backups {
-            root: &self.0.root,
             name: &self.0.name,
             k3s: &self.0.k3s,
             datastore: &self.0.datastore,

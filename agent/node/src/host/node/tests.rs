@@ -9,6 +9,7 @@ mod k3s_server;
 mod rejoin;
 mod restart;
 mod restore;
+mod settings;
 mod update;
 
 use std::fs;

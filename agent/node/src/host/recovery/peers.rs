@@ -11,7 +11,7 @@ use protocol::id::NodeName;
 use super::checkpoint::Checkpoints;
 use crate::host::cluster::{Cluster, DEFAULT_API_PORT};
 use crate::host::k3s::K3sFiles;
-use crate::host::k3s::datastore::Datastore;
+use crate::host::k3s::datastore::{DATA, Datastore};
 use crate::host::k3s::etcd::{Etcd, Member, Quorum};
 use crate::host::k3s::service::Service;
 use crate::host::k3s::supervisor::Supervisor;
@@ -223,10 +223,10 @@ impl Peers<'_> {
         &self,
         node: &NodeName,
     ) -> Result<(), TaskError> {
-        if !self.datastore.has_etcd() {
+        if !self.k3s.data_path(DATA).join("etcd").exists() {
             return Ok(());
         }
-        match Supervisor::local(self.root)?.etcd_member(node).await? {
+        match Supervisor::local(self.k3s)?.etcd_member(node).await? {
             None => Ok(()),
             Some(member) => Err(TaskError(format!(
                 "the Node is gone, but etcd still has its member {member}; remove that with `etcdctl member remove`"

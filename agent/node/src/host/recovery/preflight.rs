@@ -6,7 +6,6 @@
 use std::fs::File;
 use std::path::PathBuf;
 
-use agent_drive::files::Root;
 use protocol::id::SnapshotName;
 use serde_json::Value;
 use zeroize::Zeroizing;
@@ -68,7 +67,6 @@ impl From<DatastoreError> for PreflightError {
 }
 
 pub(in crate::host) struct Preflight<'a> {
-    pub(in crate::host) root: &'a Root,
     pub(in crate::host) k3s: &'a K3sFiles,
     pub(in crate::host) datastore: &'a Datastore,
     pub(in crate::host) service: &'a Service<'a>,
@@ -82,6 +80,9 @@ impl Preflight<'_> {
         bucket: Option<&Bucket<'_>>,
         workspace: Workspace,
     ) -> Result<RestorePlan, PreflightError> {
+        self.service
+            .check_locations()
+            .map_err(PreflightError::Rejected)?;
         let snapshot = self
             .datastore
             .prepare_snapshot(name, bucket, workspace)
@@ -93,7 +94,7 @@ impl Preflight<'_> {
             let own = Restorer {
                 // An unreadable key file counts as none. A restore is the way to replace it, and it
                 // is copied first.
-                keys: Keys::of_node(self.root).unwrap_or_default(),
+                keys: Keys::of_node(self.k3s).unwrap_or_default(),
                 token: self.own_token().await.map_err(PreflightError::Rejected)?,
                 agent_token: self
                     .k3s
@@ -122,7 +123,7 @@ impl Preflight<'_> {
         let encrypts =
             tokio::task::spawn_blocking(move || required_encryption(snapshot, &own)).await??;
         let mut settings = vec![(ENCRYPTION, encrypts.into())];
-        if self.k3s.settings().contains_key("server") {
+        if self.k3s.effective().is_set("server") {
             // An empty value overrides a `server` in config.yaml.
             settings.extend([("server", "".into()), ("cluster-init", true.into())]);
         }

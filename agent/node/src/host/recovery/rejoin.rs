@@ -21,6 +21,7 @@ use crate::host::k3s::compatibility::differences;
 use crate::host::k3s::datastore::Datastore;
 use crate::host::k3s::etcd::{Etcd, Member, Quorum};
 use crate::host::k3s::join::{JoinError, JoinPlan, JoinTarget, plan_join};
+use crate::host::k3s::portal_tokens::PortalTokens;
 use crate::host::k3s::service::Service;
 use crate::host::k3s::supervisor::Supervisor;
 use crate::host::k3s::{self, ENCRYPTION, K3sFiles};
@@ -171,7 +172,11 @@ impl Rejoin<'_> {
         // The order matters: if a reboot starts k3s in between, it must not create a cluster of its
         // own.
         k3s.set_membership(&join_settings(params, plan))?;
-        k3s.set_token(&self.join_token(params)?)?;
+        let token = self.join_token(params)?;
+        k3s.set_token(&token)?;
+        if let Err(TaskError(cause)) = PortalTokens::add_if_pending(self.root, &token) {
+            tracing::warn!("cannot note that the portal knows the new token: {cause}");
+        }
         crash_point!("rejoin.configured");
         Ok(datastore.set_aside(operation)?)
     }
@@ -194,7 +199,7 @@ impl Rejoin<'_> {
         let is_disabled = target.plan.disables_servicelb == Some(true);
         own.set("disable", if is_disabled { "servicelb" } else { "" });
         own.set(ENCRYPTION, target.plan.encrypts_secrets);
-        let own = self.service.with_command_line(own).await?;
+        let own = self.service.with_unit(own).await?;
         let found = differences(&own, &cluster.fields).join(", ");
         if found.is_empty() {
             return Ok(target);

@@ -9,7 +9,6 @@ use std::fs;
 
 use agent_core::pbx::k3s::token_hash;
 use agent_core::pbx::task::RestoreSource;
-use agent_drive::files::Root;
 use protocol::id::{OperationId, SnapshotName};
 
 use super::checkpoint::Checkpoints;
@@ -24,7 +23,6 @@ use crate::host::k3s::{self, K3sFiles};
 use crate::host::task::{LogSink, TaskError, file_error};
 
 pub(in crate::host) struct Restore<'a> {
-    pub(in crate::host) root: &'a Root,
     pub(in crate::host) k3s: &'a K3sFiles,
     pub(in crate::host) datastore: &'a Datastore,
     pub(in crate::host) buckets: Buckets<'a>,
@@ -77,7 +75,7 @@ impl Restore<'_> {
         self.k3s.skip_all_manifests()?;
         self.k3s.set_membership(&plan.settings)?;
         // The operator may have copied in the key file of the snapshot's server.
-        if let Some(state) = stale_key_state(self.root) {
+        if let Some(state) = stale_key_state(self.k3s) {
             fs::remove_file(&state).map_err(|error| file_error(&state, &error))?;
         }
         datastore.hide_tombstone()?;
@@ -100,7 +98,6 @@ impl Restore<'_> {
 
     fn preflight(&self) -> Preflight<'_> {
         Preflight {
-            root: self.root,
             k3s: self.k3s,
             datastore: self.datastore,
             service: &self.service,

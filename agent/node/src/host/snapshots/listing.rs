@@ -4,7 +4,6 @@
 use std::path::Path;
 use std::{fs, io};
 
-use agent_drive::files::Root;
 use jiff::Timestamp;
 use protocol::id::{InvalidId, SnapshotName};
 use protocol::pbx::operation::SnapshotSource;
@@ -85,12 +84,12 @@ impl Listing {
         }
     }
 
-    pub(super) fn add_local(&mut self, root: &Root) {
-        for directory in Datastore::of(root).snapshot_directories() {
+    pub(super) fn add_local(&mut self, k3s: &K3sFiles) {
+        for directory in Datastore::of(k3s).snapshot_directories() {
             match self.add_directory(&directory) {
                 Ok(()) => {}
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                    if let Some(obstacle) = missing_directory(root, &directory) {
+                    if let Some(obstacle) = missing_directory(k3s, &directory) {
                         self.add_unusable(directory.display().to_string(), &obstacle);
                     }
                 }
@@ -171,9 +170,9 @@ impl Listing {
 }
 
 /// The default directory is not expected to exist: k3s creates it for the first snapshot.
-fn missing_directory(root: &Root, directory: &Path) -> Option<Obstacle> {
-    let is_configured = directory == K3sFiles::of(root).snapshot_directory()
-        && directory != Datastore::of(root).directory_for_copies();
+fn missing_directory(k3s: &K3sFiles, directory: &Path) -> Option<Obstacle> {
+    let is_configured = directory == k3s.snapshot_directory()
+        && directory != Datastore::of(k3s).directory_for_copies();
     let broken_link = BrokenLink::at(directory).map(Obstacle::BrokenLink);
     broken_link.or(is_configured.then_some(Obstacle::MissingDirectory))
 }

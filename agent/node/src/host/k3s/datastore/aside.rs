@@ -39,7 +39,7 @@ type Result<T> = std::result::Result<T, DatastoreError>;
 
 impl Datastore {
     fn at(&self, name: &str) -> PathBuf {
-        self.0.path(SERVER).join(name)
+        self.root.path(SERVER).join(name)
     }
 
     pub(in crate::host) fn has_etcd(&self) -> bool {
@@ -76,7 +76,7 @@ impl Datastore {
 
     /// The directories that were `db` before a rejoin or its undo.
     pub(super) fn directories_aside(&self) -> impl Iterator<Item = PathBuf> {
-        readable_entries(&self.0.path(SERVER)).filter_map(|entry| {
+        readable_entries(&self.root.path(SERVER)).filter_map(|entry| {
             let name = entry.file_name().into_string().ok()?;
             (name.starts_with("db-before-") || name.starts_with("db-rejected-"))
                 .then(|| entry.path())
@@ -111,21 +111,21 @@ impl Datastore {
             delete(&self.at(name))?;
         }
         // The datastore goes last, because its new name is the evidence.
-        let data = self.0.path(DATA);
+        let data = self.root.path(DATA);
         rename_if_exists(&data, &before(&data, operation))
     }
 
     /// Gives a new server a directory to set aside, without which [`Self::join_evidence`] would be
     /// unclear.
     pub(in crate::host) fn ensure_directory(&self) -> Result<()> {
-        let data = self.0.path(DATA);
+        let data = self.root.path(DATA);
         let created = DirBuilder::new().recursive(true).mode(0o700).create(&data);
         created.map_err(io_error(&data, "creating it"))
     }
 
     /// Checks whether the datastore was set aside for this operation.
     pub(in crate::host) fn join_evidence(&self, operation: &OperationId) -> Evidence<TaskOutput> {
-        let data = self.0.path(DATA);
+        let data = self.root.path(DATA);
         if self.was_set_aside_by(operation) {
             Evidence::Completed(TaskOutput::Plain)
         } else if data.exists() {
@@ -306,6 +306,7 @@ mod tests {
     use agent_drive::files::Root;
 
     use super::*;
+    use crate::host::k3s::K3sFiles;
 
     const FILES: [&str; 5] = [
         "tls/etcd/ca",
@@ -328,7 +329,7 @@ mod tests {
 
     fn node() -> (tempfile::TempDir, Datastore, OperationId) {
         let directory = tempfile::tempdir().unwrap();
-        let datastore = Datastore::of(&Root::new(directory.path()));
+        let datastore = Datastore::of(&K3sFiles::of(&Root::new(directory.path())));
         write_all(&datastore, "previous");
         (directory, datastore, "op_1".parse().unwrap())
     }

@@ -25,7 +25,7 @@ pub(in crate::host) enum CleanupRecord<T> {
 impl Datastore {
     /// Records that this datastore was restored, unless that is known already.
     pub(in crate::host) fn require_cleanup(&self) -> Result<(), DatastoreError> {
-        let path = self.0.path(RECORD);
+        let path = self.root.path(RECORD);
         if path.try_exists().map_err(io_error(&path, "reading it"))? || !self.has_etcd() {
             return Ok(());
         }
@@ -35,7 +35,7 @@ impl Datastore {
     pub(in crate::host) fn cleanup_record<T: DeserializeOwned>(
         &self,
     ) -> Result<Option<CleanupRecord<T>>, DatastoreError> {
-        let path = self.0.path(RECORD);
+        let path = self.root.path(RECORD);
         let text = if_exists(fs::read(&path)).map_err(io_error(&path, "reading it"))?;
         let record = text.map(|text| serde_json::from_slice(&text)).transpose();
         record.map_err(|error| DatastoreError::DamagedCleanupRecord { path, error })
@@ -45,6 +45,6 @@ impl Datastore {
         &self,
         record: &CleanupRecord<T>,
     ) -> Result<(), DatastoreError> {
-        store_json(&self.0.path(RECORD), record)
+        store_json(&self.root.path(RECORD), record)
     }
 }

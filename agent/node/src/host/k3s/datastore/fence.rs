@@ -34,11 +34,11 @@ pub(in crate::host) struct FenceRecord {
 
 impl Datastore {
     pub(in crate::host) fn is_fenced(&self) -> bool {
-        self.0.path(FENCE).exists()
+        self.root.path(FENCE).exists()
     }
 
     pub(in crate::host) fn fence_record(&self) -> Result<Option<FenceRecord>, DatastoreError> {
-        let path = self.0.path(RECORD);
+        let path = self.root.path(RECORD);
         let record = fs::read(&path).and_then(|text| Ok(serde_json::from_slice(&text)?));
         if_exists(record).map_err(io_error(&path, "reading it"))
     }
@@ -47,7 +47,7 @@ impl Datastore {
         &self,
         record: &FenceRecord,
     ) -> Result<(), DatastoreError> {
-        store_json(&self.0.path(RECORD), record)
+        store_json(&self.root.path(RECORD), record)
     }
 
     /// The record comes last: without the fence, it would mean that the operator has lifted it.
@@ -57,7 +57,7 @@ impl Datastore {
         units: &Units,
     ) -> Result<(), DatastoreError> {
         self.install_fence_drop_in(units).await?;
-        let path = self.0.path(FENCE);
+        let path = self.root.path(FENCE);
         let text = format!(
             "{EXPLANATION}\nSend server.rejoin to this server.\n\
              Deleting this file lets k3s revive the replaced cluster, with its data, pods and access, beside the restored one.\n\
@@ -73,7 +73,7 @@ impl Datastore {
     }
 
     fn fence_drop_in(&self) -> PathBuf {
-        self.0.path(DROP_INS).join(DROP_IN)
+        self.root.path(DROP_INS).join(DROP_IN)
     }
 
     pub(in crate::host) async fn install_fence_drop_in(
@@ -84,7 +84,9 @@ impl Datastore {
             return Ok(());
         }
         let text = format!("# {EXPLANATION}\n[Unit]\nAssertPathExists=!{FENCE}\n");
-        let installed = units.install(&self.0.path(DROP_INS), DROP_IN, &text).await;
+        let installed = units
+            .install(&self.root.path(DROP_INS), DROP_IN, &text)
+            .await;
         // systemd may not have read the file, so the next attempt must write it again.
         Ok(installed.inspect_err(|_| drop(fs::remove_file(self.fence_drop_in())))?)
     }

@@ -29,7 +29,7 @@ impl Datastore {
     /// The name and the URLs that k3s has given this server's member. They are empty until it has
     /// done so.
     pub(in crate::host) fn own_member(&self) -> Member {
-        let read = |name| fs::read_to_string(self.0.path(DATA).join("etcd").join(name));
+        let read = |name| fs::read_to_string(self.root.path(DATA).join("etcd").join(name));
         let config = Settings::of_text(&read("config").unwrap_or_default());
         Member {
             name: read("name").unwrap_or_default(),
@@ -42,19 +42,19 @@ impl Datastore {
     /// `None` if this server has no member. Unlike [`Self::own_member`], fails if that cannot be
     /// read.
     pub(in crate::host) fn client_url(&self) -> Result<Option<String>, DatastoreError> {
-        let path = self.0.path(DATA).join("etcd/config");
+        let path = self.root.path(DATA).join("etcd/config");
         let config = if_exists(fs::read_to_string(&path)).map_err(io_error(&path, "reading it"))?;
         Ok(config.and_then(|config| Settings::of_text(&config).list(CLIENT_URLS).pop()))
     }
 
     /// Whether etcd has run with this datastore, and has not reported its removal.
     pub(in crate::host) fn may_vote(&self) -> bool {
-        let directory = self.0.path(DATA).join("etcd");
+        let directory = self.root.path(DATA).join("etcd");
         directory.join("member/wal").exists() && !directory.join(TOMBSTONE).exists()
     }
 
     pub(in crate::host) fn stored_members(&self) -> io::Result<Vec<Member>> {
-        members(&self.0.path(DATA).join("etcd").join(DATABASE))
+        members(&self.root.path(DATA).join("etcd").join(DATABASE))
     }
 }
 

@@ -113,7 +113,7 @@ impl Datastore {
         workspace: Workspace,
     ) -> Result<SnapshotFile, DatastoreError> {
         if matches!(workspace, Workspace::Restore) {
-            let directory = self.0.path(FETCHED);
+            let directory = self.root.path(FETCHED);
             let mut builder = DirBuilder::new();
             builder.recursive(true).mode(0o700);
             builder
@@ -146,7 +146,7 @@ impl Datastore {
     ) -> Result<SnapshotFile, DatastoreError> {
         match workspace {
             Workspace::Restore => {
-                let path = self.0.path(FETCHED).join(name.as_str());
+                let path = self.root.path(FETCHED).join(name.as_str());
                 if !path.exists() {
                     bucket.fetch(name, &path).await?;
                 }
@@ -195,7 +195,11 @@ impl Datastore {
         match workspace {
             Workspace::Restore => {
                 let name = zip.path.file_stem().unwrap_or_default();
-                let path = self.0.path(FETCHED).join(name).with_added_extension("raw");
+                let path = self
+                    .root
+                    .path(FETCHED)
+                    .join(name)
+                    .with_added_extension("raw");
                 let target = File::create(&path).map_err(io_error(&path, "creating it"))?;
                 zip.unpack_into(content, target)?;
                 SnapshotFile::open(path)
@@ -213,7 +217,7 @@ impl Datastore {
 
     /// A file with room for `size` bytes, on the disk that a restore would use for it.
     fn scratch_file(&self, size: u64, reserve: u64) -> Result<ScratchFile, DatastoreError> {
-        let state = self.0.path(crate::state::PATH);
+        let state = self.root.path(crate::state::PATH);
         let directory: &Path = state.ancestors().find(|it| it.exists()).unwrap_or(&state);
         let file = ScratchFile::create(directory, reserve)?;
         file.ensure_room(size)?;
@@ -228,6 +232,7 @@ mod tests {
     use agent_drive::files::Root;
 
     use super::*;
+    use crate::host::k3s::K3sFiles;
     use crate::host::k3s::files::SNAPSHOTS;
 
     /// A snapshot of two pages, in etcd's format.
@@ -248,8 +253,8 @@ mod tests {
 
     fn node() -> (tempfile::TempDir, Datastore, SnapshotName) {
         let directory = tempfile::tempdir().unwrap();
-        let datastore = Datastore::of(&Root::new(directory.path()));
-        fs::create_dir_all(datastore.0.path(SNAPSHOTS)).unwrap();
+        let datastore = Datastore::of(&K3sFiles::of(&Root::new(directory.path())));
+        fs::create_dir_all(datastore.root.path(SNAPSHOTS)).unwrap();
         (directory, datastore, "nightly-n-1-1".parse().unwrap())
     }
 
@@ -278,7 +283,7 @@ mod tests {
         ];
         for workspace in [Workspace::Temporary { reserve: 0 }, Workspace::Restore] {
             for (content, expected) in &rows {
-                fs::write(datastore.0.path(SNAPSHOTS).join(name.as_str()), content).unwrap();
+                fs::write(datastore.root.path(SNAPSHOTS).join(name.as_str()), content).unwrap();
                 match (
                     datastore.prepare_snapshot(&name, None, workspace).await,
                     expected,
@@ -308,7 +313,7 @@ mod tests {
     #[tokio::test]
     async fn failed_check_leaves_the_copy_of_a_running_restore() {
         let (_temp_dir, datastore, name) = node();
-        fs::write(datastore.0.path(SNAPSHOTS).join(name.as_str()), zipped()).unwrap();
+        fs::write(datastore.root.path(SNAPSHOTS).join(name.as_str()), zipped()).unwrap();
         let restored = datastore
             .prepare_snapshot(&name, None, Workspace::Restore)
             .await

@@ -1,15 +1,21 @@
 //! Reads and edits one of k3s's configuration files.
 //!
 //! Like k3s (`pkg/configfilearg`), this reads only the first YAML document, and accepts repeated
-//! keys. Edits keep the text of other settings, because k3s reads `0644` and `"0644"` differently.
+//! keys. Both parsers are ports of libyaml, which accepts more than YAML 1.2 does. Edits keep the
+//! text of other settings, because k3s reads `0644` and `"0644"` differently.
 
 use std::collections::BTreeMap;
 use std::mem;
 
+use libyaml_safer::{Event, EventData, Parser, STR_TAG, ScalarStyle};
 use serde_json::Value;
-use serde_saphyr::granit_parser::{self, Event, Parser, ScalarStyle, Span, StrInput};
+use zeroize::Zeroizing;
+
+use super::flags::{flag_of, is_list};
 
 const BOM: char = '\u{feff}';
+/// Protects the stack. The values of k3s's flags have one level at most.
+const DEPTH_MAX: usize = 32;
 
 /// The messages omit the parser's own, which can quote a token.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -20,6 +26,8 @@ pub(in crate::host) enum SyntaxError {
     Shape,
     #[error("the text is not UTF-8")]
     Encoding,
+    #[error("the text has control characters")]
+    Control,
 }
 
 /// A YAML value, with its aliases expanded.
@@ -52,6 +60,7 @@ impl From<&Value> for Yaml {
 impl Yaml {
     pub(super) fn to_json(&self) -> Value {
         match self {
+            Self::Plain(text) if text.is_empty() => Value::Null,
             Self::Plain(text) => match serde_saphyr::from_str(text) {
                 Ok(typed @ (Value::Null | Value::Bool(_) | Value::Number(_))) => typed,
                 _ => text.as_str().into(),
@@ -81,20 +90,6 @@ impl Yaml {
             Self::Plain(text) => text.clone(),
             Self::Quoted(_) | Self::List(_) | Self::Mapping(_) => self.to_json().to_string(),
         }
-    }
-}
-
-/// The flag that a key sets: without the `+` that appends, and with its long name.
-pub(super) fn flag_of(key: &str) -> String {
-    match key.strip_suffix('+').unwrap_or(key) {
-        "d" => "data-dir".to_owned(),
-        "i" => "node-ip".to_owned(),
-        "o" => "write-kubeconfig".to_owned(),
-        "s" => "server".to_owned(),
-        "t" => "token".to_owned(),
-        // `k3s etcd-snapshot` reads the same file, and has these names too.
-        name if name == "s3" || name.starts_with("s3-") => format!("etcd-{name}"),
-        name => name.to_owned(),
     }
 }
 
@@ -138,7 +133,7 @@ pub(super) struct Document {
 impl Document {
     pub(super) fn parse(text: &str) -> Result<Self, SyntaxError> {
         let body = text.trim_start_matches(BOM);
-        let entries = Reader::new(body).entries()?;
+        let entries = read_entries(body)?;
 
         let lines: Vec<&str> = body.split_inclusive('\n').collect();
         let lines_in = |range| lines.get(range).unwrap_or_default();
@@ -200,7 +195,7 @@ impl Document {
         let flag = flag_of(key);
         let is_related =
             |other: &str| other == key || (!key.ends_with('+') && flag_of(other) == flag);
-        let is_list = matches!(value, Yaml::List(_));
+        let is_list = is_list(&flag) || matches!(value, Yaml::List(_));
         let is_extension = |other: &str| is_list && other != key && other.ends_with('+');
         let is_replaced = |other: &str| is_related(other) && !is_extension(other);
 
@@ -286,88 +281,119 @@ struct Entry {
     line_index: usize,
 }
 
+fn read_entries(text: &str) -> Result<Vec<Entry>, SyntaxError> {
+    // libyaml-safer 0.3 panics at a block scalar without a final line break, and at a tag that a
+    // comma follows. `@` is an error wherever `!` would start a tag, and is text elsewhere.
+    let text = Zeroizing::new(format!("{text}\n"));
+    let words = text.split_inclusive([' ', '\t', '\r', '\n']);
+    let probe = words.map(|word| match word.rsplit_once(',') {
+        Some((before, after)) => format!("{},{after}", before.replace('!', "@")),
+        None => word.to_owned(),
+    });
+    let probe = Zeroizing::new(probe.collect::<String>());
+    if probe != text {
+        Reader::new(&probe).entries()?;
+    }
+    Reader::new(&text).entries()
+}
+
 /// Builds values from the parser's events.
 struct Reader<'a> {
-    parser: Parser<'a, StrInput<'a>>,
-    anchors: BTreeMap<usize, Yaml>,
+    parser: Parser<&'a [u8]>,
+    anchors: BTreeMap<String, Yaml>,
 }
 
 impl<'a> Reader<'a> {
     fn new(text: &'a str) -> Self {
-        let mut options = granit_parser::Options::default();
-        options.emit_comments = false;
-        // As in k3s's parser.
-        options.block_scalar_eof_without_line_feed = true;
+        let mut parser = Parser::new();
+        parser.set_input(text.as_bytes());
         Self {
-            parser: Parser::new_from_str_with_options(text, options),
+            parser,
             anchors: BTreeMap::new(),
         }
     }
 
     fn entries(mut self) -> Result<Vec<Entry>, SyntaxError> {
-        match self.next_event()? {
-            (Event::MappingStart(..), _) => {}
-            (Event::StreamEnd, _) => return Ok(Vec::new()),
-            (event, _) if self.value(event.clone())?.to_json().is_null() => return Ok(Vec::new()),
+        let first = self.next_event()?;
+        match first.data {
+            EventData::MappingStart { .. } => {}
+            EventData::StreamEnd => return Ok(Vec::new()),
+            _ if self.value(first, 0)?.to_json().is_null() => return Ok(Vec::new()),
             _ => return Err(SyntaxError::Shape),
         }
 
         let mut entries = Vec::new();
         loop {
-            let (event, span) = self.next_event()?;
-            if event == Event::MappingEnd {
+            let event = self.next_event()?;
+            if event.data == EventData::MappingEnd {
                 return Ok(entries);
             }
-            let key = self.value(event)?.text();
-            let (event, _) = self.next_event()?;
+            let line_index = event.start_mark.line as usize;
+            let key = self.value(event, 0)?.text();
+            let event = self.next_event()?;
             entries.push(Entry {
                 key,
-                value: self.value(event)?,
-                line_index: span.start.line().saturating_sub(1),
+                value: self.value(event, 0)?,
+                line_index,
             });
         }
     }
 
-    fn next_event(&mut self) -> Result<(Event<'a>, Span), SyntaxError> {
-        let event = self.parser.find(|event| {
-            !matches!(
-                event,
-                Ok((Event::StreamStart | Event::DocumentStart(..), _))
-            )
-        });
-        event
-            .ok_or(SyntaxError::Shape)?
-            .map_err(|error| SyntaxError::Line(error.marker().line()))
+    fn next_event(&mut self) -> Result<Event, SyntaxError> {
+        loop {
+            let event = self.parser.parse().map_err(|error| {
+                let line = error.problem_mark().map(|mark| mark.line as usize + 1);
+                line.map_or(SyntaxError::Control, SyntaxError::Line)
+            })?;
+            match event.data {
+                EventData::StreamStart { .. } | EventData::DocumentStart { .. } => {}
+                _ => return Ok(event),
+            }
+        }
     }
 
     /// Reads the value that starts with `first`.
-    fn value(&mut self, first: Event<'a>) -> Result<Yaml, SyntaxError> {
-        let (value, anchor) = match first {
-            Event::Alias(anchor) => {
-                return self.anchors.get(&anchor).cloned().ok_or(SyntaxError::Shape);
+    fn value(&mut self, first: Event, depth: usize) -> Result<Yaml, SyntaxError> {
+        let invalid = SyntaxError::Line(first.start_mark.line as usize + 1);
+        let (value, anchor) = match first.data {
+            EventData::Alias { anchor } => {
+                return self.anchors.get(&anchor).cloned().ok_or(invalid);
             }
-            Event::Scalar(text, style, anchor, tag) => {
+            EventData::Scalar {
+                value,
+                style,
+                anchor,
+                tag,
+                ..
+            } => {
                 let is_string = style != ScalarStyle::Plain
-                    || text.contains('\n')
-                    || tag.is_some_and(|tag| tag.core_suffix() == Some("str"));
+                    || value.contains('\n')
+                    || tag.as_deref() == Some(STR_TAG);
                 let scalar = if is_string { Yaml::Quoted } else { Yaml::Plain };
-                (scalar(text.into_owned()), anchor)
+                (scalar(value), anchor)
             }
-            Event::SequenceStart(_, anchor, _) => (Yaml::List(self.items()?), anchor),
-            Event::MappingStart(_, anchor, _) => (Yaml::Mapping(self.items()?), anchor),
-            _ => return Err(SyntaxError::Shape),
+            EventData::SequenceStart { anchor, .. } if depth < DEPTH_MAX => {
+                (Yaml::List(self.items(depth + 1)?), anchor)
+            }
+            EventData::MappingStart { anchor, .. } if depth < DEPTH_MAX => {
+                (Yaml::Mapping(self.items(depth + 1)?), anchor)
+            }
+            _ => return Err(invalid),
         };
-        self.anchors.insert(anchor, value.clone());
+        if let Some(anchor) = anchor {
+            self.anchors.insert(anchor, value.clone());
+        }
         Ok(value)
     }
 
     /// Reads up to the end of the current list or mapping.
-    fn items(&mut self) -> Result<Vec<Yaml>, SyntaxError> {
+    fn items(&mut self, depth: usize) -> Result<Vec<Yaml>, SyntaxError> {
         let mut items = Vec::new();
         loop {
-            match self.next_event()? {
-                (Event::SequenceEnd | Event::MappingEnd, _) => return Ok(items),
-                (event, _) => items.push(self.value(event)?),
+            let event = self.next_event()?;
+            match event.data {
+                EventData::SequenceEnd | EventData::MappingEnd => return Ok(items),
+                _ => items.push(self.value(event, depth)?),
             }
         }
     }
@@ -449,6 +475,28 @@ mod tests {
     }
 
     #[test]
+    fn appending_key_extends_a_single_value_of_a_list_flag() {
+        let text = with("tls-san+: [own]\n", "tls-san", &json!("portal"));
+        assert_eq!(text, "tls-san: \"portal\"\ntls-san+: [own]\n");
+    }
+
+    /// The agents abort at a panic.
+    #[test]
+    fn no_typing_mistake_makes_the_parser_panic() {
+        let text =
+            "%YAML 1.1\n---\na: [b, \"c\\x41\", {d: e}]\nf: &g !!str 'h'\ni:\n- *g\nj: |\n  k";
+        for at in 0..=text.len() {
+            let (before, after) = text.split_at(at);
+            assert!(Document::parse(before).is_ok() || at < text.len());
+            for mistake in " \t\r\n#:-[]{},\"'!&*|>%@?\\<é\0\u{85}\u{2028}\u{feff}".chars() {
+                if let Ok(document) = Document::parse(&format!("{before}{mistake}{after}")) {
+                    Document::parse(&document.text()).unwrap();
+                }
+            }
+        }
+    }
+
+    #[test]
     fn invalid_file_is_an_error() {
         for (text, expected) in [
             ("a: 1\nb: c: d\n", SyntaxError::Line(2)),
@@ -456,6 +504,9 @@ mod tests {
             ("a: 1\n- b\n", SyntaxError::Line(2)),
             ("token=secret\n", SyntaxError::Shape),
             ("- a\n", SyntaxError::Shape),
+            ("a: 1\nb: [!c, d]\n", SyntaxError::Line(2)),
+            ("a: \u{1b}\n", SyntaxError::Control),
+            (&format!("a: {}", "[".repeat(10_000)), SyntaxError::Line(1)),
         ] {
             assert_eq!(Document::parse(text).err(), Some(expected), "{text:?}");
         }

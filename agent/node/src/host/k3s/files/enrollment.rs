@@ -2,7 +2,7 @@
 //! (FILE-9).
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use agent_drive::crash_point;
 use agent_drive::files::{Durability, replace};
@@ -11,7 +11,8 @@ use protocol::seal::{Sealed, Secret};
 use serde_json::{Map, Value};
 use zeroize::Zeroizing;
 
-use super::document::{Document, Yaml, flag_of};
+use super::document::{Document, Yaml};
+use super::flags::flag_of;
 use super::{
     CONFIG, ENCRYPTION, K3sFileError, K3sFiles, MANIFESTS, io_error, read_document,
     write_if_changed,
@@ -20,9 +21,10 @@ use crate::host::support::if_exists;
 
 /// The prefix of the flags for the snapshot bucket. k3s ignores the S3 Secret if it gets any flag
 /// beside these two (FILE-17).
-const S3: &str = "etcd-s3";
-const S3_SECRET: &str = "etcd-s3-config-secret";
-const TOKENS: [&str; 2] = ["token", "agent-token"];
+pub(in crate::host::k3s) const S3: &str = "etcd-s3";
+pub(in crate::host::k3s) const S3_SECRET: &str = "etcd-s3-config-secret";
+pub(in crate::host::k3s) const S3_SECRET_NAME: &str = "pbx-etcd-s3";
+pub(super) const TOKENS: [&str; 2] = ["token", "agent-token"];
 /// Each overrides one of [`TOKENS`].
 const TOKEN_FILES: [&str; 2] = ["token-file", "agent-token-file"];
 
@@ -70,7 +72,7 @@ fn merge(
         .map(|(key, value)| (key.as_str(), value.into()))
         .collect();
     wanted.push((S3, Yaml::Plain("true".to_owned())));
-    wanted.push((S3_SECRET, Yaml::Plain("pbx-etcd-s3".to_owned())));
+    wanted.push((S3_SECRET, Yaml::Plain(S3_SECRET_NAME.to_owned())));
     let sets_tokens = tokens.is_some();
     wanted.extend(TOKENS.into_iter().zip(tokens.into_iter().flatten()));
 
@@ -101,7 +103,7 @@ fn merge(
 impl K3sFiles {
     /// Fails if an enrollment could not keep the settings in the main file.
     pub(in crate::host::k3s) fn check_main_syntax(&self) -> Result<(), K3sFileError> {
-        read_document(&self.0.path(CONFIG)).map(drop)
+        read_document(&self.root.path(CONFIG)).map(drop)
     }
 
     /// Writes the first-start manifests, and then the configuration.
@@ -111,7 +113,7 @@ impl K3sFiles {
         has_datastore: bool,
         open: impl Fn(&Sealed) -> Option<Secret>,
     ) -> Result<(), K3sFileError> {
-        let directory = self.0.path(MANIFESTS);
+        let directory = self.data_path(MANIFESTS);
         for manifest in &response.manifests {
             let file = directory.join(manifest.name.as_str());
             write_if_changed(&file, manifest.content.as_bytes())?;
@@ -137,44 +139,59 @@ impl K3sFiles {
         portal: &Map<String, Value>,
         tokens: Option<[Yaml; 2]>,
     ) -> Result<(), K3sFileError> {
-        let path = self.0.path(CONFIG);
+        let path = self.root.path(CONFIG);
         let mut document = read_document(&path)?.unwrap_or_default();
-        let changes = merge(&mut document, portal, tokens).describe();
-        if changes.is_empty() {
+        let changes = merge(&mut document, portal, tokens);
+        let description = changes.describe();
+        if description.is_empty() {
             return Ok(());
         }
 
-        // Log first: after a crash, the repeated step would find nothing to change.
-        if let Some(copy) = self.copy_main_file()? {
-            let copy = copy.display();
-            tracing::info!("{}: {changes}; the previous file is {copy}", path.display());
-        }
+        // Record and log first: after a crash, the repeated step would find nothing to change.
+        let is_changed = |key: &str| {
+            changes
+                .added
+                .iter()
+                .chain(&changes.replaced)
+                .any(|it| it == key)
+        };
+        self.record_written_keys(document.entries().filter(|(key, _)| is_changed(key)))?;
+        log_change(&path, &description)?;
         write_if_changed(&path, Zeroizing::new(document.text()).as_bytes())
     }
+}
 
-    /// Copies the main file, if it exists, to the first free name. A repeated step finds its
-    /// earlier copy instead.
-    fn copy_main_file(&self) -> Result<Option<PathBuf>, K3sFileError> {
-        let read = |path: &PathBuf| {
-            let content = if_exists(fs::read(path)).map_err(io_error(path))?;
-            Ok(content.map(Zeroizing::new))
-        };
-        let path = self.0.path(CONFIG);
-        let Some(content) = read(&path)? else {
-            return Ok(None);
-        };
+/// Keeps a copy of a file that is about to change, if it exists, and logs the change.
+pub(super) fn log_change(path: &Path, description: &str) -> Result<(), K3sFileError> {
+    if let Some(copy) = keep_copy(path)? {
+        let copy = copy.display();
+        tracing::info!(
+            "{}: {description}; the previous file is {copy}",
+            path.display()
+        );
+    }
+    Ok(())
+}
 
-        let mut number = 1;
-        loop {
-            let copy = path.with_added_extension(format!("before-enrollment-{number}"));
-            match read(&copy)? {
-                Some(earlier) if earlier == content => return Ok(Some(copy)),
-                Some(_) => number += 1,
-                None => {
-                    replace(&copy, 0o600, &content, Durability::PowerLoss)
-                        .map_err(io_error(&copy))?;
-                    return Ok(Some(copy));
-                }
+/// Copies a file to the first free name. A repeated step finds its earlier copy instead.
+fn keep_copy(path: &Path) -> Result<Option<PathBuf>, K3sFileError> {
+    let read = |path: &Path| {
+        let content = if_exists(fs::read(path)).map_err(io_error(path))?;
+        Ok(content.map(Zeroizing::new))
+    };
+    let Some(content) = read(path)? else {
+        return Ok(None);
+    };
+
+    let mut number = 1;
+    loop {
+        let copy = path.with_added_extension(format!("before-enrollment-{number}"));
+        match read(&copy)? {
+            Some(earlier) if earlier == content => return Ok(Some(copy)),
+            Some(_) => number += 1,
+            None => {
+                replace(&copy, 0o600, &content, Durability::PowerLoss).map_err(io_error(&copy))?;
+                return Ok(Some(copy));
             }
         }
     }
@@ -243,7 +260,10 @@ mod tests {
     fn each_changed_file_is_copied_once() {
         let (_directory, k3s) = node();
         let enroll = |token| k3s.update_main_file(&Map::new(), tokens(token)).unwrap();
-        let copy = |number| k3s.0.path(format!("{CONFIG}.before-enrollment-{number}"));
+        let copy = |number| {
+            k3s.root
+                .path(format!("{CONFIG}.before-enrollment-{number}"))
+        };
         let read = |path| fs::read_to_string(path).ok();
         enroll("first");
         enroll("first");
@@ -251,16 +271,16 @@ mod tests {
 
         put(&k3s, CONFIG, "token-file: /t\n");
         // The agent crashes between the copy and the change.
-        k3s.copy_main_file().unwrap();
+        keep_copy(&k3s.root.path(CONFIG)).unwrap();
         enroll("first");
         enroll("first");
         assert_eq!(copy(1).metadata().unwrap().mode() & 0o777, 0o600);
         assert_eq!(read(copy(2)), None);
 
-        let first = read(k3s.0.path(CONFIG));
+        let first = read(k3s.root.path(CONFIG));
         enroll("second");
         assert_eq!(read(copy(1)).unwrap(), "token-file: /t\n");
         assert_eq!(read(copy(2)), first);
-        assert_eq!(k3s.files(), [k3s.0.path(CONFIG)]);
+        assert_eq!(k3s.files(), [k3s.root.path(CONFIG)]);
     }
 }

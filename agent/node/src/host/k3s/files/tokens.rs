@@ -64,8 +64,12 @@ impl<'a> Token<'a> {
 
 impl K3sFiles {
     /// k3s resolves relative paths in its data directory.
-    pub(super) fn resolve(&self, path: &str) -> PathBuf {
-        self.0.path(Path::new(SERVER).join(path))
+    pub(in crate::host::k3s) fn resolve(&self, path: &str) -> PathBuf {
+        if Path::new(path).is_absolute() {
+            self.root.path(path)
+        } else {
+            self.data_path(SERVER).join(path)
+        }
     }
 
     /// The value of `token` or `agent-token`. The same key with `-file` takes precedence.
@@ -83,7 +87,7 @@ impl K3sFiles {
 
     /// The server token that k3s would start with.
     pub(in crate::host) fn token(&self) -> Option<Zeroizing<String>> {
-        self.token_with(&self.merged())
+        self.token_with(&self.effective())
     }
 
     pub(in crate::host) fn token_with(&self, settings: &Settings) -> Option<Zeroizing<String>> {
@@ -93,12 +97,12 @@ impl K3sFiles {
 
     /// Empty if none is set. The cluster then uses the server token's password.
     pub(in crate::host) fn agent_token(&self) -> Zeroizing<String> {
-        self.token_in(&self.merged(), "agent-token")
+        self.token_in(&self.effective(), "agent-token")
             .unwrap_or_default()
     }
 
     pub(in crate::host) fn stored_token(&self) -> Option<Zeroizing<String>> {
-        let text = Zeroizing::new(fs::read_to_string(self.0.path(TOKEN_FILE)).ok()?);
+        let text = Zeroizing::new(fs::read_to_string(self.data_path(TOKEN_FILE)).ok()?);
         Some(Zeroizing::new(text.trim().to_owned()))
     }
 
@@ -106,8 +110,10 @@ impl K3sFiles {
     fn token_source(&self) -> PathBuf {
         self.files()
             .into_iter()
-            .rfind(|it| *it != self.0.path(MEMBERSHIP) && read_settings(it).contains_key("token"))
-            .unwrap_or_else(|| self.0.path(CONFIG))
+            .rfind(|it| {
+                *it != self.root.path(MEMBERSHIP) && read_settings(it).contains_key("token")
+            })
+            .unwrap_or_else(|| self.root.path(CONFIG))
     }
 
     /// Whether the configuration must change for k3s to use `token`.
@@ -146,7 +152,7 @@ impl K3sFiles {
     }
 
     fn drop_membership_token(&self) -> Result<(), K3sFileError> {
-        let file = self.0.path(MEMBERSHIP);
+        let file = self.root.path(MEMBERSHIP);
         let mut remaining = read_settings(&file);
         match remaining.remove("token") {
             Some(_) => write_if_changed(&file, settings::render(&remaining).as_bytes()),
@@ -156,7 +162,7 @@ impl K3sFiles {
 
     /// The token that an earlier agent version wrote to its drop-in at a rejoin.
     pub(in crate::host) fn membership_token(&self) -> Option<Zeroizing<String>> {
-        token_of(&self.0.path(MEMBERSHIP))
+        token_of(&self.root.path(MEMBERSHIP))
     }
 
     /// Removes that token from the drop-in. It replaces the one that it overrides, unless that
@@ -190,7 +196,7 @@ impl K3sFiles {
             let modified = |path| fs::metadata(path).and_then(|it| it.modified()).ok();
             Some(
                 Token::parse(&configured).password != Token::parse(&stored).password
-                    && modified(self.0.path(TOKEN_FILE))? > modified(source)?,
+                    && modified(self.data_path(TOKEN_FILE))? > modified(source)?,
             )
         };
         is_outdated() == Some(true)
@@ -205,16 +211,21 @@ impl K3sFiles {
             "datastore-endpoint",
             "vpn-auth",
         ];
-        let configured = self
+        let settings = self.effective();
+        let configured = settings
             .entries()
-            .into_iter()
-            .filter(|(key, _)| SUFFIXES.iter().any(|suffix| key.ends_with(suffix)))
+            .filter(|(key, _)| {
+                SUFFIXES
+                    .iter()
+                    .any(|suffix| key.trim_end_matches('+').ends_with(suffix))
+            })
             .filter_map(|(_, value)| value.as_str().map(str::to_owned));
         let in_files = [self.stored_token(), self.token(), Some(self.agent_token())];
-        let in_files = in_files.into_iter().flatten().filter(|it| !it.is_empty());
+        let in_files = in_files.into_iter().flatten();
         Zeroizing::new(
             configured
                 .chain(in_files.map(|it| it.to_string()))
+                .filter(|it| !it.is_empty())
                 .collect(),
         )
     }
@@ -253,7 +264,7 @@ mod tests {
     #[test]
     fn rejoin_sets_the_token_where_the_operator_would() {
         let (_directory, k3s) = node();
-        let text = || fs::read_to_string(k3s.0.path(CONFIG)).unwrap();
+        let text = || fs::read_to_string(k3s.root.path(CONFIG)).unwrap();
         put(&k3s, CONFIG, "# ours\ntoken: old\n");
         k3s.set_token("K10ab::server:old").unwrap();
         assert_eq!(text(), "# ours\ntoken: old\n");
@@ -278,8 +289,8 @@ mod tests {
             put(&k3s, CONFIG, &format!("token: {configured}\n"));
             put(&k3s, MEMBERSHIP, "server: \"a\"\ntoken: \"joined\"\n");
             k3s.move_membership_token(|it| it == current).unwrap();
-            assert_eq!(*token_of(&k3s.0.path(CONFIG)).unwrap(), expected);
-            let drop_in = fs::read_to_string(k3s.0.path(MEMBERSHIP)).unwrap();
+            assert_eq!(*token_of(&k3s.root.path(CONFIG)).unwrap(), expected);
+            let drop_in = fs::read_to_string(k3s.root.path(MEMBERSHIP)).unwrap();
             assert_eq!(drop_in, "server: \"a\"\n");
         }
     }

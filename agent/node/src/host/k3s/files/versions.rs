@@ -15,12 +15,13 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use zeroize::{Zeroize as _, Zeroizing};
 
+use super::load::list_drop_ins;
 use super::settings::{self, Settings};
 use super::{
     CONFIG, DROP_INS, ETCD_ONLY, JOINING, K3sFileError, K3sFiles, MEMBERSHIP, SERVER, has_content,
     io_error, remove, write,
 };
-use crate::host::support::{if_exists, readable_entries};
+use crate::host::support::readable_entries;
 
 /// Like the k3s that it describes, this does not survive a reboot.
 pub(crate) const RUNNING_CONFIG: &str = "/run/pbx-agent/k3s-config.json";
@@ -63,14 +64,12 @@ impl K3sFiles {
     pub(in crate::host) fn config_files(&self) -> Result<ConfigFiles, K3sFileError> {
         // An undo removes the drop-ins that are not in this copy, so a failed listing must not
         // count as an empty one.
-        let drop_ins = self.0.path(DROP_INS);
-        let listing = fs::read_dir(&drop_ins)
-            .and_then(|mut entries| entries.try_for_each(|entry| entry.map(drop)));
-        if_exists(listing).map_err(io_error(&drop_ins))?;
+        let drop_ins = list_drop_ins(&self.root.path(CONFIG));
+        let drop_ins = drop_ins.map_err(io_error(&self.root.path(DROP_INS)))?;
         let mut files = ConfigFiles::default();
-        for file in self.files() {
+        for file in [self.root.path(CONFIG)].into_iter().chain(drop_ins) {
             let name = file.file_name().unwrap_or_default();
-            let path = if file == self.0.path(CONFIG) {
+            let path = if file == self.root.path(CONFIG) {
                 CONFIG.into()
             } else {
                 Path::new(DROP_INS).join(name)
@@ -85,7 +84,7 @@ impl K3sFiles {
 
     /// The files that this invocation of k3s has read, if they were noted.
     pub(in crate::host) fn running_config(&self, invocation: &str) -> Option<ConfigFiles> {
-        let recorded: RunningConfig = read_json(&self.0.path(RUNNING_CONFIG)).ok()?;
+        let recorded: RunningConfig = read_json(&self.root.path(RUNNING_CONFIG)).ok()?;
         (recorded.invocation == invocation).then_some(recorded.files)
     }
 
@@ -96,11 +95,11 @@ impl K3sFiles {
         invocation: &str,
         started_at: SystemTime,
     ) -> Result<(), K3sFileError> {
-        let record = self.0.path(RUNNING_CONFIG);
+        let record = self.root.path(RUNNING_CONFIG);
         let mut files = self.config_files()?;
         if let Ok(RunningConfig { files: earlier, .. }) = read_json(&record) {
             files.0.retain(|path, text| {
-                let modified = fs::metadata(self.0.path(path)).and_then(|it| it.modified());
+                let modified = fs::metadata(self.root.path(path)).and_then(|it| it.modified());
                 if modified.is_ok_and(|modified| modified <= started_at) {
                     return true;
                 }
@@ -118,7 +117,7 @@ impl K3sFiles {
 
     fn saved_config(&self, operation: &OperationId) -> PathBuf {
         let name = format!("config-before-{operation}.json");
-        self.0.path(SERVER).join(name)
+        self.root.path(SERVER).join(name)
     }
 
     pub(in crate::host) fn save_config(
@@ -141,7 +140,7 @@ impl K3sFiles {
     pub(in crate::host) fn config_in_backups(&self) -> Result<ConfigFiles, K3sFileError> {
         let mut files = self.config_files()?;
         for path in [MEMBERSHIP, JOINING] {
-            let backup = self.0.path(path).with_added_extension("previous");
+            let backup = self.root.path(path).with_added_extension("previous");
             files.0.remove(Path::new(path));
             if backup.exists() {
                 let text = fs::read_to_string(&backup).map_err(io_error(&backup))?;
@@ -161,7 +160,7 @@ impl K3sFiles {
         let current = self.config_files()?;
         let paths: BTreeSet<_> = current.0.keys().chain(wanted.0.keys()).collect();
         for path in paths {
-            let file = self.0.path(path);
+            let file = self.root.path(path);
             let text = wanted.0.get(path);
             if text.is_some_and(|it| has_content(&file, it.as_bytes())) {
                 continue;
@@ -183,7 +182,7 @@ impl K3sFiles {
 
     /// The names of the copies that [`K3sFiles::revert_config`] has kept.
     pub(in crate::host) fn rejected_config(&self, operation: &OperationId) -> Vec<String> {
-        let drop_ins = self.0.path(DROP_INS);
+        let drop_ins = self.root.path(DROP_INS);
         let entries = drop_ins.ancestors().take(2).flat_map(readable_entries);
         let names = entries.flat_map(|it| it.file_name().into_string());
         let suffix = format!(".rejected-{operation}");
@@ -192,13 +191,13 @@ impl K3sFiles {
     }
 }
 
-fn read_json<T: DeserializeOwned>(file: &Path) -> Result<T, K3sFileError> {
+pub(super) fn read_json<T: DeserializeOwned>(file: &Path) -> Result<T, K3sFileError> {
     let text = Zeroizing::new(fs::read(file).map_err(io_error(file))?);
     // The parser's message could quote a token.
     serde_json::from_slice(&text).map_err(|_| io_error(file)(io::ErrorKind::InvalidData.into()))
 }
 
-fn write_json(
+pub(super) fn write_json(
     file: &Path,
     value: &impl Serialize,
     durability: Durability,
@@ -220,9 +219,9 @@ mod tests {
         let (_directory, k3s) = node();
         let operation = "op_1".parse().unwrap();
         let [own, desired] = ["70-own.yaml", "50-pbx-a.yaml"].map(|it| format!("{DROP_INS}/{it}"));
-        let text = |path: &str| fs::read_to_string(k3s.0.path(path)).ok();
+        let text = |path: &str| fs::read_to_string(k3s.root.path(path)).ok();
         put(&k3s, CONFIG, "token: old");
-        let started_at = fs::metadata(k3s.0.path(CONFIG)).unwrap().modified();
+        let started_at = fs::metadata(k3s.root.path(CONFIG)).unwrap().modified();
         let started_at = started_at.unwrap();
         k3s.record_running_config("first", started_at).unwrap();
 

@@ -14,18 +14,30 @@ impl Server {
     /// A server on which k3s has never run, and whose image names a `server` in `file`. Returns it
     /// after `write_k3s`.
     async fn joining(file: &str, url: &str) -> Self {
+        let server = Self::unused().await;
+        server.write(file, format!("server: {url}\n"));
+        server.accept(&json!({"cluster-init": true}));
+        server.node.setup().configure_k3s().await.unwrap();
+        server
+    }
+
+    /// A server on which k3s has never run.
+    pub(super) async fn unused() -> Self {
         let server = Self::new().await;
         for directory in ["db/etcd", "cred", UNITS] {
             fs::remove_dir_all(server.path(directory)).unwrap();
         }
-        server.write(file, format!("server: {url}\n"));
+        server
+    }
 
-        let credentials = &server.node.0.credentials;
+    /// Stores the response to an enrollment, with these settings for k3s.
+    pub(super) fn accept(&self, config: &serde_json::Value) {
+        let credentials = &self.node.0.credentials;
         let keys = credentials.records().add_keys([1; 32], [2; 32]).unwrap();
         let sealed: Sealed = seal(&keys.sealing, TOKEN.as_bytes(), &mut secure_rng().unwrap());
         let response = json!({
             "agent_id": "agt_1", "portal_time": "2026-11-30T00:00:00Z", "release": "2026.11.1",
-            "k3s": {"config": {"cluster-init": true}, "token": sealed, "agent_token": sealed},
+            "k3s": {"config": config, "token": sealed, "agent_token": sealed},
             "secrets": {"hcloud_token": sealed, "s3": {
                 "endpoint": "https://s3.invalid", "region": "r", "bucket": "b", "folder": "f", "access_key": sealed, "secret_key": sealed,
             }},
@@ -34,8 +46,6 @@ impl Server {
         credentials
             .store_bootstrap(&serde_json::from_value(response).unwrap())
             .unwrap();
-        server.node.setup().configure_k3s().await.unwrap();
-        server
     }
 
     /// The same, with a `server` that closes every connection.

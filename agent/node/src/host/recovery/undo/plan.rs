@@ -177,7 +177,7 @@ impl Undo<'_> {
     ) -> Result<PreviousCluster, TaskError> {
         let k3s = self.k3s;
         let settings = k3s.config_before(&checkpoint.operation)?.settings();
-        let settings = self.service.with_command_line(settings).await?;
+        let settings = self.service.with_unit(settings).await?;
         let token = k3s.token_with(&settings).unwrap_or_default();
         for url in settings
             .text("server")
