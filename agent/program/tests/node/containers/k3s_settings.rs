@@ -39,7 +39,10 @@ fn unit_that_defeats_the_portal_is_reported_until_it_is_corrected() {
         lab.write_executable("opt/k3s", PROGRAM);
         lab.write(&VARIABLES[1..], &format!("MORE=--token {CANARY}\n"));
         lab.release(CONTAINER_BINARY, TIME_SCALE, "2026.12.1", "1.4.0", "");
-        lab.set_document_with("2026.12.1", "1.4.0", false);
+        // At this tempo, the wait for k3s's scan of add-on manifests would time out.
+        let mut document = lab.document("2026.12.1", "1.4.0", false);
+        document["addons"] = serde_json::json!([]);
+        lab.set_desired(document);
     });
     node.wait_for_problem(
         "`token` in the command line of k3s.service overrides the portal's token",
