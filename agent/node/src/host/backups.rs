@@ -172,6 +172,13 @@ impl Backups<'_> {
         name: &SnapshotName,
         log_line: LogSink<'_>,
     ) -> Result<TaskOutput, TaskError> {
+        let scheduled = self.k3s.scheduled_snapshot_prefix();
+        if format!("{name}-{}", self.name).starts_with(&scheduled) {
+            return Err(TaskError(format!(
+                "k3s would prune a snapshot whose name starts with `{scheduled}`, like a scheduled one; choose another name"
+            )));
+        }
+
         let since = now();
         let saved = self.without_bucket_retention(self.datastore.save(name, log_line));
         let name = match saved.await? {

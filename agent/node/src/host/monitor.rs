@@ -127,7 +127,7 @@ impl Monitor<'_> {
             }
             Err(TaskError(cause)) => tracing::debug!("cannot check the encryption keys: {cause}"),
         }
-        let snapshots = scheduled_snapshots(k3s, &settings);
+        let snapshots = scheduled_snapshots(k3s);
         let schedule = self.state.schedule.running(self.root);
         let overdue = schedule.and_then(|schedule| overdue(k3s, &schedule, snapshots.last()));
         self.problems.set(
@@ -205,9 +205,8 @@ fn last_snapshot(k3s: &K3sFiles) -> Option<Timestamp> {
 }
 
 /// Oldest first, by the time that k3s appends to their names.
-fn scheduled_snapshots(k3s: &K3sFiles, settings: &Settings) -> Vec<Snapshot> {
-    let name = settings.text("etcd-snapshot-name");
-    let prefix = format!("{}-", name.as_deref().unwrap_or("etcd-snapshot"));
+fn scheduled_snapshots(k3s: &K3sFiles) -> Vec<Snapshot> {
+    let prefix = format!("{}-", k3s.scheduled_snapshot_prefix());
     let entries = readable_entries(&k3s.snapshot_directory());
     let mut snapshots: Vec<Snapshot> = entries
         .filter_map(|entry| {
@@ -251,7 +250,7 @@ fn overdue(
     let cron = schedule.cron.as_deref()?;
     let taken_at = newest.and_then(|snapshot| Timestamp::from_second(snapshot.taken_at).ok());
     let since = Timestamp::from_second(schedule.counts_from(taken_at).as_second()).ok()?;
-    let deadline = schedule.deadline(k3s.root(), since)?;
+    let deadline = schedule.deadline(k3s, since)?;
     (now().as_second() - deadline.as_second() > UPLOAD_SECONDS).then(|| {
         format!("none since {since}, although the schedule {cron:?} requires one; see `journalctl -u k3s`")
     })

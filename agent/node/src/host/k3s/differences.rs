@@ -280,10 +280,10 @@ impl Facts<'_> {
     }
 
     fn paths(&self) -> Vec<Difference> {
-        const HIDDEN: &str = "outside /home, /root and /tmp, which the agent cannot see";
+        const HIDDEN: &str = "that the agent can see (not in /home, /root or /tmp)";
         let mut found = Vec::new();
         if self.is_data_directory_hidden {
-            let remedy = format!("move the directory {HIDDEN}");
+            let remedy = format!("move the directory to a place {HIDDEN}");
             found.push(self.of_setting(DATA_DIR, "is out of the agent's reach", &remedy));
         }
 

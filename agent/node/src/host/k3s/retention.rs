@@ -17,8 +17,7 @@ const DATASTORES_RETAINED: usize = 3;
 
 /// Deletes older on-demand snapshots of which the bucket has a copy. k3s prunes the scheduled ones.
 pub(in crate::host) async fn prune_snapshots(k3s: &K3sFiles, bucket: &Bucket<'_>) {
-    let scheduled = k3s.effective().text("etcd-snapshot-name");
-    let scheduled = format!("{}-", scheduled.as_deref().unwrap_or("etcd-snapshot"));
+    let scheduled = k3s.scheduled_snapshot_prefix();
     let is_on_demand = |name: &str| !name.starts_with(&scheduled);
     for (name, path) in surplus(&k3s.snapshot_directory(), SNAPSHOTS_RETAINED, is_on_demand) {
         let (Ok(name), Ok(local)) = (name.parse(), fs::metadata(&path)) else {

@@ -14,7 +14,7 @@ use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use serde::{Deserialize, Serialize};
 
-use super::files::{Source, UNIT};
+use super::files::{K3sFiles, Source, UNIT};
 use super::service::Service;
 use crate::host::support::lock;
 use crate::host::task::{TaskError, file_error, write_private};
@@ -66,10 +66,20 @@ impl RunningSchedule {
     }
 
     /// The time by which k3s must have begun a snapshot after `since`.
-    pub(in crate::host) fn deadline(&self, root: &Root, since: Timestamp) -> Option<Timestamp> {
-        // Like k3s, this takes a missing or invalid file for UTC.
-        let data = fs::read(root.path(NODE_ZONE)).unwrap_or_default();
-        let zone = TimeZone::tzif("Local", &data).unwrap_or(TimeZone::UTC);
+    pub(in crate::host) fn deadline(&self, k3s: &K3sFiles, since: Timestamp) -> Option<Timestamp> {
+        // Like k3s, this takes a missing or invalid zone for UTC.
+        let zone = match k3s
+            .unit()
+            .variable("TZ")
+            .map(|it| it.trim_start_matches(':'))
+        {
+            Some(name) if !name.starts_with('/') => TimeZone::get(name),
+            path => {
+                let data = fs::read(k3s.root().path(path.unwrap_or(NODE_ZONE)));
+                TimeZone::tzif("Local", &data.unwrap_or_default())
+            }
+        };
+        let zone = zone.unwrap_or(TimeZone::UTC);
         snapshot_deadline(self.cron.as_deref()?, since, &zone)
     }
 }
@@ -134,6 +144,7 @@ impl ScheduleTracker {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::host::systemd::Launch;
 
     /// The schedule in the files, the second at which it was written, and the second at which k3s
     /// started.
@@ -191,10 +202,11 @@ mod tests {
     fn deadline_follows_the_time_zone_of_the_node() {
         let node = tempfile::tempdir().unwrap();
         let root = Root::new(node.path());
+        let k3s = K3sFiles::of(&root);
         let record = record_after(&[(Some("30 2 * * *"), 10, 20)]).unwrap();
         let since: Timestamp = "2026-03-28T01:30:00Z".parse().unwrap();
         let hours = || {
-            let deadline = record.deadline(&root, since).unwrap();
+            let deadline = record.deadline(&k3s, since).unwrap();
             deadline.duration_since(since).as_hours()
         };
         assert_eq!(hours(), 24);
@@ -202,6 +214,14 @@ mod tests {
         fs::create_dir(root.path("/etc")).unwrap();
         fs::write(root.path(NODE_ZONE), zone_file()).unwrap();
         assert_eq!(hours(), 47);
+
+        for (variable, expected) in [("TZ=UTC", 24), ("TZ=:Europe/Berlin", 47)] {
+            k3s.set_unit(&Launch {
+                environment: vec![variable.to_owned()],
+                ..Launch::default()
+            });
+            assert_eq!(hours(), expected, "{variable}");
+        }
     }
 
     #[test]

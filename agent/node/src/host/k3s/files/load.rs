@@ -127,6 +127,12 @@ impl K3sFiles {
         }
     }
 
+    /// k3s prunes every snapshot whose name starts with this, like its scheduled ones.
+    pub(in crate::host) fn scheduled_snapshot_prefix(&self) -> String {
+        let name = self.effective().text("etcd-snapshot-name");
+        name.unwrap_or_else(|| "etcd-snapshot".to_owned())
+    }
+
     /// The file that k3s logs to in place of the journal.
     pub(in crate::host::k3s) fn log_file(&self) -> Option<PathBuf> {
         Some(self.resolve(&self.effective().text("log")?))

@@ -70,6 +70,10 @@ impl UnitSettings {
             .insert(name.to_owned(), (value.to_owned(), source));
     }
 
+    pub(in crate::host) fn variable(&self, name: &str) -> Option<&str> {
+        self.environment.get(name).map(|(value, _)| value.as_str())
+    }
+
     /// The file that k3s reads in place of its `config.yaml`, and what says so.
     pub(in crate::host) fn config_file(&self) -> Option<(String, Source)> {
         let variable = self.environment.get(CONFIG_VARIABLE).cloned();

@@ -597,3 +597,25 @@ async fn snapshots_are_overdue_by_the_portals_schedule_whatever_defeats_it() {
         assert!(problems.iter().any(is_overdue), "{own}: {problems:#?}");
     }
 }
+
+// rule OP-1
+#[tokio::test]
+async fn on_demand_snapshot_cannot_have_a_name_that_k3s_prunes() {
+    let server = Server::new().await;
+    server.write(EARLY, "etcd-snapshot-name: auto");
+    for (name, is_pruned) in [
+        ("auto", true),
+        ("automatic", true),
+        ("etcd-snapshot", false),
+        ("aut", false),
+    ] {
+        let name = name.parse().unwrap();
+        let saved = server
+            .node
+            .backups()
+            .save_snapshot(&name, &mut |_| {})
+            .await;
+        let is_refused = saved.is_err_and(|error| error.0.contains("would prune"));
+        assert_eq!(is_refused, is_pruned, "{name}");
+    }
+}
