@@ -169,6 +169,7 @@ fn snapshot(body: &[u8]) {
         site: SiteId(1),
         groups: Group::ALL.to_vec(),
         is_with_manager: true,
+        ca_file: None,
         mail: MailSettings::default(),
     };
     for service in MANAGED {

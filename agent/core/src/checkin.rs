@@ -11,6 +11,7 @@
 //! | `managed` | The managed services and their test and reload commands |
 //! | [`nginx`], [`dnsmasq`], [`mail`] | Rendering configuration files |
 //! | `render`, `certificate`, `mail_settings` | Templates, certificate paths and mail settings for the renderers |
+//! | `ca_file` | The operator's CA certificates |
 //! | `local_settings` | Merging the operator's own settings into the files |
 //! | `unit` | Whether the operator allows a unit to be started |
 //! | [`probe`] | Checks of the host that the mail files depend on |
@@ -26,6 +27,7 @@
 
 pub(crate) mod apply;
 pub(crate) mod backoff;
+pub(crate) mod ca_file;
 pub(crate) mod certificate;
 pub mod dnsmasq;
 pub mod durable;

@@ -28,6 +28,7 @@ pub mod release {
 pub mod checkin {
     pub use crate::checkin::apply::{Findings, MANAGED_HEADER};
     pub use crate::checkin::backoff::next_attempt;
+    pub use crate::checkin::ca_file::{CA_FILE_VARIABLE, CaFile, CaFileError};
     pub use crate::checkin::duties::{Duty, DutyFailures, DutyResults};
     pub use crate::checkin::host_task::{
         CertificateDetails, HostState, InspectRequest, OwnerAliases, Task, TaskOutput,

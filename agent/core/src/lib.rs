@@ -21,7 +21,7 @@
 //! use protocol::checkin::{Group, SiteId};
 //!
 //! let now = Now { monotonic: Monotonic::from_ms(0), wall: Wall::from_unix_ms(1_796_000_000_000) };
-//! let facts = BootFacts { site: SiteId(1), groups: vec![Group::Nginx], is_with_manager: false, mail: Default::default() };
+//! let facts = BootFacts { site: SiteId(1), groups: vec![Group::Nginx], is_with_manager: false, ca_file: None, mail: Default::default() };
 //! let mut agent = Agent::boot(Default::default(), facts, Seed(1), now);
 //!
 //! let mut requests = Vec::new();

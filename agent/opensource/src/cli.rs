@@ -18,6 +18,7 @@ Environment (from /etc/opensource-agent/environment, or /etc/environment, which 
   MANAGER_URL      the Manager's URL, such as http://192.168.1.10:3000 (required)
   API_KEY          the Manager's API key; not needed on its own machine
   AGENT_SERVICES   service groups to manage [default: nginx,dnsmasq]
+  AGENT_CA_FILE    PEM file with further CAs for authentication servers and the mail relay
   STATE_DIRECTORY  [default: /var/lib/opensource-agent]
   LOG_LEVEL        error, warn, info or debug [default: info]
   METRICS_DIR      the directory of node_exporter's textfile collector [default: no metrics]

@@ -16,6 +16,8 @@ pub struct BootFacts {
     /// Whether the Manager runs on this host. If so, nginx must serve the Manager's pages before
     /// the first site exists.
     pub is_with_manager: bool,
+    /// The path of the operator's CA certificates.
+    pub ca_file: Option<String>,
     pub mail: MailSettings,
 }
 

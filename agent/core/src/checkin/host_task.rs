@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use protocol::checkin::Service;
 use protocol::time::Timestamp;
 
+use super::ca_file::{CaFile, CaFileError};
 use super::certificate::certificate_files;
 use super::mailboxes::{CollectionPlan, MailboxScan};
 use super::nginx::capacity::UdpDrop;
@@ -88,6 +89,8 @@ pub struct InspectRequest {
     pub files: Vec<String>,
     /// The domains whose certificates are needed.
     pub certificates: BTreeSet<String>,
+    /// The path of the operator's CA certificates, if they are needed.
+    pub ca_file: Option<String>,
     /// Whether to inspect the nginx installation.
     pub nginx: bool,
     /// URLs of authentication servers, which nginx must be able to resolve.
@@ -109,6 +112,8 @@ pub struct HostState {
     pub certificates: BTreeMap<String, String>,
     /// The domains without a usable certificate, each with the reason.
     pub no_certificate: BTreeMap<String, String>,
+    /// `None` unless the request names the file.
+    pub ca_file: Option<Result<CaFile, CaFileError>>,
     /// Files for which an interrupted run left a staged or backup copy.
     pub left_over: Vec<String>,
     /// Whether nginx is known to be running.

@@ -204,7 +204,7 @@ impl From<InspectRequest> for internal::InspectRequest {
             nginx: released.nginx,
             auth_servers: released.auth_servers,
             ports: released.ports,
-            units: Vec::new(),
+            ..Self::default()
         }
     }
 }
@@ -252,15 +252,6 @@ impl From<HostState> for internal::HostState {
         Self {
             probes: probes.collect(),
             absent_certificates: absent.map(|(domain, _)| domain.clone()).collect(),
-            units: BTreeMap::new(),
-            owner_aliases: internal::OwnerAliases::default(),
-            nginx_old_workers: 0,
-            nginx_missing_workers: None,
-            cpus: 0,
-            open_files_max: None,
-            udp_drops: BTreeSet::new(),
-            udp_drops_error: None,
-            certificate_details: BTreeMap::new(),
             files: released.files,
             certificates: released.certificates,
             no_certificate: released.no_certificate,
@@ -272,6 +263,7 @@ impl From<HostState> for internal::HostState {
             bad_auth_servers: released.bad_auth_servers,
             busy_ports: released.busy_ports,
             certificate_names: released.certificate_names,
+            ..Self::default()
         }
     }
 }

@@ -96,6 +96,7 @@ pub(crate) fn facts(groups: &[Group]) -> BootFacts {
         site: SiteId(1),
         groups: groups.to_vec(),
         is_with_manager: false,
+        ca_file: None,
         mail: MailSettings {
             manager: "https://manager.example.com".to_owned(),
             ..MailSettings::default()

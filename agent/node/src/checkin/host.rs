@@ -3,6 +3,7 @@
 //!
 //! Under an alternative root, programs are looked up below that root and units are only simulated.
 
+mod ca_file;
 mod certificates;
 mod daemons;
 mod files;

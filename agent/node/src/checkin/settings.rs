@@ -8,6 +8,7 @@ use std::str::FromStr;
 
 use agent_core::checkin::facts::BootFacts;
 use agent_core::checkin::mail::{MailSettings, QUEUE};
+use agent_core::internal::checkin::CA_FILE_VARIABLE;
 use agent_drive::base_url::BaseUrl;
 use agent_drive::files::Root;
 use protocol::checkin::snapshot::PlaintextSecret;
@@ -94,6 +95,11 @@ impl Settings {
             report("AGENT_SERVICES", &error.to_string());
         }
 
+        let ca_file = non_empty(CA_FILE_VARIABLE);
+        if let Some(reason) = ca_file.as_deref().and_then(path_problem) {
+            report(CA_FILE_VARIABLE, &reason);
+        }
+
         let level = log_level(&non_empty("LOG_LEVEL").unwrap_or_default()).unwrap_or("info");
 
         let has_mail = groups.as_ref().is_ok_and(|it| it.contains(&Group::Mail));
@@ -110,6 +116,7 @@ impl Settings {
                     site,
                     groups,
                     is_with_manager: manager.is_loopback(),
+                    ca_file,
                     mail: MailSettings {
                         manager: manager.to_string(),
                         ..mail
@@ -179,11 +186,8 @@ fn mail(
         let Some(path) = value else {
             continue;
         };
-        let in_alphabet = |byte: u8| byte.is_ascii_alphanumeric() || b"/._-".contains(&byte);
-        let is_path = path.starts_with('/') && path.bytes().all(in_alphabet);
         let is_socket = name.ends_with("_SOCKET_DIR");
-        if !is_path {
-            let reason = format!("{path:?} is not an absolute path of letters, digits and `._-`");
+        if let Some(reason) = path_problem(&path) {
             report(name, &reason);
         } else if is_socket && !path.starts_with(&format!("{QUEUE}/")) {
             let reason =
@@ -206,6 +210,13 @@ fn mail(
         }
     }
     mail
+}
+
+/// Why a path cannot be written into a daemon's configuration.
+fn path_problem(path: &str) -> Option<String> {
+    let in_alphabet = |byte: u8| byte.is_ascii_alphanumeric() || b"/._-".contains(&byte);
+    let is_path = path.starts_with('/') && path.bytes().all(in_alphabet);
+    (!is_path).then(|| format!("{path:?} is not an absolute path of letters, digits and `._-`"))
 }
 
 /// Parses a comma-separated list of service groups. A lone `,` means none.
@@ -252,6 +263,18 @@ mod tests {
         assert_eq!(settings.state, PathBuf::from("/var/lib/opensource-agent"));
         assert!(settings.api_key.is_none());
         assert_eq!(settings.level, "info");
+    }
+
+    // rule ENV-1
+    #[test]
+    fn env_1_ca_file_is_an_absolute_path() {
+        let ca_file = |path| read(&[("AGENT_CA_FILE", path)]).map(|it| it.facts.ca_file);
+        assert_eq!(ca_file(" "), Ok(None));
+        assert_eq!(ca_file("/etc/ca.pem"), Ok(Some("/etc/ca.pem".to_owned())));
+        for path in ["ca.pem", "/etc/a;b"] {
+            let error = ca_file(path).unwrap_err().to_string();
+            assert!(error.starts_with("AGENT_CA_FILE: "), "{error}");
+        }
     }
 
     #[test]

@@ -200,6 +200,7 @@ impl World {
             site: SiteId(1),
             groups: self.groups.clone(),
             is_with_manager: false,
+            ca_file: None,
             mail: MailSettings {
                 manager: "https://manager.example.com".to_owned(),
                 retention: 0,

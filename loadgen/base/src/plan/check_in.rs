@@ -19,6 +19,7 @@ pub fn host_facts(site: SiteId) -> BootFacts {
         site,
         groups: vec![Group::Nginx, Group::Dnsmasq],
         is_with_manager: false,
+        ca_file: None,
         mail: Default::default(),
     }
 }

@@ -13,7 +13,7 @@ use protocol::checkin::{Service, UnitState};
 use protocol::hash::Sha256Hex;
 
 use super::certificates::{self, SuspectedProblem};
-use super::{Host, Owners, entry_exists, read_regular_file};
+use super::{Host, Owners, ca_file, entry_exists, read_regular_file};
 
 /// nginx's enabled modules.
 const MODULES: &str = "/etc/nginx/modules-enabled";
@@ -47,6 +47,8 @@ impl Host<'_> {
             }
         }
 
+        let ca_path = query.ca_file.as_ref();
+        host_state.ca_file = ca_path.map(|path| ca_file::read(&self.0.root, path));
         host_state.probes = self.run_probes(&query.probes).await;
         for unit in &query.units {
             // Without a status, a task that needs the unit reports the error.
