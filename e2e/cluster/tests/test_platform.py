@@ -3,6 +3,7 @@
 from contextlib import contextmanager
 
 import pytest
+from lab import Server
 
 from kube import SECRETS
 from processes import free_port, until
@@ -177,6 +178,20 @@ def test_platform_is_removed_in_two_steps(server):
         server.addon_reaches(name, "removed")
     assert not kube.get(PLATFORM)
     assert kube.get("/apis/unrelated.example.net/v1/platforms/c-1")["spec"] == INSTALLED
+
+
+def test_removed_platform_stays_removed_after_a_restart_while_another_api_is_down(server: Server) -> None:
+    kube, services = server.kube, "/apis/apiregistration.k8s.io/v1/apiservices"
+    spec = {"group": "metrics.k8s.io", "version": "v1beta1", "groupPriorityMinimum": 1, "versionPriority": 1}
+    kube.create(services, "v1beta1.metrics.k8s.io", spec=spec | {"service": {"namespace": "default", "name": "missing"}})
+    until(lambda: "ServiceNotFound" in str(kube.get(f"{services}/v1beta1.metrics.k8s.io")["status"]))
+    server.restart_agent()
+    # The portal has the new process's report once this add-on has changed.
+    switch_off(server, other=True)
+    server.addon_reaches("other", "applied")
+    for name in ("platform", "flux"):
+        server.addon_reaches(name, "removed")
+    kube.delete(f"{services}/v1beta1.metrics.k8s.io")
 
 
 def test_platform_with_another_schema_is_not_taken_for_empty(server):

@@ -579,10 +579,12 @@ fn platform() -> AddonTemplate {
 // rule ADD-17
 #[test]
 fn failed_lookup_holds_up_the_removal_only_if_a_platform_may_exist() {
-    for (was_enabled, may_hide_platform, is_held) in [
-        (true, false, true),
-        (false, true, true),
-        (false, false, false),
+    for (was_enabled, may_hide_platform, group, is_held) in [
+        (true, false, "platform.pbx.io", true),
+        (true, false, "metrics.k8s.io", false),
+        (true, true, "metrics.k8s.io", true),
+        (false, true, "metrics.k8s.io", true),
+        (false, false, "platform.pbx.io", false),
     ] {
         let release = signed_release(vec![platform()]);
         let mut world = World::enrolled();
@@ -595,6 +597,7 @@ fn failed_lookup_holds_up_the_removal_only_if_a_platform_may_exist() {
         let failure = Some(PlatformLookupFailure {
             cause: "it is down".to_owned(),
             may_hide_platform,
+            unavailable_groups: vec![group.to_owned()],
         });
         world.node.addons.lookup_failure.clone_from(&failure);
         world.set_addons(2, &release, "-platform");

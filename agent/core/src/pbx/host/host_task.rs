@@ -491,6 +491,8 @@ pub struct PlatformLookupFailure {
     pub cause: String,
     /// False if the Platforms of all available API groups were listed.
     pub may_hide_platform: bool,
+    /// The API groups with a version that does not respond.
+    pub unavailable_groups: Vec<String>,
 }
 
 impl TaskOutput {

@@ -39,6 +39,11 @@ impl Cluster {
 }
 
 impl Discovery {
+    pub(super) fn unavailable_groups(&self) -> Vec<String> {
+        let versions = self.unavailable.iter().filter_map(|it| it.split_once('/'));
+        versions.map(|(group, _)| group.to_owned()).collect()
+    }
+
     fn parse(text: &str) -> Option<Self> {
         let document: Value = serde_json::from_str(text).ok()?;
         if document["kind"] != "APIGroupDiscoveryList" {

@@ -47,8 +47,10 @@ impl Cluster {
     pub(super) async fn inspect_platform(&self) -> PlatformState {
         let mut state = PlatformState::default();
         let mut may_hide_platform = true;
+        let mut unavailable_groups = Vec::new();
         let read: Result<()> = async {
             let discovery = self.discover().await?;
+            unavailable_groups = discovery.unavailable_groups();
             state.platforms = self.platforms(&discovery).await?;
             may_hide_platform = false;
             state.applications = self.applications(&discovery).await?;
@@ -58,6 +60,7 @@ impl Cluster {
         state.failure = read.err().map(|error| PlatformLookupFailure {
             cause: error.summary(),
             may_hide_platform,
+            unavailable_groups,
         });
         state
     }

@@ -189,7 +189,8 @@ impl Round {
         self.orphans_of(shared, name).find(|it| !has_chart(it))
     }
 
-    /// An unavailable API group alone is no sign of a Platform: that of metrics-server often is.
+    /// An unavailable API group can hide a Platform only if the recorded one is in that group. That
+    /// of metrics-server is often unavailable.
     pub(super) fn may_miss_platform(&self, shared: &Shared, reconciler: &AddonReconciler) -> bool {
         let name = self
             .names
@@ -198,8 +199,13 @@ impl Round {
         let (Some(failure), Some(name)) = (&self.lookup_failure, name) else {
             return false;
         };
-        let is_recorded = record_of(shared, name).is_some();
-        (failure.may_hide_platform || is_recorded) && !reconciler.found_nothing_of(name)
+        let is_in_unavailable_group = |object: &ObjectRecord| {
+            let mut groups = failure.unavailable_groups.iter();
+            object.id.kind() == ObjectKind::Platform && groups.any(|it| it == object.id.api_group())
+        };
+        let is_hidden = record_of(shared, name)
+            .is_some_and(|record| record.objects.iter().any(is_in_unavailable_group));
+        (failure.may_hide_platform || is_hidden) && !reconciler.found_nothing_of(name)
     }
 
     pub(super) fn is_present(&self, shared: &Shared, name: &AddonName) -> bool {
