@@ -2,7 +2,7 @@
 
 import hashlib
 
-from lab import FIRST_ENTRY
+from lab import FIRST_ENTRY, Lab, Server
 
 from kube import NODES
 from processes import until, write
@@ -147,3 +147,36 @@ def test_upgrade_checks_the_image_and_accepts_pods_on_other_nodes(server, lab):
     assert entry != FIRST_ENTRY
     assert "image_sha256" in upgrade("failed", image_sha256="0" * 64)
     assert entry.encode("utf-16-le") in server.variable("EntryDefault").read_bytes()
+
+
+def test_upgrade_waits_only_for_deleted_deployments_that_the_cluster_needs(server: Server, lab: Lab) -> None:
+    def create(name: str) -> None:
+        server.create_available_deployment(name)
+        server.create_pod("kube-system", name, {"labels": {"app": name}}, nodeName="n-2")
+
+    def gate_reports(problem: str) -> None:
+        until(lambda: problem in (server.root / "var/lib/pbx-agent/state.json").read_text())
+
+    def restore(name: str) -> None:
+        gate_reports(f"Deployment {name} no longer exists")
+        server.create_available_deployment(name)
+
+    # An earlier test may have left an image on trial.
+    server.reboot()
+    secret = "{apiVersion: v1, kind: Secret, metadata: {name: pbx-addon-shop, namespace: kube-system}, stringData: {a: b}}"
+    health = {"deployments": [{"namespace": "kube-system", "name": "shop-web"}]}
+    if not server.kube.get("/apis/apps/v1/namespaces/kube-system/deployments/coredns"):
+        create("coredns")
+    for name in ("metrics-server", "shop-web"):
+        create(name)
+    release = lab.publish([{"name": "shop", "template": secret, "health": health}])
+    server.converge(release=release, addons=[{"name": "shop", "enabled": True}])
+
+    operation = server.post("cluster.upgrade", release=lab.publish(k3s_version=server.kube.get("/version")["gitVersion"]))
+    until((server.root / "run/pbx-agent/units/reboot.target").exists)
+    server.kubectl("-n kube-system delete deployment coredns metrics-server shop-web")
+    server.reboot()
+    restore("coredns")
+    restore("shop-web")
+    server.outcome(operation, "succeeded")
+    assert server.final_message(operation) == "Deployments removed from kube-system during the upgrade: metrics-server"

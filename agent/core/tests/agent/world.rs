@@ -903,7 +903,7 @@ impl Node {
                 node_boot_id: Some(self.booted.boot_id.clone()),
                 kubelet_version: Some("v1.34.1+k3s1".into()),
                 etcd_healthy: true,
-                deployments: Vec::new(),
+                deployments: Some(Vec::new()),
             })),
             Task::CheckK3s => TaskOutput::K3sChecked(Box::new(K3sStatus {
                 invocation: Some("1".to_owned()),

@@ -101,7 +101,7 @@ impl SimHost {
             kubelet_version: is_up.then(|| self.slots.k3s_version().to_owned()),
             etcd_healthy: is_up,
             booted,
-            deployments,
+            deployments: is_up.then_some(deployments),
         })))
     }
 
@@ -133,6 +133,7 @@ impl SimHost {
         };
         let rollout = |name: &str| Rollout {
             name: name.to_owned(),
+            helm_release: None,
             available: is_rolled_out && !is_unhealthy,
             of_this_boot: is_rolled_out,
         };

@@ -76,6 +76,8 @@ pub struct NodeFacts {
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Rollout {
     pub name: String,
+    /// The Helm release that installed it.
+    pub helm_release: Option<String>,
     /// The latest generation has been observed, and all of its replicas are updated and available.
     pub available: bool,
     /// The pods' containers were started in this boot. Right after a fast reboot, the status is
@@ -98,6 +100,6 @@ pub struct Health {
     pub kubelet_version: Option<String>,
     /// Whether etcd is healthy.
     pub etcd_healthy: bool,
-    /// The Deployments in `kube-system`.
-    pub deployments: Vec<Rollout>,
+    /// The Deployments in `kube-system`; `None` if the query failed.
+    pub deployments: Option<Vec<Rollout>>,
 }

@@ -456,10 +456,15 @@ impl OperationRunner {
                            the node will return to the previous image";
             return Err(message.to_owned().into());
         }
-        let limits = Arc::clone(&shared.facts.limits);
         self.step_state().warning = upgrade::warning(&output);
         let sync_problem = self.step_state().portal_failures.sync_problem(shared);
-        steps::handle_output(shared.journal.change(), output, sync_problem, time, &limits)
+        steps::handle_output(
+            shared.journal.change(),
+            output,
+            sync_problem,
+            time,
+            &shared.facts,
+        )
     }
 
     /// Starts a step and records its event. No task is issued until both are on disk. A step with
@@ -520,7 +525,7 @@ impl OperationRunner {
             return;
         };
         let result = steps::result(running, &shared.facts);
-        let remark = steps::remark(&running.offer).or(self.step_state().remark.take());
+        let remark = steps::remark(running).or(self.step_state().remark.take());
         if let StepData::AgentRotateKey { new: Some(new), .. } = &running.data {
             let key = new.handle.signing.key_id();
             shared.log(LogEvent::KeysRotated { key });

@@ -455,6 +455,9 @@ pub struct Upgrade {
     /// The reason why the last health check failed.
     #[serde(default)]
     pub unwell: Option<String>,
+    /// The Deployments from before the upgrade that no longer existed at the last passed check.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub removed_deployments: Vec<String>,
 }
 
 /// The node's state before an upgrade.
@@ -463,8 +466,11 @@ pub struct PreUpgradeState {
     pub booted: Booted,
     /// The previous k3s version.
     pub k3s_version: String,
-    /// The Deployments in `kube-system`, all of which must become available again.
+    /// The Deployments in `kube-system`.
     pub deployments: Vec<String>,
+    /// The release of each one that Helm installed. Agents up to 0.8.0 did not record them.
+    #[serde(default)]
+    pub helm_releases: Option<BTreeMap<String, String>>,
 }
 
 /// The issued accounts that a restore brought back.

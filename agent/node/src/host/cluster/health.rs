@@ -6,11 +6,15 @@ use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use kube::ResourceExt as _;
+use kube::api::ListParams;
 use kube::core::{Selector, SelectorExt as _};
 use protocol::id::NodeName;
 
 use super::nodes::is_ready;
 use super::{Cluster, KUBE_SYSTEM, Result, with_probe_timeout};
+
+/// The annotation that Helm gives every object of a release.
+const HELM_RELEASE: &str = "meta.helm.sh/release-name";
 
 /// The parts of a Node's status that an upgrade checks.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -67,7 +71,9 @@ impl Cluster {
         node: &NodeName,
         booted_at: Timestamp,
     ) -> Result<Vec<Rollout>> {
-        let deployments = self.list(&self.namespaced(KUBE_SYSTEM).await?, "").await?;
+        let api = self.namespaced(KUBE_SYSTEM).await?;
+        // `list` would take a 404 for proof that all of them were deleted.
+        let deployments = self.checked(api.list(&ListParams::default()).await)?.items;
         let pods = self.list(&self.namespaced(KUBE_SYSTEM).await?, "").await?;
         Ok(deployments
             .iter()
@@ -132,6 +138,7 @@ fn rollout(deployment: &Deployment, pods: &[Pod], node: &str, booted_at: Timesta
         .filter(|pod| selector.as_ref().is_some_and(|it| it.matches(pod.labels())));
     Rollout {
         name: deployment.name_any(),
+        helm_release: deployment.annotations().get(HELM_RELEASE).cloned(),
         available: is_available(deployment),
         of_this_boot: selected.filter(is_running).count()
             >= replicas(deployment).unsigned_abs() as usize,

@@ -76,7 +76,7 @@ impl Upgrade<'_> {
             node_boot_id: status.as_ref().and_then(|it| it.boot_id.clone()),
             kubelet_version: status.and_then(|it| it.kubelet_version),
             etcd_healthy: etcd_healthy == Ok(true),
-            deployments: deployments.ok().and_then(Result::ok).unwrap_or_default(),
+            deployments: deployments.ok().and_then(Result::ok),
         })))
     }
 

@@ -31,6 +31,7 @@ use super::events::OperationOutcome;
 use super::rotate;
 use crate::journal::Journal;
 use crate::limits::Limits;
+use crate::pbx::addon::AddonDeployments;
 use crate::pbx::host::facts::BootFacts;
 use crate::pbx::host::host_task::TaskOutput;
 use crate::pbx::state::durable::{Durable, RunningOperation, StepData};
@@ -100,7 +101,7 @@ pub(super) fn handle_output(
     output: TaskOutput,
     sync_problem: Option<String>,
     time: Timestamp,
-    limits: &Limits,
+    facts: &BootFacts,
 ) -> Result<Progress, StepFailure> {
     let Some(mut running) = durable.operation.take() else {
         return Ok(Progress::Continue);
@@ -121,7 +122,8 @@ pub(super) fn handle_output(
             rotate::handle_output(&mut durable.identity, step, new, output, time)
         }
         StepData::ClusterUpgrade(data) => {
-            upgrade::handle_output(step, data, output, sync_problem, limits)
+            let addons = || AddonDeployments::of(durable, facts);
+            upgrade::handle_output(step, data, output, sync_problem, addons, &facts.limits)
         }
         StepData::S3Verify { objects_seen } => bucket::handle_output(objects_seen, output),
         StepData::DiagCollect { collected } => diagnose::handle_output(collected, output),
@@ -169,8 +171,14 @@ pub(super) fn result(running: &RunningOperation, facts: &BootFacts) -> Option<Op
 }
 
 /// The message of a success whose result could be misread.
-pub(super) fn remark(offer: &OperationOffer) -> Option<String> {
-    matches!(Params::of(offer), Ok(Params::NodeDrain(it)) if it.eviction.dry_run).then(|| {
-        "dry run: nothing was changed; `evicted` lists the pods that a drain would evict".to_owned()
-    })
+pub(super) fn remark(running: &RunningOperation) -> Option<String> {
+    if let StepData::ClusterUpgrade(data) = &running.data {
+        return upgrade::remark(data);
+    }
+    matches!(Params::of(&running.offer), Ok(Params::NodeDrain(it)) if it.eviction.dry_run).then(
+        || {
+            "dry run: nothing was changed; `evicted` lists the pods that a drain would evict"
+                .to_owned()
+        },
+    )
 }

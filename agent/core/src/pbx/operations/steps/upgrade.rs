@@ -12,6 +12,7 @@
 //! separately, because the new k3s may have changed the datastore.
 
 pub(in crate::pbx) mod contact;
+mod deployments;
 
 use protocol::id::{Arch, ReleaseVersion, SnapshotName};
 use protocol::internal::{OperationResult, Params};
@@ -25,6 +26,7 @@ use protocol::verified::ManifestRejected;
 use super::common::{Progress, StepAction, StepFailure, bucket, unexpected_output};
 use super::snapshot;
 use crate::limits::{HEALTH_PASSES, Limits, PREFLIGHT_LOOKS_MAX};
+use crate::pbx::addon::AddonDeployments;
 use crate::pbx::host::boot::{Booted, Health, Image, NodeFacts, UNKNOWN_ENTRY};
 use crate::pbx::host::facts::BootFacts;
 use crate::pbx::host::host_task::{Task, TaskOutput};
@@ -152,6 +154,7 @@ pub(super) fn handle_output(
     upgrade: &mut Upgrade,
     output: TaskOutput,
     sync_problem: Option<String>,
+    addons: impl FnOnce() -> Option<AddonDeployments>,
     limits: &Limits,
 ) -> Result<Progress, StepFailure> {
     let Some(image) = &upgrade.image else {
@@ -170,11 +173,16 @@ pub(super) fn handle_output(
             }
 
             upgrade.looks = 0;
+            let rollouts = facts.deployments.iter();
+            let helm_releases = rollouts
+                .filter_map(|it| Some((it.name.clone(), it.helm_release.clone()?)))
+                .collect();
             let deployments = facts.deployments.into_iter().map(|it| it.name);
             upgrade.from = Some(PreUpgradeState {
                 booted: facts.booted,
                 k3s_version: facts.k3s_version,
                 deployments: deployments.collect(),
+                helm_releases: Some(helm_releases),
             });
             Ok(Progress::Complete)
         }
@@ -210,7 +218,7 @@ pub(super) fn handle_output(
         }
         (Step::HealthGate, TaskOutput::Health(health)) => {
             check_new_entry(&health.booted, upgrade)?;
-            record_health_check(&health, sync_problem, upgrade);
+            record_health_check(&health, sync_problem, addons, upgrade);
             if upgrade.passes >= HEALTH_PASSES && upgrade.unwell.is_none() {
                 Ok(Progress::Complete)
             } else {
@@ -379,8 +387,19 @@ pub(in crate::pbx) fn minor_of(version: &str) -> Option<(u32, u32)> {
 
 /// Counts a passed health check, or resets the count after a failed one (OP-6). Checks also count
 /// before the first sync, which is delayed at random.
-fn record_health_check(health: &Health, sync_problem: Option<String>, upgrade: &mut Upgrade) {
-    let problem = health_problem(health, upgrade);
+fn record_health_check(
+    health: &Health,
+    sync_problem: Option<String>,
+    addons: impl FnOnce() -> Option<AddonDeployments>,
+    upgrade: &mut Upgrade,
+) {
+    let mut problem = node_problem(health, upgrade);
+    if let (None, Some(from)) = (&problem, &upgrade.from) {
+        match deployments::check(from, health.deployments.as_deref(), addons) {
+            Ok(removed) => upgrade.removed_deployments = removed,
+            Err(error) => problem = Some(error.to_string()),
+        }
+    }
     upgrade.passes = match problem {
         None => upgrade.passes + 1,
         Some(_) => 0,
@@ -389,10 +408,9 @@ fn record_health_check(health: &Health, sync_problem: Option<String>, upgrade: &
     upgrade.unwell = problems.reduce(|first, second| format!("{first}, and {second}"));
 }
 
-/// The first failing health condition, if any.
-fn health_problem(health: &Health, upgrade: &Upgrade) -> Option<String> {
+/// The first failing health condition of the node itself, if any.
+fn node_problem(health: &Health, upgrade: &Upgrade) -> Option<String> {
     let image = upgrade.image.as_ref()?;
-    let from = upgrade.from.as_ref()?;
     if !health.api_ready {
         return Some("the Kubernetes API is not ready".to_owned());
     }
@@ -409,19 +427,16 @@ fn health_problem(health: &Health, upgrade: &Upgrade) -> Option<String> {
             image.k3s_version
         ));
     }
-    if !health.etcd_healthy {
-        return Some("etcd is not healthy".to_owned());
-    }
-    let is_healthy = |name: &String| {
-        health
-            .deployments
-            .iter()
-            .any(|it| it.name == *name && it.available && it.of_this_boot)
-    };
-    let known = health.deployments.iter().map(|it| &it.name);
-    let mut expected = from.deployments.iter().chain(known);
-    let missing = expected.find(|name| !is_healthy(name))?;
-    Some(format!("Deployment {missing} is not available"))
+    (!health.etcd_healthy).then(|| "etcd is not healthy".to_owned())
+}
+
+/// The message of a success that did not wait for every Deployment from before the upgrade.
+pub(super) fn remark(upgrade: &Upgrade) -> Option<String> {
+    let removed = &upgrade.removed_deployments;
+    (!removed.is_empty()).then(|| {
+        let names = removed.join(", ");
+        format!("Deployments removed from kube-system during the upgrade: {names}")
+    })
 }
 
 pub(super) fn result(
@@ -453,7 +468,8 @@ mod tests {
         output: TaskOutput,
         limits: &Limits,
     ) -> Result<Progress, StepFailure> {
-        super::handle_output(step, upgrade, output, None, limits)
+        let addons = || Some(AddonDeployments::default());
+        super::handle_output(step, upgrade, output, None, addons, limits)
     }
 
     fn entry(name: &str) -> EntryName {
@@ -475,6 +491,7 @@ mod tests {
         ["coredns", "metrics-server"]
             .map(|name| Rollout {
                 name: name.to_owned(),
+                helm_release: None,
                 available: true,
                 of_this_boot: true,
             })
@@ -597,6 +614,7 @@ mod tests {
                 booted: facts().booted,
                 k3s_version: facts().k3s_version,
                 deployments: vec!["coredns".into(), "metrics-server".into()],
+                helm_releases: None,
             }),
             ..Upgrade::default()
         }
@@ -614,7 +632,7 @@ mod tests {
             node_boot_id: Some(boot_id),
             kubelet_version: Some(image().k3s_version),
             etcd_healthy: true,
-            deployments: rollouts(),
+            deployments: Some(rollouts()),
         }
     }
 
@@ -622,7 +640,10 @@ mod tests {
     #[test]
     fn op_6_health_gate_needs_three_consecutive_passes() {
         type Row = (fn(&mut Health), &'static str);
-        let rows: [Row; 9] = [
+        fn listed(health: &mut Health) -> &mut Vec<Rollout> {
+            health.deployments.as_mut().unwrap()
+        }
+        let rows: [Row; 10] = [
             (|it| it.api_ready = false, "API"),
             (|it| it.node_ready = false, "not Ready"),
             (|it| it.node_boot_id = None, "earlier boot"),
@@ -635,12 +656,10 @@ mod tests {
                 "kubelet",
             ),
             (|it| it.etcd_healthy = false, "etcd"),
-            (|it| it.deployments[0].available = false, "coredns"),
-            (
-                |it| it.deployments[1].of_this_boot = false,
-                "metrics-server",
-            ),
-            (|it| drop(it.deployments.pop()), "metrics-server"),
+            (|it| listed(it)[1].available = false, "metrics-server"),
+            (|it| listed(it)[1].of_this_boot = false, "metrics-server"),
+            (|it| drop(listed(it).remove(0)), "coredns no longer exists"),
+            (|it| it.deployments = None, "cannot list"),
         ];
         let check = |upgrade: &mut Upgrade, health: Health| {
             let output = TaskOutput::Health(Box::new(health));
@@ -662,6 +681,20 @@ mod tests {
             assert_eq!(check(&mut upgrade, health()), retry);
             assert_eq!(check(&mut upgrade, health()), Progress::Complete);
         }
+    }
+
+    // rule OP-6
+    #[test]
+    fn op_6_removed_deployment_is_named_and_not_waited_for() {
+        let mut upgrade = upgrade();
+        let mut health = health();
+        health.deployments.as_mut().unwrap().pop();
+        let progress = [(); 3].map(|()| {
+            let output = TaskOutput::Health(Box::new(health.clone()));
+            handle_output(Step::HealthGate, &mut upgrade, output, &Limits::REAL)
+        });
+        assert_eq!(progress[2], Ok(Progress::Complete));
+        assert!(remark(&upgrade).unwrap().ends_with(": metrics-server"));
     }
 
     // rule OP-6
