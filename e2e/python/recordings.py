@@ -571,6 +571,9 @@ def compare_page(check, container, probe):
         asked, wanted = json.loads(body), copy.deepcopy(probe["body"])
         for request in (asked, wanted):
             request["headers"] = {name.lower(): value for name, value in request["headers"] if name.lower() != "user-agent"}
+        if wanted["headers"].get("connection") == "upgrade" and "upgrade" not in wanted["headers"]:
+            check.differs("plain-connection")
+            wanted["headers"]["connection"] = "close"
         check.equal(f"{what}: what its container was asked", asked, wanted)
     elif probe["body"]["text"]:
         check.equal(f"{what}: body", body, probe["body"]["text"])

@@ -38,9 +38,11 @@ pub mod checkin {
     pub use crate::checkin::mail::forwarding::POSTSRSD_UNIT;
     pub use crate::checkin::mail::{dovecot_escape, health_probe, milter_socket};
     pub use crate::checkin::managed::{MANAGED, ManagedService};
-    pub use crate::checkin::nginx::capacity::{UDP_DROP_MINUTES, UDP_LIMIT_LOG, UdpDrop};
-    pub use crate::checkin::nginx::directives::setting_names;
-    pub use crate::checkin::nginx::own_settings::own_http_includes;
+    pub use crate::checkin::nginx::capacity::{
+        FullCounter, UDP_DROP_MINUTES, UDP_LIMIT_LOG, UdpDrop,
+    };
+    pub use crate::checkin::nginx::includes::{IncludedFile, IncludedFiles, follow_includes};
+    pub use crate::checkin::nginx::own_settings::own_http_directives;
     pub use crate::checkin::nginx::workers::{IncompleteReload, MissingWorkers, WorkerCount};
     pub use crate::checkin::pass::Agent;
     pub use crate::checkin::probe::{ProbeCause, ProbeFailure};

@@ -551,6 +551,7 @@ impl Apply {
             .collect();
         self.content_hash = Sha256Hex::of(all_content.as_bytes());
         self.skipped = desired.lacking;
+        self.warnings.extend(desired.warnings);
         self.record_findings(snapshot, facts, host_state, &desired.files);
 
         let has_blocking_leases = has_blocking_leases(&desired.files, host_state);

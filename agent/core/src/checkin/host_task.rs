@@ -8,7 +8,8 @@ use protocol::time::Timestamp;
 use super::ca_file::{CaFile, CaFileError};
 use super::certificate::certificate_files;
 use super::mailboxes::{CollectionPlan, MailboxScan};
-use super::nginx::capacity::UdpDrop;
+use super::nginx::capacity::{FullCounter, UdpDrop};
+use super::nginx::includes::IncludedFiles;
 use super::nginx::workers::MissingWorkers;
 use super::probe::{Probe, ProbeFailure};
 use super::task::{DirectorySpec, File, FileReplacement, FileState, Load};
@@ -125,9 +126,8 @@ pub struct HostState {
     pub nginx_build: String,
     /// The file names in nginx's directory of enabled modules.
     pub nginx_modules: Vec<String>,
-    /// The directives that `conf.d` and the operator's included files set for the whole `http`
-    /// block.
-    pub nginx_tuning: BTreeSet<String>,
+    /// The files that the template and the operator's settings include.
+    pub nginx_includes: IncludedFiles,
     /// The authentication servers that nginx cannot use, each with the reason.
     pub bad_auth_servers: BTreeMap<String, String>,
     /// The ports that another process uses.
@@ -149,6 +149,9 @@ pub struct HostState {
     pub open_files_max: Option<u64>,
     /// Where nginx has recently dropped datagrams at its session limit.
     pub udp_drops: BTreeSet<UdpDrop>,
+    pub udp_full_counter: Option<FullCounter>,
+    /// The size of `net.ipv4.ip_local_port_range`.
+    pub local_ports: Option<u64>,
     /// Why newer drops are unknown.
     pub udp_drops_error: Option<String>,
 }

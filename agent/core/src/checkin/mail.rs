@@ -272,6 +272,7 @@ pub(super) fn opendkim(
             socket,
         ],
         lacking: problems,
+        ..DesiredFiles::default()
     })
 }
 
@@ -329,6 +330,7 @@ pub(super) fn dovecot(
         files: vec![main],
         folders: vec![mailboxes, sockets],
         lacking: certificates.problems,
+        ..DesiredFiles::default()
     })
 }
 

@@ -6,29 +6,36 @@
 //! certificate that it loaded.
 
 pub(crate) mod capacity;
-pub(crate) mod directives;
+mod context;
+mod directives;
 pub(super) mod entries;
+pub(crate) mod includes;
+mod merge;
 pub(crate) mod own_settings;
+mod ports;
+mod servers;
 pub(crate) mod workers;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use protocol::checkin::RawSnapshot;
 use serde::Serialize;
 
-use self::capacity::{Capacity, UDP_LIMIT_LOG};
-pub use self::directives::top_level_directives;
-use self::entries::{Access, Entries, StreamEntry};
-use self::own_settings::{OwnSettings, end_of_block};
+use self::capacity::Capacity;
+use self::context::Inputs;
+use self::entries::Entries;
+use self::merge::{Merged, merge};
+use self::own_settings::OwnSettings;
+use self::ports::open_ports;
 pub use super::certificate::certificate_files;
 use super::facts::BootFacts;
 use super::host_task::{HostState, InspectRequest};
-use super::last_use;
 use super::local_settings::LocalSettings;
 use super::probe::Probe;
 use super::render::{DesiredFiles, RenderError, render_template};
 use super::task::{DirectorySpec, File};
 
+const TEMPLATE: &str = include_str!("templates/nginx.conf");
 /// nginx's main file.
 pub const PATH: &str = "/etc/nginx/nginx.conf";
 /// The systemd drop-in that raises the limit of open files for a master that needs many sockets to
@@ -36,31 +43,21 @@ pub const PATH: &str = "/etc/nginx/nginx.conf";
 pub const LIMITS: &str = "/etc/systemd/system/nginx.service.d/opensource-agent.conf";
 /// The number of sockets that safely fits into systemd's default limit of 1,024 open files.
 const SOCKETS_WITHOUT_LIMITS_MAX: u64 = 500;
-/// The entry in [`HostState::nginx_tuning`] for the directive that disables all logs of the `http`
-/// block, including that of the last use.
-pub const ACCESS_LOG_OFF: &str = "access_log off";
-/// With these directives of the operator, the agent sends no server name to HTTPS backends. The
-/// name would also change which certificates nginx accepts.
-const BACKEND_NAME_OFF: &str = "proxy_ssl_server_name off";
-const BACKEND_VERIFY_ON: &str = "proxy_ssl_verify on";
+/// The main file's mode if it has a copy of text that other users cannot read.
+const PRIVATE_MODE: u32 = 0o600;
 /// The directory of the static pages and the landing page that ship with the agent.
 pub const SHARE: &str = "/usr/share/opensource-agent";
 /// The upstream documentation site. If it is installed, it replaces the landing page.
 const DOCUMENTATION: &str = "/opt/opensource-server/mie-opensource-landing/site";
 /// nginx creates only the last component of its cache path, so the agent creates this parent.
 const CACHE: &str = "/var/cache/nginx";
-/// The URL prefix that is reserved for the agent's pages on every host name.
-const PAGES_PATH: &str = "/.opensource-agent/";
 /// Up to this many old workers are usual after a reload.
 const OLD_WORKERS_USUAL: usize = 2;
-
-const HTTP_PORT: u16 = 80;
-const HTTPS_PORT: u16 = 443;
 
 /// The inputs that the configuration depends on.
 pub(super) fn inspect_request(
     snapshot: &RawSnapshot,
-    _: &BootFacts,
+    facts: &BootFacts,
 ) -> Result<Option<InspectRequest>, RenderError> {
     let entries = Entries::read(snapshot)?;
     Ok(Some(InspectRequest {
@@ -75,20 +72,21 @@ pub(super) fn inspect_request(
         .into(),
         certificates: entries.domains_needed(),
         nginx: true,
+        ca_file: facts.ca_file.clone(),
         auth_servers: entries
-            .hosts
-            .iter()
-            .filter_map(|host| match &host.access {
-                Access::Authenticated(server) => Some(server.clone()),
-                _ => None,
-            })
+            .auth_servers()
+            .into_iter()
+            .map(str::to_owned)
             .collect(),
         ports: entries
             .streams
             .iter()
             .map(|it| (it.port, it.is_udp))
             .collect(),
-        probes: vec![Probe::Ipv6],
+        probes: [Probe::Ipv6]
+            .into_iter()
+            .chain(servers::probes(&entries, facts))
+            .collect(),
         ..InspectRequest::default()
     }))
 }
@@ -96,75 +94,40 @@ pub(super) fn inspect_request(
 /// Renders the configuration.
 pub(super) fn desired_files(
     snapshot: &RawSnapshot,
-    _: &BootFacts,
+    facts: &BootFacts,
     host_state: &HostState,
 ) -> Result<DesiredFiles, RenderError> {
-    let entries = Entries::read(snapshot)?;
+    let mut entries = Entries::read(snapshot)?;
+    let own = OwnSettings::read(host_state)?;
+    entries.skip_oversized_names(&own);
     let build = Build::read(&host_state.nginx_build, &host_state.nginx_modules);
-    let (streams, port_problems) = open_ports(&entries, &build, host_state);
-    let own = own_settings(host_state)?;
+    let (streams, port_problems) = open_ports(&entries, build, &own, host_state);
     let capacity = Capacity::new(&streams, &own, host_state);
-    let sends_backend_name = entries.hosts.iter().any(|host| host.is_https)
-        && ![BACKEND_NAME_OFF, BACKEND_VERIFY_ON, "proxy_ssl_name"]
-            .iter()
-            .any(|setting| own.sets("http", setting));
-
-    // Everything in `loaded`, the running configuration, still works even if it could not be loaded
-    // again.
-    let render = |loaded: &str| -> Result<File, RenderError> {
-        let loaded_marks: BTreeMap<_, _> = host_state
-            .no_certificate
-            .keys()
-            .map(|domain| {
-                let path = host_state.certificate_path(domain);
-                (domain.as_str(), recorded_mark(loaded, &path))
-            })
-            .collect();
-        let mark = |domain: &str| match loaded_marks.get(domain) {
-            Some(mark) => mark.map(str::to_owned),
-            None => Some(
-                host_state
-                    .certificates
-                    .get(domain)
-                    .cloned()
-                    .unwrap_or_default(),
-            ),
-        };
-        let unusable = host_state
-            .bad_auth_servers
-            .keys()
-            .filter(|server| !loaded.contains(&format!("proxy_pass {server}/oauth2/auth;")))
-            .collect();
-
-        let context = TemplateContext {
-            access_log_is_off: own.sets("http", ACCESS_LOG_OFF),
-            stream_log_is_off: own.sets("stream", ACCESS_LOG_OFF),
-            sends_backend_name,
-            has_own_redirect: own.sets("http", "proxy_redirect"),
-            ..TemplateContext::new(
-                &entries, &streams, build, capacity, host_state, &unusable, &mark,
-            )
-        };
-        let main = render_template("nginx.conf", &own.template(), &context)?;
-        let mut main = own.merge(main);
-        // nginx would reject the operator's `map_hash_bucket_size` after this map.
-        if sends_backend_name && let Some(end) = end_of_block(&main, "http") {
-            main.insert_str(end, include_str!("templates/nginx-backend-name.conf"));
-        }
-        Ok(File::world_readable(PATH, main))
+    let inputs = Inputs {
+        entries: &entries,
+        streams: &streams,
+        build,
+        capacity,
+        own: &own,
+        facts,
+        host_state,
     };
 
     let current = host_state.text(PATH);
     let is_degraded =
         !host_state.no_certificate.is_empty() || !host_state.bad_auth_servers.is_empty();
     let keep_current =
-        host_state.nginx_runs && is_degraded && host_state.has_file(&render(&current)?);
+        host_state.nginx_runs && is_degraded && host_state.has_file(&render(&inputs, &current)?.0);
     let loaded = if keep_current { &current } else { "" };
 
     let mut problems = [entries.skipped.reasons.clone(), port_problems].concat();
     problems.extend(host_problems(host_state, loaded));
+    let ca_error = host_state.ca_file.as_ref().and_then(|it| it.as_ref().err());
+    problems.extend(ca_error.map(ToString::to_string));
+    problems.extend(servers::certificate_problems(&entries, host_state));
 
-    let mut files = vec![render(loaded)?];
+    let (main, warnings) = render(&inputs, loaded)?;
+    let mut files = vec![main];
     // The drop-in of an earlier release could lower the operator's limit.
     if capacity.master_sockets > SOCKETS_WITHOUT_LIMITS_MAX || host_state.files.contains_key(LIMITS)
     {
@@ -175,7 +138,49 @@ pub(super) fn desired_files(
         files,
         folders: vec![DirectorySpec::world_readable(CACHE)],
         lacking: problems,
+        warnings,
     })
+}
+
+/// The main file, and the operator's directives that are ineffective in it. Everything in `loaded`,
+/// the running configuration, still works even if it could not be loaded again.
+fn render(inputs: &Inputs<'_>, loaded: &str) -> Result<(File, Vec<String>), RenderError> {
+    let host_state = inputs.host_state;
+    let loaded_marks: BTreeMap<_, _> = host_state
+        .no_certificate
+        .keys()
+        .map(|domain| {
+            let path = host_state.certificate_path(domain);
+            (domain.as_str(), recorded_mark(loaded, &path))
+        })
+        .collect();
+    let mark = |domain: &str| match loaded_marks.get(domain) {
+        Some(mark) => mark.map(str::to_owned),
+        None => Some(
+            host_state
+                .certificates
+                .get(domain)
+                .cloned()
+                .unwrap_or_default(),
+        ),
+    };
+    let unusable = host_state
+        .bad_auth_servers
+        .keys()
+        .filter(|server| !loaded.contains(&format!("proxy_pass {server}/oauth2/auth;")))
+        .collect();
+
+    let rendered = render_template("nginx.conf", TEMPLATE, &inputs.context(&unusable, &mark))?;
+    let Merged {
+        content,
+        is_private,
+        ineffective,
+    } = merge(inputs.own, &rendered);
+    let mut file = File::world_readable(PATH, content);
+    if is_private {
+        file.mode = PRIVATE_MODE;
+    }
+    Ok((file, ineffective))
 }
 
 /// Describes the unusable or expired certificates and the unusable auth servers. `loaded` is the
@@ -203,11 +208,6 @@ fn host_problems(host_state: &HostState, loaded: &str) -> Vec<String> {
     problems
 }
 
-fn own_settings(host_state: &HostState) -> Result<OwnSettings, RenderError> {
-    let text = LocalSettings::Nginx.read(host_state)?;
-    Ok(OwnSettings::new(text, &host_state.nginx_tuning)?)
-}
-
 /// The problem to report if nginx has recently dropped datagrams at the limit that it is to have
 /// (SVC-18).
 pub(super) fn udp_limit_problem(snapshot: &RawSnapshot, host_state: &HostState) -> Option<String> {
@@ -216,9 +216,9 @@ pub(super) fn udp_limit_problem(snapshot: &RawSnapshot, host_state: &HostState) 
     }
     let entries = Entries::read(snapshot).ok()?;
     let build = Build::read(&host_state.nginx_build, &host_state.nginx_modules);
-    let (streams, _) = open_ports(&entries, &build, host_state);
-    Capacity::new(&streams, &own_settings(host_state).ok()?, host_state)
-        .udp_problem(&host_state.udp_drops)
+    let own = OwnSettings::read(host_state).ok()?;
+    let (streams, _) = open_ports(&entries, build, &own, host_state);
+    Capacity::new(&streams, &own, host_state).udp_problem(&host_state.udp_drops)
 }
 
 /// A warning if old workers pile up (SVC-16). It omits their memory, because each new text causes a
@@ -241,41 +241,6 @@ fn recorded_mark<'a>(content: &'a str, certificate: &str) -> Option<&'a str> {
     let (_, rest) = content.split_once(&line)?;
     let comment = rest.lines().next()?;
     Some(comment.trim_start_matches([' ', '#']))
-}
-
-/// Returns the streams whose ports can be opened, and a reason for each of the others. One unusable
-/// port would make nginx reject the whole file.
-fn open_ports<'a>(
-    entries: &'a Entries,
-    build: &Build,
-    host_state: &HostState,
-) -> (Vec<&'a StreamEntry>, Vec<String>) {
-    let mut open = Vec::new();
-    let mut problems = Vec::new();
-    if !build.stream && !entries.streams.is_empty() {
-        let reason = "nginx lacks the stream module; install libnginx-mod-stream";
-        return (open, vec![reason.to_owned()]);
-    }
-    let mut used_ports = BTreeSet::from([(HTTP_PORT, false), (HTTPS_PORT, false)]);
-    if build.http3 {
-        used_ports.insert((HTTPS_PORT, true));
-    }
-    for stream in &entries.streams {
-        let field = &stream.field;
-        let port = stream.port;
-        if host_state.busy_ports.contains(&(port, stream.is_udp)) {
-            problems.push(format!(
-                "{field} is {port}, which another program on this host uses"
-            ));
-        } else if used_ports.insert((port, stream.is_udp)) {
-            open.push(stream);
-        } else {
-            problems.push(format!(
-                "{field} is {port}, which another service already uses"
-            ));
-        }
-    }
-    (open, problems)
 }
 
 /// The capabilities of an nginx build that affect the configuration.
@@ -303,136 +268,6 @@ impl Build {
             http3: version >= (1, 25, 1) && is_built_with("--with-http_v3_module"),
             stream: is_built_with("--with-stream")
                 || modules.iter().any(|it| it.contains("stream")),
-        }
-    }
-}
-
-/// The template's context.
-#[derive(Serialize)]
-struct TemplateContext<'a> {
-    build: Build,
-    capacity: Capacity,
-    udp_limit_log: &'static str,
-    share: &'static str,
-    pages_path: &'static str,
-    last_use_log: &'static str,
-    has_host_ids: bool,
-    has_stream_ids: bool,
-    access_log_is_off: bool,
-    stream_log_is_off: bool,
-    sends_backend_name: bool,
-    has_own_redirect: bool,
-    is_new: bool,
-    has_ipv6: bool,
-    site: String,
-    hosts: Vec<Host<'a>>,
-    domains: Vec<Domain<'a>>,
-    streams: Vec<Stream>,
-}
-
-#[derive(Serialize)]
-struct Host<'a> {
-    id: Option<u64>,
-    name: &'a str,
-    certificate: String,
-    mark: String,
-    key: String,
-    is_https: bool,
-    backend: String,
-    access: &'static str,
-    auth_server: Option<&'a str>,
-}
-
-#[derive(Serialize)]
-struct Domain<'a> {
-    name: &'a str,
-    certificate: String,
-    mark: String,
-    key: String,
-}
-
-#[derive(Serialize)]
-struct Stream {
-    id: Option<u64>,
-    port: u16,
-    is_udp: bool,
-    backend: String,
-}
-
-impl<'a> TemplateContext<'a> {
-    fn new(
-        entries: &'a Entries,
-        streams: &[&'a StreamEntry],
-        build: Build,
-        capacity: Capacity,
-        host_state: &'a HostState,
-        unusable_servers: &BTreeSet<&String>,
-        mark: &dyn Fn(&str) -> Option<String>,
-    ) -> Self {
-        let hosts = entries.hosts.iter().filter_map(|host| {
-            let mark = mark(&host.domain)?;
-            let (certificate, key) = host_state.certificate_files(&host.domain);
-            let (access, auth_server) = match &host.access {
-                Access::Public => ("public", None),
-                Access::Authenticated(server) if !unusable_servers.contains(server) => {
-                    ("authenticated", Some(server.as_str()))
-                }
-                Access::Authenticated(_) | Access::Closed => ("closed", None),
-            };
-            Some(Host {
-                id: host.id,
-                name: &host.name,
-                certificate,
-                mark,
-                key,
-                is_https: host.is_https,
-                backend: host.backend.to_string(),
-                access,
-                auth_server,
-            })
-        });
-
-        let domains = entries.domains.iter().filter_map(|name| {
-            let (certificate, key) = host_state.certificate_files(name);
-            Some(Domain {
-                name,
-                certificate,
-                mark: mark(name)?,
-                key,
-            })
-        });
-
-        let has_stream_ids = streams.iter().any(|stream| stream.id.is_some());
-        let streams = streams.iter().map(|stream| Stream {
-            id: stream.id,
-            port: stream.port,
-            is_udp: stream.is_udp,
-            backend: stream.backend.to_string(),
-        });
-
-        Self {
-            build,
-            capacity,
-            udp_limit_log: UDP_LIMIT_LOG,
-            share: SHARE,
-            pages_path: PAGES_PATH,
-            last_use_log: last_use::LOG,
-            has_host_ids: entries.hosts.iter().any(|host| host.id.is_some()),
-            has_stream_ids,
-            access_log_is_off: false,
-            stream_log_is_off: false,
-            sends_backend_name: false,
-            has_own_redirect: false,
-            is_new: entries.is_new,
-            has_ipv6: host_state.has_ipv6(),
-            site: if host_state.files.contains_key(DOCUMENTATION) {
-                DOCUMENTATION.to_owned()
-            } else {
-                format!("{SHARE}/site")
-            },
-            hosts: hosts.collect(),
-            domains: domains.collect(),
-            streams: streams.collect(),
         }
     }
 }

@@ -22,6 +22,10 @@ pub enum Probe {
         /// The table's configuration file, without the password, which the host adds.
         table: String,
     },
+    /// nginx accepts the certificate of this authentication server.
+    ServerCertificate { host: String, port: u16 },
+    /// This name or address belongs to the host itself.
+    IsThisHost(String),
     /// The kernel supports IPv6 sockets.
     Ipv6,
     /// OpenDKIM can sign with this PEM key.

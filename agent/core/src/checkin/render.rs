@@ -18,6 +18,8 @@ pub struct DesiredFiles {
     pub folders: Vec<DirectorySpec>,
     /// The parts of the snapshot that were left out, each with the reason.
     pub lacking: Vec<String>,
+    /// Conditions to report that are no failure.
+    pub warnings: Vec<String>,
 }
 
 /// A service's files cannot be rendered.

@@ -118,7 +118,7 @@ fn is_name(text: &str) -> bool {
     text.trim() == text && name(String::new, text).is_ok()
 }
 
-fn split_port(text: &str) -> (&str, Option<&str>) {
+pub(super) fn split_port(text: &str) -> (&str, Option<&str>) {
     match text.rsplit_once(':') {
         Some((host, port)) if !port.ends_with(']') => (host, Some(port)),
         _ => (text, None),

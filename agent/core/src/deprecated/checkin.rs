@@ -133,8 +133,6 @@ pub struct HostState {
     pub nginx_build: String,
     /// The file names in nginx's directory of enabled modules.
     pub nginx_modules: Vec<String>,
-    /// The directives that the operator's `conf.d` sets for the whole `http` block.
-    pub nginx_tuning: BTreeSet<String>,
     /// The authentication servers that nginx cannot use, each with the reason.
     pub bad_auth_servers: BTreeMap<String, String>,
     /// The ports that another process uses.
@@ -259,7 +257,6 @@ impl From<HostState> for internal::HostState {
             nginx_runs: released.nginx_runs,
             nginx_build: released.nginx_build,
             nginx_modules: released.nginx_modules,
-            nginx_tuning: released.nginx_tuning,
             bad_auth_servers: released.bad_auth_servers,
             busy_ports: released.busy_ports,
             certificate_names: released.certificate_names,
@@ -279,7 +276,6 @@ impl From<internal::HostState> for HostState {
             nginx_runs: successor.nginx_runs,
             nginx_build: successor.nginx_build,
             nginx_modules: successor.nginx_modules,
-            nginx_tuning: successor.nginx_tuning,
             bad_auth_servers: successor.bad_auth_servers,
             busy_ports: successor.busy_ports,
             certificate_names: successor.certificate_names,

@@ -11,7 +11,7 @@ use serde_json::value::RawValue;
 
 use crate::world::facts;
 
-const SITE: &str = r#"{
+pub(crate) const SITE: &str = r#"{
     "site": {"id": 1, "name": "One", "internalDomain": "one.internal", "dhcpRange": "10.0.0.100, 10.0.0.200",
         "subnetMask": "255.255.255.0", "gateway": "10.0.0.1", "dnsForwarders": "192.0.2.53, 192.0.2.54",
         "nodes": [
@@ -34,7 +34,7 @@ const SITE: &str = r#"{
     }
 }"#;
 
-fn host_state(no_certificate: &[&str]) -> HostState {
+pub(crate) fn host_state(no_certificate: &[&str]) -> HostState {
     let missing = no_certificate
         .iter()
         .map(|domain| ((*domain).to_owned(), "it is not there".to_owned()));
@@ -58,7 +58,7 @@ pub(crate) fn render(
     (managed.render)(&snapshot, &facts(&[]), state).map_err(|reason| reason.to_string())
 }
 
-fn nginx(site: &str, state: &HostState) -> DesiredFiles {
+pub(crate) fn nginx(site: &str, state: &HostState) -> DesiredFiles {
     render(Service::Nginx, site, state).unwrap()
 }
 
@@ -410,16 +410,6 @@ fn invalid_network_setting_keeps_previous_value() {
             "{invalid}"
         );
     }
-}
-
-#[test]
-fn site_with_only_invalid_services_does_not_expose_manager() {
-    let site = SITE.replace("internalPort", "port");
-    assert!(
-        !nginx(&site, &host_state(&[])).files[0]
-            .content
-            .contains("localhost:3000")
-    );
 }
 
 #[test]

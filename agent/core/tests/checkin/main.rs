@@ -7,6 +7,7 @@
 
 mod files;
 mod mail;
+mod nginx_settings;
 mod operator;
 mod retries;
 mod runs;

@@ -18,6 +18,7 @@ mod nginx;
 mod ports;
 mod probes;
 mod reload;
+mod servers;
 mod start_failure;
 
 use std::collections::BTreeMap;
@@ -314,20 +315,27 @@ impl<'a> Host<'a> {
     /// Inspects the host. Also makes room for nginx's workers, and removes markers that an earlier
     /// run left.
     async fn inspect_and_repair(&self, query: &InspectRequest) -> Result<TaskOutput, TaskError> {
+        let mut udp_full_counter = None;
         let mut udp_drops_error = None;
         let mut nginx_missing_workers = None;
         if query.nginx {
             nginx_missing_workers = self.check_workers(None).await;
             self.cache_nginx_build().await;
-            udp_drops_error = udp_drops::collect(&self.0.root).err().map(|error| {
-                format!("cannot check whether UDP sessions are at their limit: {error}")
-            });
+            match udp_drops::collect(&self.0.root) {
+                Ok(full_counter) => udp_full_counter = full_counter,
+                Err(error) => {
+                    udp_drops_error = Some(format!(
+                        "cannot check whether UDP sessions are at their limit: {error}"
+                    ));
+                }
+            }
         }
         if query.units.iter().any(|unit| is_switched(unit)) {
             self.create_marker_directory()?;
         }
 
         let host_state = HostState {
+            udp_full_counter,
             udp_drops_error,
             nginx_missing_workers,
             ..self.inspect_state(query).await?

@@ -31,7 +31,7 @@ pub struct Preview {
     pub ends: bool,
     /// The files that would be replaced.
     pub files: Vec<Change>,
-    /// Problems that prevent some or all of the changes.
+    /// Problems that prevent some or all of the changes, and warnings.
     pub lacking: Vec<String>,
 }
 
@@ -205,6 +205,7 @@ async fn preview_service(
     let suspension = host_state.suspension(managed.unit);
     preview.lacking.extend(suspension.map(|it| it.to_string()));
     preview.lacking.extend(desired.lacking);
+    preview.lacking.extend(desired.warnings);
     Ok(preview)
 }
 

@@ -1,9 +1,8 @@
-//! Finds the stream services that have an open session, in the kernel's socket tables
-//! (proc_net(5)).
+//! Finds the open sessions of stream services, in the kernel's socket tables (proc_net(5)).
 
 use std::collections::BTreeSet;
 use std::fs::File;
-use std::io::{BufRead as _, BufReader};
+use std::io::{self, BufRead as _, BufReader};
 use std::net::{IpAddr, SocketAddr};
 
 use agent_core::checkin::last_use::TrackedStream;
@@ -35,6 +34,21 @@ pub(super) fn streams_in_use(root: &Root, streams: &[TrackedStream]) -> Vec<u64>
             && (stream.is_udp || local_ports.contains(&(stream.port, false)))
     };
     streams.iter().filter(is_in_use).map(|it| it.id).collect()
+}
+
+pub(super) fn connected_udp_sockets(root: &Root) -> io::Result<u64> {
+    let mut count = 0;
+    for table in ["/proc/net/udp", "/proc/net/udp6"] {
+        let file = match File::open(root.path(table)) {
+            // The kernel has no IPv6.
+            Err(error) if error.kind() == io::ErrorKind::NotFound && table.ends_with('6') => break,
+            file => file?,
+        };
+        for line in BufReader::new(file).lines() {
+            count += u64::from(parse_connection(&line?).is_some());
+        }
+    }
+    Ok(count)
 }
 
 /// The local and remote address of a connected socket.

@@ -52,9 +52,15 @@ impl Host {
     /// Starts a host with the agent installed and configured. Its site does not exist in the
     /// Manager yet.
     pub(crate) fn new(image_spec: &[&str], settings: &str) -> Self {
+        Self::with_options(image_spec, settings, &[])
+    }
+
+    /// Like [`Self::new`], with further options of `docker create`.
+    pub(crate) fn with_options(image_spec: &[&str], settings: &str, options: &[&str]) -> Self {
         let image = image(env!("CARGO_MANIFEST_DIR"), image_spec);
         // dnsmasq needs this capability for DHCP.
-        let container = Container::start(&image, &["--cap-add=NET_ADMIN", "--volume=/mnt/volumes"]);
+        let required = ["--cap-add=NET_ADMIN", "--volume=/mnt/volumes"];
+        let container = Container::start(&image, &[&required, options].concat());
         let address = container.gateway();
         let runtime = Runtime::new().unwrap();
         let mut config = Config::new(Settings::of_seed(1));

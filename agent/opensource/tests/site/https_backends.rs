@@ -4,7 +4,7 @@ use crate::containers::{Host, IMAGE};
 use crate::invalid_entries::{run, service, snapshot};
 
 /// Port 9001 needs a known name, 9002 rejects its site's name, and 9003 accepts every name. At
-/// `/closed`, it closes the connection without a response.
+/// `/closed`, the last two close the connection without a response.
 const BACKENDS: &str = r#"
 user www-data;
 pid /run/backends.pid;
@@ -23,12 +23,14 @@ http {
         server_name legacy.example.com;
         ssl_reject_handshake on;
         location / { return 200 "name=$ssl_server_name"; }
+        location /closed { access_log /srv/closed.log; return 444; }
         location /upload { proxy_pass http://ECHO; }
     }
     server {
         listen 9003 ssl;
         location / { return 200 "name=$ssl_server_name"; }
         location /closed { access_log /srv/closed.log; return 444; }
+        location /failing { return 500 "own page"; }
         location /moved { return 302 https://127.0.0.1:9003/new; }
     }
 }
@@ -115,23 +117,34 @@ fn https_backend_gets_the_server_name_unless_it_rejects_it() {
         assert_eq!(curl("any", "/", ""), format!("name={name}"), "{included}");
     }
 
-    // The manual's account of the second attempt.
-    let attempts = |options: &str| {
+    // A request that was sent is not repeated, whether the first or the second attempt sent it.
+    let attempts = |name: &str, options: &str| {
         host.sh(": > /srv/closed.log");
-        curl("any", "/closed", options);
+        let status = curl(
+            name,
+            "/closed",
+            &format!("{options} -o /dev/null -w '%{{http_code}}'"),
+        );
+        assert_eq!(status, "502", "{name} {options}");
         host.sh("cat /srv/closed.log").lines().count()
     };
     apply("");
-    for (options, expected) in [
-        ("", 2),
-        ("-X DELETE", 2),
-        ("--http1.1 -X PUT -d a=1", 2),
-        ("--http1.1 -X PUT --data-binary @-", 1),
-        ("--http1.1 -d a=1", 1),
-        ("--http1.1 -X PATCH -d a=1", 1),
+    for options in [
+        "",
+        "-X DELETE",
+        "--http1.1 -X PUT -d a=1",
+        "--http1.1 -X PUT --data-binary @-",
+        "--http1.1 -d a=1",
+        "--http1.1 -X PATCH -d a=1",
     ] {
-        assert_eq!(attempts(options), expected, "{options}");
+        for name in ["any", "legacy"] {
+            assert_eq!(attempts(name, options), 1, "{name} {options}");
+        }
     }
+    assert_eq!(
+        curl("any", "/failing", "-w ' %{http_code}'"),
+        "own page 500"
+    );
     for (settings, name) in [
         ("proxy_ssl_server_name off;", ""),
         (
@@ -140,7 +153,7 @@ fn https_backend_gets_the_server_name_unless_it_rejects_it() {
         ),
     ] {
         apply(settings);
-        assert_eq!(attempts(""), 1, "{settings}");
+        assert_eq!(attempts("any", ""), 1, "{settings}");
         assert_eq!(curl("any", "/", ""), format!("name={name}"), "{settings}");
     }
 }

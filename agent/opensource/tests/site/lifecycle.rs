@@ -28,7 +28,7 @@ struct Host {
     desired: BTreeSet<(PathBuf, Vec<u8>)>,
 }
 
-/// The host's service configuration files.
+/// The host's service configuration files, without the URL of its own Manager.
 fn served_files(lab: &Lab) -> BTreeMap<PathBuf, Vec<u8>> {
     let root = lab.path("");
     lab.files()
@@ -36,6 +36,13 @@ fn served_files(lab: &Lab) -> BTreeMap<PathBuf, Vec<u8>> {
         .map(|(path, content)| (path.strip_prefix(&root).unwrap().to_owned(), content))
         .filter(|(path, _)| path.starts_with("etc") || path.starts_with("var"))
         .filter(|(path, _)| !path.starts_with("var/lib/opensource-agent"))
+        .map(|(path, content)| {
+            let text = String::from_utf8(content).unwrap();
+            (
+                path,
+                text.replace(&lab.portal.manager_url, "MANAGER").into(),
+            )
+        })
         .collect()
 }
 

@@ -7,6 +7,8 @@
 )]
 
 #[cfg(feature = "lab")]
+mod auth_servers;
+#[cfg(feature = "lab")]
 #[path = "../../../../e2e/container/mod.rs"]
 mod container;
 #[cfg(feature = "lab")]
@@ -32,6 +34,8 @@ mod local_settings;
 mod mail;
 #[cfg(feature = "lab")]
 mod network;
+#[cfg(feature = "lab")]
+mod nginx_settings;
 #[cfg(feature = "lab")]
 mod operations;
 #[cfg(feature = "lab")]

@@ -32,7 +32,13 @@ impl Site {
     }
 
     pub(crate) fn with_services(services: &str, ports: &[u16]) -> Self {
-        let host = Host::new(&IMAGE, &format!("AGENT_SERVICES={services}\n"));
+        Self::on(
+            Host::new(&IMAGE, &format!("AGENT_SERVICES={services}\n")),
+            ports,
+        )
+    }
+
+    fn on(host: Host, ports: &[u16]) -> Self {
         host.sh("mkdir /etc/opensource-agent");
         let backend = UdpSocket::bind((host.backend.ip(), 0)).unwrap();
         let address = host.sh("hostname -I | cut -d ' ' -f 1").parse().unwrap();
@@ -249,6 +255,55 @@ fn udp_limit_covers_all_services_and_workers_and_its_advice_ends_the_condition()
     assert_eq!(site.burst(100, PORTS[0]), 5);
     site.host.run();
     assert_eq!(site.host.alerting(), [""; 0]);
+}
+
+/// A site whose host has 1,000 local ports.
+fn site_with_few_ports() -> Site {
+    let options = ["--sysctl=net.ipv4.ip_local_port_range=40000 40999"];
+    let host = Host::with_options(&IMAGE, "AGENT_SERVICES=nginx\n", &options);
+    let site = Site::on(host, &PORTS[..1]);
+    site.apply(1, "");
+    site
+}
+
+// rule SVC-18
+#[test]
+fn sessions_of_old_and_new_workers_leave_local_ports_for_the_host() {
+    let site = site_with_few_ports();
+    let host = &site.host;
+    let sessions = || host.sh("ss -Hun state established").lines().count();
+    let connection = begin_request(host, TCP_PORT);
+    assert_eq!(site.burst(600, PORTS[0]), 600);
+
+    site.configure(&["web.example.com", "new.example.com"], &PORTS[..1]);
+    site.apply(1, "");
+    assert_eq!(host.status("https://new.example.com/"), 200);
+    assert_eq!(site.burst(600, PORTS[0]), 150);
+    let configuration = host.sh("cat /etc/nginx/nginx.conf");
+    let report = site.assert_limit_is_reported();
+    assert!(
+        report.contains("750 sessions in current and old"),
+        "{report}"
+    );
+    assert_eq!(host.sh("cat /etc/nginx/nginx.conf"), configuration);
+    assert_eq!(sessions(), 750);
+    host.sh("bash -c 'exec 3<> /dev/udp/127.0.0.1/53'");
+    finish_request(connection);
+}
+
+// rule SVC-18
+#[test]
+fn sessions_of_a_killed_worker_do_not_block_new_clients() {
+    let site = site_with_few_ports();
+    let host = &site.host;
+    assert_eq!(site.burst(700, PORTS[0]), 700);
+    host.sh("kill -KILL $(ps -o pid= --ppid $(cat /run/nginx.pid))");
+    host.wait_until_served(WEB);
+    assert_eq!(site.burst(100, PORTS[0]), 50);
+
+    site.assert_limit_is_reported();
+    site.wait_for_workers(1);
+    assert_eq!(site.burst(700, PORTS[0]), 700);
 }
 
 // rule SVC-18

@@ -5,9 +5,15 @@ use std::collections::BTreeSet;
 
 use protocol::checkin::RawSnapshot;
 
+use super::own_settings::OwnSettings;
 use crate::checkin::field::{Field, Skipped};
 use crate::checkin::render::RenderError;
 use crate::checkin::values::{address, name, one_of, server};
+
+/// nginx rounds the size of a hash bucket up to the CPU's cache line.
+const CACHE_LINE_BYTES: u64 = 64;
+/// A bucket with one name also has two pointers and the name's length.
+const BUCKET_OVERHEAD_BYTES: u64 = 18;
 
 #[derive(Default)]
 pub(crate) struct Entries {
@@ -15,7 +21,7 @@ pub(crate) struct Entries {
     pub(crate) streams: Vec<StreamEntry>,
     pub(crate) domains: Vec<String>,
     pub(crate) skipped: Skipped,
-    /// The site has no HTTP service, not even an invalid one. Only then does the default server
+    /// The site has no HTTP service, not even an invalid one. Only then can the default server
     /// lead to the Manager.
     pub(crate) is_new: bool,
 }
@@ -87,6 +93,46 @@ impl Entries {
             .filter(|it| domains.insert(it.clone()))
             .collect();
         Ok(entries)
+    }
+
+    /// Skips the names that do not fit into the operator's `server_names_hash_bucket_size`. One of
+    /// them would make nginx reject the whole file.
+    pub(super) fn skip_oversized_names(&mut self, own: &OwnSettings) {
+        const DIRECTIVE: &str = "server_names_hash_bucket_size";
+        let (Some(setting), Some(size)) = (
+            own.get("http", DIRECTIVE).first(),
+            own.number("http", DIRECTIVE),
+        ) else {
+            return;
+        };
+        let size = size
+            .div_ceil(CACHE_LINE_BYTES)
+            .saturating_mul(CACHE_LINE_BYTES);
+        let mut fits = |name: &str| {
+            // nginx stores each label of a wildcard name separately.
+            let bytes = match name.strip_prefix("*.") {
+                Some(labels) => labels.split('.').map(str::len).max().unwrap_or(0),
+                None => name.len(),
+            };
+            let fits = bytes as u64 + BUCKET_OVERHEAD_BYTES <= size;
+            if !fits {
+                self.skipped.reasons.push(format!(
+                    "{name} is too long for `{DIRECTIVE}` in {}; remove that directive",
+                    setting.source.path
+                ));
+            }
+            fits
+        };
+        self.hosts.retain(|host| fits(&host.name));
+        self.domains.retain(|name| fits(name));
+    }
+
+    pub(super) fn auth_servers(&self) -> BTreeSet<&str> {
+        let urls = self.hosts.iter().filter_map(|host| match &host.access {
+            Access::Authenticated(url) => Some(url.as_str()),
+            Access::Public | Access::Closed => None,
+        });
+        urls.collect()
     }
 
     pub(crate) fn domains_needed(&self) -> BTreeSet<String> {

@@ -1,186 +1,240 @@
-//! Merges the operator's nginx settings into the agent's (SVC-15).
-//!
-//! nginx allows each main block once, and rejects most repeated directives. The content of the
-//! operator's `events`, `http` and `stream` therefore goes into the agent's block, and replaces its
-//! directives of the same name.
+//! Reads the operator's nginx settings, from their file and from all included files (SVC-15).
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::directives::{setting_names, top_level, top_level_directives};
+use super::directives::{Directive, take, top_level};
+use super::includes::{CONF_D, IncludedFile, IncludedFiles, MODULES_ENABLED};
 use crate::checkin::host_task::HostState;
 use crate::checkin::local_settings::LocalSettings;
 use crate::checkin::values::InvalidValue;
 
-const TEMPLATE: &str = include_str!("../templates/nginx.conf");
-const BLOCKS: [&str; 3] = ["events", "http", "stream"];
 /// The context outside all blocks.
 pub(super) const MAIN: &str = "";
-/// These add to the agent's.
-const REPEATABLE: [&str; 8] = [
-    "include",
-    "error_log",
-    "log_format",
-    "access_log",
-    "proxy_cache_path",
-    "add_header",
-    "limit_conn",
-    "limit_conn_zone",
-];
+pub(super) const LOAD_MODULE: &str = "load_module";
 
 /// nginx's default. Only the timeout ends a UDP session, and their number is limited.
 const UDP_TIMEOUT_MS_DEFAULT: u64 = 10 * 60 * 1_000;
 /// The agent's own directive, at the top level. nginx's `proxy_timeout` would also apply to TCP.
 pub(super) const UDP_TIMEOUT: &str = "udp_timeout";
 
+/// A directive at the top level, or directly in a main block.
+pub(super) struct Setting {
+    pub(super) words: Vec<String>,
+    /// The directive as the operator wrote it.
+    pub(super) text: String,
+    /// The words of each directive in its block, if it is a `server`.
+    inner: Vec<Vec<String>>,
+    pub(super) source: Source,
+}
+
+#[derive(Clone)]
+pub(super) struct Source {
+    pub(super) path: String,
+    pub(super) is_private: bool,
+    /// The template includes the file. nginx reads it before the agent's servers.
+    pub(super) is_early: bool,
+}
+
+impl Setting {
+    /// The arguments of each directive with this name in its block.
+    pub(super) fn inner(&self, name: &str) -> impl Iterator<Item = &[String]> {
+        let split = self.inner.iter().filter_map(|words| words.split_first());
+        split.filter_map(move |(first, arguments)| (first == name).then_some(arguments))
+    }
+
+    /// Whether this is its only argument. nginx ignores the case of `on` and `off`.
+    pub(super) fn has_value(&self, value: &str) -> bool {
+        matches!(&self.words[..], [_, only] if only.eq_ignore_ascii_case(value))
+    }
+}
+
+#[derive(Default)]
 pub(super) struct OwnSettings {
-    text: String,
-    /// The names of the directives in each context.
-    names: BTreeMap<&'static str, BTreeSet<String>>,
+    /// The text to merge into the managed file.
+    pub(super) text: String,
+    /// `text` has a copy of a private file.
+    pub(super) has_private_text: bool,
+    /// A file in `modules-enabled` that has nginx's only `stream` block.
+    pub(super) foreign_stream_block: Option<String>,
+    /// By context and name, in nginx's order.
+    settings: BTreeMap<&'static str, BTreeMap<String, Vec<Setting>>>,
     udp_timeout_ms: Option<u64>,
 }
 
 impl OwnSettings {
-    /// `tuning` has the names of the directives in the files that `http` includes.
-    pub(super) fn new(mut text: String, tuning: &BTreeSet<String>) -> Result<Self, InvalidValue> {
-        let udp_timeout_ms = take_udp_timeout_ms(&mut text)?;
-        let mut names = BTreeMap::from([("http", tuning.clone())]);
-        let mut add = |context, text: &str| {
-            let found = setting_names(&top_level_directives(text));
-            names.entry(context).or_default().extend(found);
+    pub(super) fn read(host_state: &HostState) -> Result<Self, InvalidValue> {
+        let text = LocalSettings::Nginx.read(host_state)?;
+        Self::new(&text, &host_state.nginx_includes)
+    }
+
+    pub(super) fn new(text: &str, included: &IncludedFiles) -> Result<Self, InvalidValue> {
+        let mut reader = Reader {
+            included,
+            visited: BTreeSet::new(),
+            own: Self::default(),
         };
-        add(MAIN, &text);
-        for directive in top_level(&text) {
-            let block = BLOCKS.into_iter().find(|name| directive.words == [*name]);
-            if let Some((block, body)) = block.zip(directive.body) {
-                add(block, &text[body]);
-            }
-        }
-        Ok(Self {
-            text,
-            names,
-            udp_timeout_ms,
-        })
+        reader.add_included(MAIN, MODULES_ENABLED, true);
+        reader.add_included("http", CONF_D, true);
+        let source = Source {
+            path: LocalSettings::Nginx.path().to_owned(),
+            is_private: false,
+            is_early: false,
+        };
+        reader.add(MAIN, text, &source);
+
+        let mut own = reader.own;
+        (own.text, own.has_private_text) = expand(text, included, &mut BTreeSet::new());
+        own.udp_timeout_ms = take_udp_timeout_ms(&mut own.text)?;
+        Ok(own)
+    }
+
+    pub(super) fn get(&self, context: &str, name: &str) -> &[Setting] {
+        let settings = self.settings.get(context).and_then(|it| it.get(name));
+        settings.map_or(&[], Vec::as_slice)
     }
 
     pub(super) fn sets(&self, context: &str, name: &str) -> bool {
-        self.names
-            .get(context)
-            .is_some_and(|names| names.contains(name))
+        !self.get(context, name).is_empty()
     }
 
-    /// The arguments of the directives with this name and one argument.
-    fn values(&self, context: &str, name: &str) -> Vec<String> {
-        let texts = if context == MAIN {
-            vec![self.text.as_str()]
-        } else {
-            top_level(&self.text)
-                .into_iter()
-                .filter(|block| block.words == [context])
-                .filter_map(|block| Some(&self.text[block.body?]))
-                .collect()
-        };
-        texts
-            .into_iter()
-            .flat_map(top_level_directives)
-            .filter_map(|words| match &words[..] {
-                [directive, value] if directive == name => Some(value.clone()),
-                _ => None,
-            })
-            .collect()
+    pub(super) fn sets_to(&self, context: &str, name: &str, value: &str) -> bool {
+        self.get(context, name).iter().any(|it| it.has_value(value))
+    }
+
+    /// The first argument of the first directive with this name.
+    fn value(&self, context: &str, name: &str) -> Option<&str> {
+        Some(self.get(context, name).first()?.words.get(1)?)
     }
 
     /// `None` unless the directive is set to a number. nginx reports an invalid value.
     pub(super) fn number(&self, context: &str, name: &str) -> Option<u64> {
-        self.values(context, name).first()?.parse().ok()
+        self.value(context, name)?.parse().ok()
+    }
+
+    pub(super) fn has_stream_block(&self) -> bool {
+        let mut blocks = top_level(&self.text).into_iter();
+        blocks.any(|it| matches!(it.main_block(), Some(("stream", _))))
     }
 
     /// Without [`UDP_TIMEOUT`], the operator's `proxy_timeout` for streams can shorten the default,
     /// but not extend it.
     pub(super) fn udp_timeout_ms(&self) -> u64 {
         self.udp_timeout_ms.unwrap_or_else(|| {
-            self.values("stream", "proxy_timeout")
-                .iter()
-                .filter_map(|time| parse_short_time_ms(time))
-                .fold(UDP_TIMEOUT_MS_DEFAULT, u64::min)
+            let own = self.stream_timeout_ms();
+            own.map_or(UDP_TIMEOUT_MS_DEFAULT, |ms| ms.min(UDP_TIMEOUT_MS_DEFAULT))
         })
     }
 
-    fn replaces(&self, context: &str, name: &str) -> bool {
-        match name {
-            // nginx derives a value that fits the operator's buffers.
-            "proxy_busy_buffers_size" => [name, "proxy_buffers", "proxy_buffer_size"]
-                .iter()
-                .any(|other| self.sets(context, other)),
-            _ => self.sets(context, name) && !REPEATABLE.contains(&name),
-        }
+    /// The operator's `proxy_timeout`, if UDP sessions get the default instead.
+    pub(super) fn timeout_that_udp_ignores(&self) -> Option<&Setting> {
+        let is_ignored = self.udp_timeout_ms.is_none()
+            && self.stream_timeout_ms() != Some(self.udp_timeout_ms());
+        let setting = self.get("stream", "proxy_timeout").first();
+        setting.filter(|_| is_ignored)
     }
 
-    /// The template without the directives that the operator has set too. Its settings precede the
-    /// servers and macros.
-    pub(super) fn template(&self) -> String {
-        let mut context = Some(MAIN);
-        let lines = TEMPLATE.split_inclusive('\n').filter(|line| {
-            let name = line.split_whitespace().next().unwrap_or_default();
-            if BLOCKS.contains(&name) {
-                context = Some(name);
-                return true;
-            }
-            if matches!(name, "server" | "}") {
-                context = None;
-            }
-            !context.is_some_and(|context| self.replaces(context, name))
-        });
-        lines.collect()
-    }
-
-    /// Adds the settings to the rendered template.
-    pub(super) fn merge(&self, mut managed: String) -> String {
-        let heading = LocalSettings::Nginx.heading();
-        let mut rest = String::new();
-        let mut copied = 0;
-        let mut insertions = Vec::new();
-        for directive in top_level(&self.text) {
-            let block = BLOCKS.into_iter().find(|name| directive.words == [*name]);
-            let end = block.and_then(|name| end_of_block(&managed, name));
-            if let Some((end, body)) = end.zip(directive.body) {
-                insertions.push((end, body));
-                rest.push_str(&self.text[copied..directive.range.start]);
-                copied = directive.range.end;
-            }
-        }
-        rest.push_str(&self.text[copied..]);
-        insertions.sort_by_key(|(end, _)| *end);
-        for (end, body) in insertions.into_iter().rev() {
-            managed.insert_str(end, &format!("{heading}{}\n", &self.text[body]));
-        }
-        if !rest.trim().is_empty() {
-            managed.extend([heading, rest]);
-        }
-        managed
+    fn stream_timeout_ms(&self) -> Option<u64> {
+        parse_short_time_ms(self.value("stream", "proxy_timeout")?)
     }
 }
 
-/// The patterns of the `include` directives in the operator's `http` block. Invalid settings have
-/// none, because they are reported and never applied.
-pub fn own_http_includes(host_state: &HostState) -> Vec<String> {
-    LocalSettings::Nginx
-        .read(host_state)
-        .and_then(|text| OwnSettings::new(text, &BTreeSet::new()))
-        .map(|own| own.values("http", "include"))
-        .unwrap_or_default()
+/// The words of the operator's directives with these names in `http`. Invalid settings have none,
+/// because they are reported and never applied.
+pub fn own_http_directives(host_state: &HostState, names: &[&str]) -> Vec<Vec<String>> {
+    let own = OwnSettings::read(host_state).unwrap_or_default();
+    let settings = names.iter().flat_map(|name| own.get("http", name));
+    settings.map(|it| it.words.clone()).collect()
+}
+
+struct Reader<'a> {
+    included: &'a IncludedFiles,
+    /// Contexts and paths. Files may include each other.
+    visited: BTreeSet<(&'static str, &'a str)>,
+    own: OwnSettings,
+}
+
+impl Reader<'_> {
+    fn add(&mut self, context: &'static str, text: &str, source: &Source) {
+        for directive in top_level(text) {
+            if let Some(pattern) = directive.included_pattern() {
+                self.add_included(context, pattern, source.is_early);
+            } else if let Some((block, body)) = directive.main_block().filter(|_| context == MAIN) {
+                if block == "stream" && source.is_early {
+                    self.own.foreign_stream_block = Some(source.path.clone());
+                }
+                self.add(block, &text[body], source);
+            } else if directive.body.is_none() || directive.name() == "server" {
+                let by_name = self.own.settings.entry(context).or_default();
+                let settings = by_name.entry(directive.name().to_owned()).or_default();
+                let inner = top_level(&text[directive.body.unwrap_or_default()]);
+                settings.push(Setting {
+                    words: directive.words,
+                    text: text[directive.range].to_owned(),
+                    inner: inner.into_iter().map(|it| it.words).collect(),
+                    source: source.clone(),
+                });
+            }
+        }
+    }
+
+    fn add_included(&mut self, context: &'static str, pattern: &str, is_early: bool) {
+        for file in self.included.get(pattern).into_iter().flatten() {
+            if self.visited.insert((context, &file.path)) {
+                let source = Source {
+                    path: file.path.clone(),
+                    is_private: file.is_private,
+                    is_early,
+                };
+                self.add(context, &file.text, &source);
+            }
+        }
+    }
+}
+
+/// Replaces each top-level `include` with its files, if nginx would reject their directives at that
+/// place. Also returns whether one of those files is private.
+fn expand<'a>(
+    text: &str,
+    included: &'a IncludedFiles,
+    visited: &mut BTreeSet<&'a str>,
+) -> (String, bool) {
+    let must_move = |directive: &Directive| {
+        directive.main_block().is_some() || [LOAD_MODULE, UDP_TIMEOUT].contains(&directive.name())
+    };
+    let mut expanded = String::new();
+    let mut is_private = false;
+    let mut copied = 0;
+    for directive in top_level(text) {
+        let files = directive.included_pattern().and_then(|it| included.get(it));
+        let mut content = String::new();
+        let mut has_private_content = false;
+        for IncludedFile {
+            path,
+            text,
+            is_private,
+        } in files.into_iter().flatten()
+        {
+            if visited.insert(path) {
+                let (text, has_private_text) = expand(text, included, visited);
+                content.extend([&text, "\n"]);
+                has_private_content |= *is_private || has_private_text;
+            }
+        }
+        if top_level(&content).iter().any(must_move) {
+            expanded.extend([&text[copied..directive.range.start], &content]);
+            copied = directive.range.end;
+            is_private |= has_private_content;
+        }
+    }
+    expanded.push_str(&text[copied..]);
+    (expanded, is_private)
 }
 
 /// Removes each [`UDP_TIMEOUT`], which nginx would reject, and returns the last one.
 fn take_udp_timeout_ms(text: &mut String) -> Result<Option<u64>, InvalidValue> {
     let mut last = None;
-    for directive in top_level(text).into_iter().rev() {
-        let Some((name, arguments)) = directive.words.split_first() else {
-            continue;
-        };
-        if name != UDP_TIMEOUT {
-            continue;
-        }
-        let value = arguments.join(" ");
+    for (directive, _) in take(text, |it| it.name() == UDP_TIMEOUT) {
+        let value = directive.words[1..].join(" ");
         let Some(ms) = parse_short_time_ms(&value).filter(|ms| *ms > 0) else {
             return Err(InvalidValue {
                 field: format!("{UDP_TIMEOUT} in {}", LocalSettings::Nginx.path()),
@@ -188,8 +242,7 @@ fn take_udp_timeout_ms(text: &mut String) -> Result<Option<u64>, InvalidValue> {
                 expected: "time, such as 30s, 5m or 1h",
             });
         };
-        last.get_or_insert(ms);
-        text.replace_range(directive.range, "");
+        last = Some(ms);
     }
     Ok(last)
 }
@@ -220,18 +273,12 @@ fn parse_short_time_ms(text: &str) -> Option<u64> {
     Some(total)
 }
 
-/// The position of the brace that closes a main block. All others are indented.
-pub(super) fn end_of_block(managed: &str, name: &str) -> Option<usize> {
-    let start = managed.find(&format!("\n{name} {{\n"))?;
-    Some(start + managed[start..].find("\n}\n")? + 1)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     fn own(text: &str) -> OwnSettings {
-        OwnSettings::new(text.to_owned(), &BTreeSet::new()).unwrap()
+        OwnSettings::new(text, &IncludedFiles::new()).unwrap()
     }
 
     // rule SVC-18
@@ -239,9 +286,10 @@ mod tests {
     fn udp_timeout_is_read_and_hidden_from_nginx() {
         let settings = own("udp_timeout 5s;\na;\nstream { proxy_timeout 1s; }\nudp_timeout 1h;\n");
         assert_eq!(settings.udp_timeout_ms(), 3_600_000);
-        assert_eq!(settings.text, "\na;\nstream { proxy_timeout 1s; }\n");
+        assert_eq!(settings.text, "\na;\nstream { proxy_timeout 1s; }\n\n");
         for value in ["", "0", "soon", "-1s", "5s\nworker_processes 2"] {
-            let error = OwnSettings::new(format!("udp_timeout {value};"), &BTreeSet::new()).err();
+            let text = format!("udp_timeout {value};");
+            let error = OwnSettings::new(&text, &IncludedFiles::new()).err();
             assert!(error.unwrap().field.starts_with("udp_timeout in /etc/"));
         }
     }
@@ -264,72 +312,5 @@ mod tests {
                 "{setting}"
             );
         }
-    }
-
-    // rule SVC-15
-    #[test]
-    fn directive_replaces_only_that_of_its_own_context() {
-        let removed = |text: &str| {
-            let template = own(text).template();
-            let lines = TEMPLATE
-                .lines()
-                .filter(|line| !template.lines().any(|it| it == *line));
-            lines
-                .filter_map(|line| line.split_whitespace().next())
-                .collect::<Vec<_>>()
-        };
-        for (text, expected) in [
-            (
-                "worker_processes 2; sendfile off;",
-                &["worker_processes"][..],
-            ),
-            (
-                "events{worker_connections 9;} http { sendfile off; }",
-                &["worker_connections", "sendfile"],
-            ),
-            ("stream { ssl_protocols TLSv1.3; access_log /x; }", &[]),
-            (
-                "http { server { server_tokens on; } listen 1; proxy_buffering on; }",
-                &[],
-            ),
-            ("error_log /x; include /y; http { add_header a b; }", &[]),
-        ] {
-            assert_eq!(removed(text), expected, "{text}");
-        }
-    }
-
-    // rule SVC-15
-    #[test]
-    fn blocks_are_merged_and_everything_else_is_appended() {
-        let managed = "a;\nhttp {\n    server {\n    }\n}\nstream {\n}\n";
-        for (text, expected) in [
-            ("", managed),
-            (
-                "b;\n",
-                "a;\nhttp {\n    server {\n    }\n}\nstream {\n}\n|b;\n",
-            ),
-            (
-                "stream { c '}'; } # d\nb;http{e {\n}\n}stream {f; # }\n}\n",
-                "a;\nhttp {\n    server {\n    }\n|e {\n}\n\n}\nstream {\n| c '}'; \n|f; # }\n\n}\n| # d\nb;\n",
-            ),
-            // nginx reports these mistakes.
-            (
-                "stream { c;\n",
-                "a;\nhttp {\n    server {\n    }\n}\nstream {\n}\n|stream { c;\n",
-            ),
-            (
-                "} stream {}",
-                "a;\nhttp {\n    server {\n    }\n}\nstream {\n|\n}\n|}",
-            ),
-        ] {
-            let merged = own(text).merge(managed.to_owned());
-            assert_eq!(
-                merged.replace(&LocalSettings::Nginx.heading(), "|"),
-                expected,
-                "{text}"
-            );
-        }
-        let without_streams = own("stream { c; }\n").merge("a;\n".to_owned());
-        assert!(without_streams.ends_with("\nstream { c; }\n"));
     }
 }

@@ -9,7 +9,9 @@ use std::fs;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use agent_core::internal::checkin::{HostState, InspectRequest, own_http_includes, setting_names};
+use agent_core::internal::checkin::{
+    HostState, InspectRequest, follow_includes, own_http_directives,
+};
 use futures_util::future::join;
 use futures_util::stream::{self, StreamExt as _};
 use tokio::time::{Instant, timeout_at};
@@ -45,10 +47,10 @@ impl Host<'_> {
         host_state.udp_drops = udp_drops::recent(&self.0.root);
         host_state.cpus = self.online_cpus();
         host_state.open_files_max = self.open_files_max();
-        let mut patterns = vec!["conf.d/*.conf".to_owned()];
-        patterns.extend(own_http_includes(host_state));
-        let tuning = includes::directives(&self.0.root, &patterns);
-        host_state.nginx_tuning = setting_names(&tuning);
+        host_state.local_ports = self.local_ports();
+        host_state.nginx_includes =
+            follow_includes(host_state, |pattern| includes::read(&self.0.root, pattern));
+        let tuning = own_http_directives(host_state, &["ssl_password_file", "ssl_ciphers"]);
         if self.0.root.is_system_root() && !query.ports.is_empty() {
             host_state.busy_ports = ports::busy(&query.ports, host_state.nginx_runs);
         }
@@ -77,6 +79,13 @@ impl Host<'_> {
         let stat = fs::read_to_string(self.path("/proc/stat")).unwrap_or_default();
         let is_cpu = |line: &&str| line.starts_with("cpu") && !line.starts_with("cpu ");
         stat.lines().filter(is_cpu).count() as u64
+    }
+
+    fn local_ports(&self) -> Option<u64> {
+        let range = fs::read_to_string(self.path("/proc/sys/net/ipv4/ip_local_port_range")).ok()?;
+        let mut ports = range.split_whitespace().map(str::parse::<u16>);
+        let (first, last) = (ports.next()?.ok()?, ports.next()?.ok()?);
+        Some(u64::from(last.checked_sub(first)?) + 1)
     }
 
     /// systemd raises its own hard limit as far as it can, so no service can exceed it. In a

@@ -15,6 +15,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::Host;
 use super::health::{HealthError, no_listener};
+use super::servers::is_this_host;
 
 /// Longer than the database timeouts of the probes and of Dovecot, so that the server ends a
 /// blocked query first.
@@ -62,7 +63,7 @@ impl Host<'_> {
                     let symptom = "it does not reply".to_owned();
                     HealthError::Smtp { symptom }.to_string()
                 }
-                // The others are local, so a timeout only shows that the host is busy.
+                // For the others, a timeout only shows that a host is busy or down.
                 _ => return None,
             };
             Some(Err(message.into()))
@@ -90,6 +91,10 @@ impl Host<'_> {
             Probe::SqlLookup { driver, table } => {
                 return self.look_up(scratch, driver, table).await;
             }
+            Probe::ServerCertificate { host, port } => {
+                return self.verify_server(host, *port, scratch).await;
+            }
+            Probe::IsThisHost(host) => return is_this_host(host).await,
             _ => None,
         };
         Some(result?.map_err(|error| ProbeFailure::from(error.to_string())))
