@@ -50,13 +50,6 @@ pub(crate) mod in_checkin_durable {
     pub type LeftVolume = crate::checkin::durable::VolumeStatus;
 }
 
-pub(crate) mod in_checkin_mailboxes {
-    #[deprecated(since = "0.2.0", note = "use `MailboxScan`")]
-    pub type Found = crate::checkin::mailboxes::MailboxScan;
-    #[deprecated(since = "0.2.0", note = "use `CollectionPlan`")]
-    pub type Collect = crate::checkin::mailboxes::CollectionPlan;
-}
-
 pub(crate) mod in_checkin_services {
     #[deprecated(since = "0.2.0", note = "use `ManagedService`")]
     pub type Managed = crate::checkin::services::ManagedService;

@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 
 use agent_core::checkin::facts::Observation;
+use agent_core::checkin::mailboxes::MailboxScan;
 use agent_core::checkin::task::FileState;
 use agent_core::internal::checkin::{
     Activity, Enablement, HostState, InspectRequest, MANAGED, Task, TaskOutput, UnitStatus,
@@ -28,6 +29,7 @@ pub struct SimSite {
     files: BTreeMap<String, FileState>,
     staged: BTreeMap<String, FileState>,
     backups: BTreeMap<String, FileState>,
+    mailboxes: MailboxScan,
     /// The services that are running.
     running: Vec<Service>,
     faults: Option<HostFaults>,
@@ -130,11 +132,9 @@ impl SimSite {
         match task {
             Task::Look(request) => return TaskOutput::Seen(Box::new(self.inspect(request))),
             Task::ReadMounts => return TaskOutput::Mounts(MOUNTS.to_owned()),
-            Task::ReadMailboxes => return TaskOutput::Mailboxes(Default::default()),
-            Task::Run(_)
-            | Task::MakeDirectory(_)
-            | Task::ReleaseLeases
-            | Task::CollectMailboxes(_) => {}
+            Task::ReadMailboxes => return TaskOutput::Mailboxes(self.mailboxes.clone()),
+            Task::CollectMailboxes(plan) => self.mailboxes.unclaimed.clone_from(&plan.unclaimed),
+            Task::Run(_) | Task::MakeDirectory(_) | Task::ReleaseLeases => {}
             Task::MakeFolders(directories) => {
                 let specs = directories.iter();
                 self.files.extend(

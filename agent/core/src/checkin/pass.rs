@@ -79,6 +79,7 @@ pub struct Agent {
     /// The services with a failed attempt in this run. A further pass does not repeat it.
     failed_in_this_run: BTreeSet<Service>,
     findings: BTreeMap<Service, Findings>,
+    unknown_mailboxes: BTreeSet<String>,
     duty_results: DutyResults,
     outcome: RunOutcome,
 }
@@ -105,7 +106,7 @@ enum Job {
     Volume(ListedVolume, Directory),
     /// Checks in before the end of the pass, if a volume's result has changed.
     ReportVolumes,
-    Mailboxes(Vec<String>),
+    Mailboxes(BTreeSet<String>),
     Collect(CollectionPlan),
 }
 
@@ -143,6 +144,7 @@ impl Machine for Agent {
             stopped: BTreeSet::new(),
             failed_in_this_run: BTreeSet::new(),
             findings: BTreeMap::new(),
+            unknown_mailboxes: BTreeSet::new(),
             duty_results: DutyResults::from([(Duty::StoreState, Ok(()))]),
             outcome: RunOutcome::Finished,
         };
@@ -251,6 +253,11 @@ enum Completion {
 impl Agent {
     pub fn findings(&self) -> &BTreeMap<Service, Findings> {
         &self.findings
+    }
+
+    /// The mailboxes that are never removed, because this host has seen no account for them.
+    pub fn unknown_mailboxes(&self) -> &BTreeSet<String> {
+        &self.unknown_mailboxes
     }
 
     pub fn duty_results(&self) -> &DutyResults {
@@ -441,7 +448,7 @@ impl Agent {
         let has_mail = self.facts.groups.contains(&Group::Mail);
         match snapshot.mail().ok().flatten().filter(|_| has_mail) {
             Some(mail) if self.outcome == RunOutcome::Finished => {
-                jobs.push_back(Job::Mailboxes(mail.mailbox_ids));
+                jobs.push_back(Job::Mailboxes(mail.mailbox_ids.into_iter().collect()));
             }
             // Without a successful check-in, the snapshot may lack new accounts.
             Some(_) => {}

@@ -62,6 +62,7 @@ pub(crate) struct World {
     /// them.
     pub(crate) missing_after_loads: VecDeque<MissingWorkers>,
     pub(crate) mounts: String,
+    mailboxes: MailboxScan,
     pub(crate) log_events: Vec<LogEvent>,
     pub(crate) seconds: u64,
     /// Interrupts the run after this many side effects.
@@ -242,7 +243,7 @@ impl World {
             Task::MakeFolders(directories) => format!("make {} folders", directories.len()),
             Task::Enable(service) => format!("enable {service}"),
             Task::Disable(service) => format!("disable {service}"),
-            Task::ReadMailboxes => return Ok(TaskOutput::Mailboxes(MailboxScan::default())),
+            Task::ReadMailboxes => return Ok(TaskOutput::Mailboxes(self.mailboxes.clone())),
             Task::CollectMailboxes(collect) => format!("remove {:?}", collect.remove),
             Task::Replace(_) => "replace".to_owned(),
             Task::PutBack(_) => "put back".to_owned(),
@@ -328,6 +329,9 @@ impl World {
             Task::Disable(service) if !fails => {
                 self.switched_on.remove(service);
                 self.take_down(*service, Activity::Stopped, Enablement::Disabled);
+            }
+            Task::CollectMailboxes(plan) if !fails => {
+                self.mailboxes.unclaimed.clone_from(&plan.unclaimed);
             }
             Task::MakeFolders(directories) if !fails => {
                 for directory in directories {

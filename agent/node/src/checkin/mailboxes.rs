@@ -1,5 +1,6 @@
 //! Lists and removes a host's mailboxes. Each is a directory named after its account's ID (MAIL-4).
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::io;
 use std::path::PathBuf;
@@ -10,6 +11,7 @@ use agent_drive::files::{Durability, Root, replace};
 use rustix::time::{ClockId, clock_gettime};
 
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
+const LISTED_NAMES_MAX: usize = 100;
 
 pub(super) fn read(root: &Root, settings: &MailSettings) -> io::Result<MailboxScan> {
     let mut names = Vec::new();
@@ -20,7 +22,7 @@ pub(super) fn read(root: &Root, settings: &MailSettings) -> io::Result<MailboxSc
             names.extend(entry.file_name().into_string().ok());
         }
     }
-    // A missing or unrecognized record is treated as empty, which can only delay a removal.
+    // A missing or unrecognized record is treated as empty, so its mailboxes stay.
     let record = fs::read(root.path(&settings.unclaimed)).unwrap_or_default();
     let boot = fs::read_to_string(root.path(BOOT_ID)).unwrap_or_default();
     let uptime = clock_gettime(ClockId::Boottime).tv_sec;
@@ -53,4 +55,20 @@ pub(super) fn collect(
         &record,
         Durability::PowerLoss,
     )
+}
+
+/// The warning of `status` about mailboxes for which this host has seen no account.
+pub(super) fn unknown_warning(settings: &MailSettings, names: &BTreeSet<String>) -> Option<String> {
+    if names.is_empty() {
+        return None;
+    }
+    let mut listed: Vec<String> = names.iter().take(LISTED_NAMES_MAX).cloned().collect();
+    if names.len() > LISTED_NAMES_MAX {
+        listed.push(format!("and {} more", names.len() - LISTED_NAMES_MAX));
+    }
+    Some(format!(
+        "these mailboxes in {} belong to no known account, so the agent never removes them: {}",
+        settings.mailboxes,
+        listed.join(", ")
+    ))
 }

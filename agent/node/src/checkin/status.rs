@@ -25,7 +25,7 @@ use serde::{Deserialize, Serialize};
 
 use super::revivals::{Revivals, Sample};
 use super::workers::OldWorkers;
-use super::{environment, restart_counter};
+use super::{environment, mailboxes, restart_counter};
 use crate::conditions::{Condition, consolidate, site as kinds};
 use crate::crashes::uptime;
 use crate::host::systemd::Units;
@@ -34,6 +34,7 @@ use crate::run_file;
 const LAST_RUN: &str = "/run/opensource-agent/last-run.json";
 /// The unit that performs a run.
 pub(super) const AGENT_UNIT: &str = "opensource-agent.service";
+const TIMER_UNIT: &str = "opensource-agent.timer";
 /// The age from which the last run is overdue: four periods of the timer.
 const STALE_SECONDS: i64 = 120;
 /// The same while a run is in progress, which may take ten minutes.
@@ -82,12 +83,14 @@ pub struct RunFindings {
     /// systemd's restart counters before the run's own restarts reset them.
     pub initial_restart_counts: BTreeMap<&'static str, u32>,
     pub duties: DutyResults,
+    pub unknown_mailboxes: BTreeSet<String>,
 }
 
 impl RunFindings {
     /// Adds the findings of an engine that has finished its run.
     pub fn add_engine(&mut self, agent: &Agent) {
         self.services.clone_from(agent.findings());
+        self.unknown_mailboxes.clone_from(agent.unknown_mailboxes());
         self.duties.extend(agent.duty_results().clone());
     }
 }
@@ -260,6 +263,9 @@ impl Status {
         {
             self.add(kinds::NOTICE.with(LogEvent::NoMail { status }.to_string()));
         }
+        if let Some(warning) = mailboxes::unknown_warning(&facts.mail, &run.unknown_mailboxes) {
+            self.add(kinds::NOTICE.with(warning));
+        }
     }
 
     fn add_service_conditions(
@@ -362,11 +368,16 @@ impl Status {
         };
 
         let mut age_max = STALE_SECONDS;
+        let mut remedy = REMEDY;
         match Units::of(root).await {
             Ok(units) => {
                 status.observe(root, &units).await;
                 if matches!(units.state(AGENT_UNIT).await, Ok(UnitState::Activating)) {
                     age_max = STALE_SECONDS_IN_RUN;
+                }
+                if matches!(units.state(TIMER_UNIT).await, Ok(UnitState::Inactive)) {
+                    remedy = "the timer is stopped, so the agent neither checks in nor changes files; \
+                              to resume, run `systemctl start opensource-agent.timer`";
                 }
             }
             Err(error) => status
@@ -376,7 +387,7 @@ impl Status {
         if age > age_max {
             let minutes = age / 60;
             status.add(kinds::NOT_RUNNING.with(format!(
-                "no run has finished for {minutes} minutes; {REMEDY}"
+                "no run has finished for {minutes} minutes; {remedy}"
             )));
             // This problem is listed first, because it explains the others.
             status.problems.rotate_right(1);

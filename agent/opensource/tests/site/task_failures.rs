@@ -8,7 +8,7 @@ use std::sync::Arc;
 use agent_core::checkin::durable::Durable;
 use agent_core::checkin::facts::BootFacts;
 use agent_core::checkin::mail::MailSettings;
-use agent_core::checkin::mailboxes::MailboxScan;
+use agent_core::checkin::mailboxes::{MailboxScan, Unclaimed};
 use agent_core::checkin::task::{File, FileState};
 use agent_core::internal::checkin::{
     Agent, HostState, InspectRequest, LEASES, MANAGED, Task, TaskOutput,
@@ -296,6 +296,10 @@ impl World {
             Task::ReadMailboxes if !effects.has_removed_mailbox => {
                 return Ok(TaskOutput::Mailboxes(MailboxScan {
                     names: vec!["deleted".to_owned()],
+                    unclaimed: Unclaimed {
+                        seen_accounts: ["deleted".to_owned()].into(),
+                        ..Unclaimed::default()
+                    },
                     ..MailboxScan::default()
                 }));
             }

@@ -39,7 +39,8 @@ impl Agent {
             Job::Mailboxes(accounts) => match result {
                 Ok(TaskOutput::Mailboxes(scan)) => {
                     let retention = self.facts.mail.retention;
-                    match collect(scan, &accounts, retention) {
+                    self.unknown_mailboxes = scan.unknown(&accounts);
+                    match collect(&scan, &accounts, retention) {
                         Some(plan) => jobs.push_back(Job::Collect(plan)),
                         None => self.record_collection(Ok(Vec::new())),
                     }
