@@ -6,6 +6,7 @@
 //! | `pass` | One run: check in, apply everything, check in again, exit |
 //! | `reporting`, `site` | Building a check-in's report; rejecting a snapshot of another site |
 //! | `apply` | Applying and rolling back one service's configuration |
+//! | [`installed`] | Recognizing edits by hand and removed hosts |
 //! | `backoff` | When a failed change is tried again |
 //! | `duties` | Failures of the recurring work that has no result of its own |
 //! | `managed` | The managed services and their test and reload commands |
@@ -35,6 +36,7 @@ pub(crate) mod duties;
 pub mod facts;
 mod field;
 pub(crate) mod host_task;
+pub mod installed;
 pub mod last_use;
 pub(crate) mod leases;
 pub(crate) mod local_settings;

@@ -33,7 +33,7 @@ pub mod checkin {
     pub use crate::checkin::host_task::{
         CertificateDetails, HostState, InspectRequest, OwnerAliases, Task, TaskOutput,
     };
-    pub use crate::checkin::leases::{LEASES, RESERVATIONS, without_blocking_leases};
+    pub use crate::checkin::leases::{LEASES, RESERVATIONS, corrected_leases};
     pub use crate::checkin::local_settings::LocalSettings;
     pub use crate::checkin::mail::forwarding::POSTSRSD_UNIT;
     pub use crate::checkin::mail::{dovecot_escape, health_probe, milter_socket};

@@ -95,7 +95,7 @@ impl SimSite {
             | Task::MakeDirectory(_)
             | Task::CollectMailboxes(_) => 5,
             Task::Run(_) => 30,
-            Task::Load(..) | Task::Enable(_) | Task::ReleaseLeases | Task::Disable(_) => 200,
+            Task::Load(..) | Task::Enable(_) | Task::ReleaseLeases(_) | Task::Disable(_) => 200,
         }
     }
 
@@ -134,7 +134,7 @@ impl SimSite {
             Task::ReadMounts => return TaskOutput::Mounts(MOUNTS.to_owned()),
             Task::ReadMailboxes => return TaskOutput::Mailboxes(self.mailboxes.clone()),
             Task::CollectMailboxes(plan) => self.mailboxes.unclaimed.clone_from(&plan.unclaimed),
-            Task::Run(_) | Task::MakeDirectory(_) | Task::ReleaseLeases => {}
+            Task::Run(_) | Task::MakeDirectory(_) | Task::ReleaseLeases(_) => {}
             Task::MakeFolders(directories) => {
                 let specs = directories.iter();
                 self.files.extend(

@@ -21,18 +21,19 @@
 //! rolls back all of the files, however far the interrupted apply had progressed, and then
 //! continues normally.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use protocol::checkin::{LastApply, RawSnapshot, Service};
 use protocol::hash::Sha256Hex;
 
 use super::backoff::Backoff;
-use super::dnsmasq::has_blocking_leases;
+use super::dnsmasq;
 use super::durable::Work;
 use super::facts::BootFacts;
 use super::host_task::{HostState, InspectRequest, Task, TaskOutput};
+use super::installed::Installed;
 use super::local_settings::LocalSettings;
-use super::mail::{certificate_warnings, forwarding, health_probe};
+use super::mail::{certificate_warnings, health_probe, probes_after_loading};
 use super::managed::ManagedService;
 use super::nginx::workers::MissingWorkers;
 use super::nginx::{old_workers_warning, udp_limit_problem};
@@ -108,8 +109,10 @@ pub(super) struct Apply {
     is_on: bool,
     /// The persisted state has the service as enabled for the mail claim.
     is_claimed: bool,
-    /// The files need postsrsd, but it is not running.
-    postsrsd_is_down: bool,
+    /// `None` in a rollback of an earlier run's apply.
+    installed: Option<Installed>,
+    /// The new files need postsrsd, but it has not survived its restart.
+    has_lost_postsrsd: bool,
     was_loaded: bool,
     has_failed_restart: bool,
     has_failed_enabling: bool,
@@ -144,7 +147,8 @@ enum Step {
     PostReplace(usize),
     Load,
     Enable,
-    ReleaseLeases,
+    /// Corrects the leases, given the names of removed hosts.
+    ReleaseLeases(BTreeSet<String>),
     /// Reloads nginx with the installed files, so that it starts these workers.
     ReloadForWorkers(MissingWorkers),
     /// Checks that the running service works.
@@ -204,6 +208,10 @@ pub(super) struct ApplyOutcome {
     /// The schedule for the next attempt; `None` if every run repeats the step that failed.
     pub(super) backoff: Option<Backoff>,
     pub(super) findings: Findings,
+    /// The record to persist; `None` if it stays as it is.
+    pub(super) installed: Option<Installed>,
+    /// Mail waits until another apply has configured Postfix without postsrsd.
+    pub(super) has_lost_postsrsd: bool,
 }
 
 impl ApplyOutcome {
@@ -226,6 +234,8 @@ impl ApplyOutcome {
             is_waiting: false,
             backoff: None,
             findings: Findings::default(),
+            installed: None,
+            has_lost_postsrsd: false,
         }
     }
 }
@@ -260,7 +270,8 @@ impl Apply {
             error: None,
             is_on: !managed.is_switched || is_running && is_claimed,
             is_claimed,
-            postsrsd_is_down: false,
+            installed: None,
+            has_lost_postsrsd: false,
             was_loaded: false,
             has_failed_restart: false,
             has_failed_enabling: false,
@@ -280,6 +291,13 @@ impl Apply {
     pub(super) fn with_failed_content(self, failed_content: Option<FailedContent>) -> Self {
         Self {
             failed_content,
+            ..self
+        }
+    }
+
+    pub(super) fn with_installed(self, installed: Installed) -> Self {
+        Self {
+            installed: Some(installed),
             ..self
         }
     }
@@ -365,7 +383,7 @@ impl Apply {
         match self.step {
             Step::Inspect(_)
             | Step::CreateDirectories
-            | Step::ReleaseLeases
+            | Step::ReleaseLeases(_)
             | Step::ReloadForWorkers(_)
             | Step::Verify(_) => Work::Anytime,
             Step::Sweep(_) | Step::Clear => Work::Clear(self.service()),
@@ -386,7 +404,7 @@ impl Apply {
                 Task::Run(args.map(|arg| (*arg).to_owned()).collect())
             }
             Step::Enable => Task::Enable(self.service()),
-            Step::ReleaseLeases => Task::ReleaseLeases,
+            Step::ReleaseLeases(removed_hosts) => Task::ReleaseLeases(removed_hosts.clone()),
             Step::Verify(probe) => Task::Look(InspectRequest {
                 probes: vec![probe.clone()],
                 ..InspectRequest::default()
@@ -429,6 +447,7 @@ impl Apply {
             }
             (Step::Verify(probe), Ok(TaskOutput::Seen(host_state))) => {
                 if let Some(Err(failure)) = host_state.probe_result(probe) {
+                    self.has_lost_postsrsd |= *probe == Probe::PostsrsdRuns;
                     self.skipped.push(failure.message);
                 }
                 return self.follow_up();
@@ -437,12 +456,18 @@ impl Apply {
                 self.warnings.push(before.repair_warning());
                 return self.follow_up();
             }
-            (Step::Verify(_) | Step::ReleaseLeases | Step::ReloadForWorkers(_), Err(error)) => {
+            (Step::ReleaseLeases(_), Ok(TaskOutput::Plain)) => {
+                if let Some(installed) = &mut self.installed {
+                    installed.removed_hosts.clear();
+                }
+                return self.follow_up();
+            }
+            (Step::Verify(_) | Step::ReleaseLeases(_) | Step::ReloadForWorkers(_), Err(error)) => {
                 self.skipped.push(error);
                 return self.follow_up();
             }
             (
-                Step::Load | Step::Enable | Step::ReleaseLeases | Step::ReloadForWorkers(_),
+                Step::Load | Step::Enable | Step::ReleaseLeases(_) | Step::ReloadForWorkers(_),
                 Ok(output),
             ) => {
                 self.suspension = match output {
@@ -494,7 +519,7 @@ impl Apply {
             }
             Step::Load if succeeded && !self.is_on => return self.start_enabling(),
             Step::Load | Step::Enable if succeeded => return self.follow_up(),
-            Step::Verify(_) | Step::ReleaseLeases | Step::ReloadForWorkers(_) => {
+            Step::Verify(_) | Step::ReleaseLeases(_) | Step::ReloadForWorkers(_) => {
                 return self.follow_up();
             }
             Step::Replace | Step::PostReplace(_) | Step::Load => Step::RollBack,
@@ -554,7 +579,14 @@ impl Apply {
         self.warnings.extend(desired.warnings);
         self.record_findings(snapshot, facts, host_state, &desired.files);
 
-        let has_blocking_leases = has_blocking_leases(&desired.files, host_state);
+        let installed = self.installed.get_or_insert_default();
+        installed.track(&desired.files, host_state);
+        installed.removed_hosts =
+            dnsmasq::removed_hosts(&desired.files, host_state, &installed.removed_hosts);
+        let release_leases =
+            dnsmasq::has_stale_leases(&desired.files, host_state, &installed.removed_hosts)
+                .then(|| Step::ReleaseLeases(installed.removed_hosts.clone()));
+
         self.changed = desired
             .files
             .into_iter()
@@ -564,10 +596,7 @@ impl Apply {
             .changed
             .iter()
             .any(|file| LocalSettings::need_restart(file, host_state));
-        let to_replacement = |file: &File| FileReplacement {
-            path: file.path.clone(),
-            was_there: host_state.files.contains_key(&file.path),
-        };
+        let to_replacement = |file| installed.replacement(file, host_state);
         self.replacements = self.changed.iter().map(to_replacement).collect();
 
         self.is_waiting = !self.changed.is_empty() && self.must_wait();
@@ -578,8 +607,8 @@ impl Apply {
             if self.managed.is_switched && !self.is_claimed {
                 return self.finish(RemainingWork::Nothing);
             }
-        } else if has_blocking_leases {
-            self.follow_ups.push_front(Step::ReleaseLeases);
+        } else if let Some(step) = release_leases {
+            self.follow_ups.push_front(step);
         }
 
         let differs = |directory: &DirectorySpec| !host_state.has_directory(directory);
@@ -589,7 +618,7 @@ impl Apply {
         }
         let leftovers = host_state.left_over.iter().map(|path| FileReplacement {
             path: path.clone(),
-            was_there: false,
+            ..FileReplacement::default()
         });
         self.step = Step::Sweep(leftovers.collect());
         Progress::Running
@@ -604,14 +633,15 @@ impl Apply {
         host_state: &HostState,
         files: &[File],
     ) {
-        self.postsrsd_is_down = forwarding::postsrsd_is_down(files, host_state);
         let main_file = files.first();
         self.has_own_files =
             main_file.is_some_and(|file| host_state.text(&file.path).starts_with(MANAGED_HEADER));
 
         self.local_files = LocalSettings::found(host_state);
         let probe = health_probe(self.service(), facts, !self.local_files.is_empty());
-        self.follow_ups.extend(probe.map(Step::Verify));
+        let probes = probes_after_loading(files, host_state).into_iter();
+        self.follow_ups
+            .extend(probes.chain(probe).map(Step::Verify));
         self.warnings.extend(old_workers_warning(host_state));
 
         for domain in host_state.certificate_details.keys() {
@@ -657,7 +687,7 @@ impl Apply {
     /// Continues after the directories have been created.
     fn start_staging(&mut self) -> Progress {
         if self.changed.is_empty() {
-            return if self.is_on && !self.postsrsd_is_down {
+            return if self.is_on {
                 self.follow_up()
             } else {
                 self.start_enabling()
@@ -702,6 +732,9 @@ impl Apply {
 
     /// Ends an apply whose new files, if it has any, stay in place.
     fn finish_without_rollback(&mut self) -> Progress {
+        if let Some(installed) = &mut self.installed {
+            installed.commit(&self.replacements);
+        }
         if self.replacements.is_empty() {
             self.finish(RemainingWork::Nothing)
         } else {
@@ -781,6 +814,8 @@ impl Apply {
             is_waiting: self.is_waiting,
             backoff,
             findings,
+            installed: self.installed,
+            has_lost_postsrsd: self.has_lost_postsrsd,
         }
     }
 }

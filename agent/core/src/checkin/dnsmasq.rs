@@ -4,13 +4,15 @@
 //! skipped; an invalid network setting keeps its previous value, because dropping it would take
 //! DHCP or DNS away from everyone.
 
+use std::collections::BTreeSet;
+
 use protocol::checkin::RawSnapshot;
 use serde_json::json;
 
 use super::facts::BootFacts;
 use super::field::{Field, Skipped};
 use super::host_task::{HostState, InspectRequest};
-use super::leases::{LEASES, RESERVATIONS, without_blocking_leases};
+use super::leases::{LEASES, RESERVATIONS, corrected_leases, leased_names};
 use super::render::{DesiredFiles, RenderError, render_template};
 use super::task::File;
 use super::values::{address, forwarder, ipv4, mac, mask, name};
@@ -18,12 +20,8 @@ use super::values::{address, forwarder, ipv4, mac, mask, name};
 /// The main file, which dnsmasq reads only at startup.
 pub const PATH: &str = "/etc/dnsmasq.conf";
 /// The list files, which dnsmasq rereads on SIGHUP.
-pub const LISTS: [&str; 4] = [
-    RESERVATIONS,
-    "/var/lib/dnsmasq/hosts",
-    OPTIONS,
-    "/var/lib/dnsmasq/servers",
-];
+pub const LISTS: [&str; 4] = [RESERVATIONS, HOSTS, OPTIONS, "/var/lib/dnsmasq/servers"];
+const HOSTS: &str = "/var/lib/dnsmasq/hosts";
 const OPTIONS: &str = "/var/lib/dnsmasq/dhcp-opts";
 /// An option without a value is not sent. Without this line, dnsmasq names itself as the router.
 const NO_ROUTER: &str = "option:router\n";
@@ -127,10 +125,42 @@ pub(super) fn desired_files(
     })
 }
 
-pub(super) fn has_blocking_leases(desired: &[File], host_state: &HostState) -> bool {
+/// The names that a lease still has, although the desired files no longer list their hosts.
+/// `earlier` has those that previous runs found.
+pub(super) fn removed_hosts(
+    desired: &[File],
+    host_state: &HostState,
+    earlier: &BTreeSet<String>,
+) -> BTreeSet<String> {
+    let Some(hosts) = desired.iter().find(|file| file.path == HOSTS) else {
+        return BTreeSet::new();
+    };
+    let installed = host_state.text(HOSTS);
+    let formerly_listed = host_names(&installed);
+    let listed = host_names(&hosts.content);
+    let mut names = leased_names(&host_state.text(LEASES));
+    names.retain(|name| {
+        (earlier.contains(name) || formerly_listed.contains(name)) && !listed.contains(name)
+    });
+    names
+}
+
+/// The names in a hosts file as a lease has them: without the domain.
+fn host_names(hosts: &str) -> BTreeSet<String> {
+    let names = hosts
+        .lines()
+        .filter_map(|line| line.split_whitespace().nth(1)?.split('.').next());
+    names.map(str::to_ascii_lowercase).collect()
+}
+
+pub(super) fn has_stale_leases(
+    desired: &[File],
+    host_state: &HostState,
+    removed_hosts: &BTreeSet<String>,
+) -> bool {
     desired.iter().any(|file| {
         file.path == RESERVATIONS
-            && without_blocking_leases(&host_state.text(LEASES), &file.content).is_some()
+            && corrected_leases(&host_state.text(LEASES), &file.content, removed_hosts).is_some()
     })
 }
 

@@ -1,7 +1,7 @@
 //! The state that persists between runs (CHK-4).
 //!
-//! The last snapshot is stored as received. Nothing derived from it is stored: no password and no
-//! rendered file (CHK-11).
+//! The last snapshot is stored as received. No password and no rendered file is stored, only the
+//! files' hashes (CHK-11).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,6 +12,7 @@ use protocol::checkin::{
 use protocol::hash::Sha256Hex;
 use serde::{Deserialize, Serialize};
 
+use super::installed::Installed;
 use super::task::FileReplacement;
 use crate::journal::{Ledger, StepRecord};
 
@@ -43,6 +44,7 @@ pub struct Durable {
     pub underway: BTreeMap<Service, Vec<FileReplacement>>,
     /// Services that were enabled for the mail claim and are disabled when it is lost (MAIL-3).
     pub enabled: BTreeSet<Service>,
+    pub installed: BTreeMap<Service, Installed>,
     /// The last snapshot. It is stored in a separate file to keep the state file readable.
     #[serde(skip)]
     pub snapshot: Option<Arc<RawSnapshot>>,

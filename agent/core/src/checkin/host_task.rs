@@ -56,8 +56,9 @@ pub enum Task {
     /// Creates a directory if it is missing, and sets its owner and mode unless it is in use
     /// (VOL-2).
     MakeDirectory(Directory),
-    /// Stops dnsmasq, removes the leases that block a reservation, and starts it again.
-    ReleaseLeases,
+    /// Stops dnsmasq, removes the leases that block a reservation, removes these names from the
+    /// others, and starts it again.
+    ReleaseLeases(BTreeSet<String>),
 }
 
 impl Task {
@@ -75,7 +76,7 @@ impl Task {
             Self::Look(_) | Self::Run(_) => CHECK_MS_MAX,
             Self::Load(Service::Nginx, _) => NGINX_LOAD_MS_MAX,
             Self::Load(..)
-            | Self::ReleaseLeases
+            | Self::ReleaseLeases(_)
             | Self::Enable(_)
             | Self::Disable(_)
             | Self::CollectMailboxes(_) => SERVICE_TASK_MS_MAX,

@@ -17,6 +17,8 @@ mod certificates;
 mod database;
 mod entries;
 pub mod forwarding;
+mod relay;
+pub mod relay_outage;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,7 +28,9 @@ use serde_json::json;
 
 use self::certificates::{Certificates, candidates, chain_path};
 use self::database::{Database, SqlTables};
-use self::forwarding::{Forwarding, SRS_PORTS};
+use self::forwarding::{Forwarding, SRS_PORTS, uses_postsrsd};
+use self::relay::Relay;
+use self::relay_outage::Relays;
 use super::facts::BootFacts;
 use super::host_task::{HostState, InspectRequest};
 use super::local_settings::LocalSettings;
@@ -34,7 +38,7 @@ pub use super::mail_settings::{MAIN_CF, MailSettings, QUEUE};
 use super::probe::Probe;
 use super::render::{DesiredFiles, RenderError, render_template};
 use super::task::{DirectorySpec, File};
-use super::values::{self, has_implicit_tls, name, pem, plain, printable, relay};
+use super::values::{self, name, pem, plain, printable};
 
 /// One of Postfix's SQL lookup tables.
 struct AccountTable {
@@ -91,13 +95,13 @@ pub(super) fn inspect_request(
         }
         Service::Postfix => {
             let tables = SqlTables::new(&mail.db, None)?;
-            forwarding::add_inputs(&mut request, &tables);
+            forwarding::add_inputs(&mut request, &mail, &tables);
+            relay::add_inputs(&mut request, &mail, facts);
             request
                 .files
                 .extend(request.certificates.iter().map(|it| chain_path(it)));
             let local_files = LocalSettings::POSTFIX.map(|it| it.path().to_owned());
             request.files.extend(local_files);
-            request.probes.push(Probe::SaslModules);
             request
                 .probes
                 .extend(ACCOUNT_TABLES.map(|table| tables.probe(table.query)));
@@ -119,6 +123,18 @@ pub fn health_probe(
         Service::Postfix => has_local_settings.then_some(Probe::PostfixSettings),
         _ => milter_socket(service, facts).map(Probe::Listens),
     }
+}
+
+/// The checks of the other daemons and servers that Postfix depends on with these files.
+pub(super) fn probes_after_loading(desired: &[File], host_state: &HostState) -> Vec<Probe> {
+    let Some(main) = desired.iter().find(|file| file.path == MAIN_CF) else {
+        return Vec::new();
+    };
+    let restarts_postsrsd =
+        uses_postsrsd(&main.content) && !desired.iter().all(|file| host_state.has_file(file));
+    let postsrsd = restarts_postsrsd.then_some(Probe::PostsrsdRuns);
+    let relay = Relays::of(&main.content).map(|_| Probe::RelayTakesMail);
+    postsrsd.into_iter().chain(relay).collect()
 }
 
 /// The path of a service's socket, if it is a milter.
@@ -359,9 +375,8 @@ pub(super) fn postfix(
         "driver": tables.database.driver,
         "forwards": forwarding.is_enabled,
         "srs_ports": forwarding.srs_domain.map(|_| SRS_PORTS),
-        "relay": relay.hosts,
-        "relay_has_password": !relay.credentials.is_empty(),
-        "relay_has_implicit_tls": relay.has_implicit_tls,
+        "postsrsd_is_down": forwarding.postsrsd_is_down,
+        "relay": relay.parameters,
         "helper": in_queue(&facts.mail.helper_socket),
         "opendkim": in_queue(&facts.mail.opendkim_socket),
     });
@@ -371,7 +386,11 @@ pub(super) fn postfix(
         &context,
     )?;
     let main = LocalSettings::PostfixMain.merge(main, host_state)?;
-    let master = include_str!("templates/postfix-master.cf").to_owned();
+    let master = render_template(
+        "postfix-master.cf",
+        include_str!("templates/postfix-master.cf"),
+        &context,
+    )?;
     let master = LocalSettings::PostfixMaster.merge(master, host_state)?;
 
     let mut domains = receive_domains(mail).collect::<Result<BTreeSet<_>, _>>()?;
@@ -417,65 +436,12 @@ pub(super) fn postfix(
             .into_iter()
             .chain(ACCOUNT_TABLES.map(|table| tables.file(table.path, table.query)))
             .chain(forwarding.files)
+            .chain(relay.ca_copy)
             .chain(chains.into_values())
             .collect(),
         lacking: problems,
         ..DesiredFiles::default()
     })
-}
-
-/// The relay for outgoing mail.
-#[derive(Default)]
-struct Relay {
-    /// The value of `relayhost`; empty without a relay.
-    hosts: String,
-    has_implicit_tls: bool,
-    /// The content of `sasl_passwd`.
-    credentials: String,
-    problems: Vec<String>,
-}
-
-impl Relay {
-    fn read(mail: &Mail, host_state: &HostState) -> Result<Self, RenderError> {
-        let Some(settings) = &mail.relayhost else {
-            return Ok(Self::default());
-        };
-        let field = |key_name: &str| format!("mail.relayhost.{key_name}");
-        let all = relay(|| field("host"), &settings.host)?;
-        // Postfix has one TLS mode for all relays.
-        let is_implicit = all.split(", ").next().is_some_and(has_implicit_tls);
-        let (hosts, skipped): (Vec<_>, Vec<_>) = all
-            .split(", ")
-            .partition(|host| has_implicit_tls(host) == is_implicit);
-        let skipped = skipped.iter().map(|host| {
-            let field = field("host");
-            format!("{field}: {host} is skipped; use port 465 for all relays or for none")
-        });
-        let mut relay = Self {
-            hosts: hosts.join(", "),
-            has_implicit_tls: is_implicit,
-            credentials: String::new(),
-            problems: skipped.collect(),
-        };
-        let Some(user) = settings.username.as_deref().filter(|user| !user.is_empty()) else {
-            return Ok(relay);
-        };
-        let user = values::login(|| field("username"), user)?;
-        let password = settings
-            .password
-            .as_ref()
-            .map_or("", |password| password.0.trim_end());
-        // This validator keeps the password out of its error message.
-        let password = printable(|| field("password"), password)?;
-        for host in hosts {
-            relay.credentials += &format!("{host} {user}:{password}\n");
-        }
-        if let Some(Err(error)) = host_state.probe_result(&Probe::SaslModules) {
-            let problem = format!("cannot log in to the relay, so mail is deferred: {error}");
-            relay.problems.push(problem);
-        }
-        Ok(relay)
-    }
 }
 
 /// Renders the JSON file that overrides the helper's default settings.

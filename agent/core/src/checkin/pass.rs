@@ -79,6 +79,8 @@ pub struct Agent {
     /// The services with a failed attempt in this run. A further pass does not repeat it.
     failed_in_this_run: BTreeSet<Service>,
     findings: BTreeMap<Service, Findings>,
+    /// Whether Postfix was applied a second time, because postsrsd did not survive its restart.
+    has_repeated_postfix: bool,
     unknown_mailboxes: BTreeSet<String>,
     duty_results: DutyResults,
     outcome: RunOutcome,
@@ -144,6 +146,7 @@ impl Machine for Agent {
             stopped: BTreeSet::new(),
             failed_in_this_run: BTreeSet::new(),
             findings: BTreeMap::new(),
+            has_repeated_postfix: false,
             unknown_mailboxes: BTreeSet::new(),
             duty_results: DutyResults::from([(Duty::StoreState, Ok(()))]),
             outcome: RunOutcome::Finished,
@@ -574,7 +577,9 @@ impl Agent {
 
         match request {
             Some(Ok(Some(request))) => {
-                let apply = Apply::begin(managed, request, is_running, is_enabled);
+                let installed = self.journal.installed.get(&service).cloned();
+                let apply = Apply::begin(managed, request, is_running, is_enabled)
+                    .with_installed(installed.unwrap_or_default());
                 let apply = Box::new(apply.with_failed_content(self.failed_content(service)));
                 self.stage = Stage::Applying(Box::new(Job::Apply(apply)), jobs);
             }

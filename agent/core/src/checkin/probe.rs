@@ -11,7 +11,7 @@ use super::mail::forwarding::VIEW;
 pub enum Probe {
     /// A supported postsrsd is installed, and no other program uses its ports.
     PostsrsdUsable,
-    /// postsrsd is running.
+    /// postsrsd is running, and listens.
     PostsrsdRuns,
     /// The SASL mechanisms for password logins are installed.
     SaslModules,
@@ -36,6 +36,8 @@ pub enum Probe {
     Listens(String),
     /// Postfix knows all of the operator's parameters, and takes mail with them.
     PostfixSettings,
+    /// No mail has been waiting for the relay for several minutes.
+    RelayTakesMail,
 }
 
 /// Why a [`Probe`] failed.

@@ -3,6 +3,7 @@
 
 use std::fmt;
 
+use protocol::hash::Sha256Hex;
 use serde::{Deserialize, Serialize};
 
 #[expect(clippy::disallowed_types, reason = "released path")]
@@ -131,11 +132,17 @@ impl File {
 }
 
 /// A file that is being replaced, with the information needed to roll it back.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FileReplacement {
     pub path: String,
     /// Whether the file existed before.
     pub was_there: bool,
+    /// The hashes of the agent's previous and new content. The host saves a copy of any other
+    /// content that it overwrites. Rollback records of releases up to 0.8.0 lack them.
+    #[serde(default)]
+    pub old_hash: Option<Sha256Hex>,
+    #[serde(default)]
+    pub new_hash: Option<Sha256Hex>,
 }
 
 /// How a service loads its configuration.

@@ -287,6 +287,18 @@ pub fn relay(field: impl Fn() -> String, text: &str) -> Result<String, InvalidVa
     }
 }
 
+/// The name or address of a relay from [`relay`].
+pub(super) fn relay_host(relay: &str) -> &str {
+    let (host, _) = split_port(relay);
+    in_brackets(host).unwrap_or(host)
+}
+
+/// The address of a relay from [`relay`]; `None` if it has a name.
+pub(super) fn relay_address(relay: &str) -> Option<IpAddr> {
+    let host = relay_host(relay).to_ascii_lowercase();
+    host.trim_start_matches("ipv6:").parse().ok()
+}
+
 /// Whether a relay from [`relay`] expects TLS from the first byte (RFC 8314).
 pub(super) fn has_implicit_tls(relay: &str) -> bool {
     let (_, port) = split_port(relay);

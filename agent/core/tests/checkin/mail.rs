@@ -180,6 +180,27 @@ fn relays_share_the_tls_mode_of_the_first() {
     }
 }
 
+// rule MAIL-8
+#[test]
+fn mail_8_only_a_relay_with_a_password_is_verified() {
+    let with_password = |host| json!({"host": host, "username": "site", "password": "secret"});
+    for (relay, level, sends_name) in [
+        (with_password("[a.example]:587"), "secure", true),
+        (with_password("a.example:465"), "secure", true),
+        (with_password("[a.example], [ipv6:::1]"), "secure", false),
+        (json!({"host": "[a.example]:465"}), "encrypt", false),
+        (json!({"host": "[a.example]", "username": ""}), "may", false),
+        (Value::Null, "may", false),
+    ] {
+        let site = site(|mail| mail["relayhost"] = relay);
+        let files = files(Service::Postfix, &site, &HostState::default());
+        let main = &files["/etc/postfix/main.cf"].content;
+        let line = format!("\nsmtp_tls_security_level = {level}\n");
+        assert!(main.contains(&line), "{main}");
+        assert_eq!(main.contains("smtp_tls_servername"), sends_name, "{main}");
+    }
+}
+
 // rule MAIL-7
 #[test]
 fn mail_7_database_outage_does_not_switch_forwarding() {

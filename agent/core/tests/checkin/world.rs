@@ -248,7 +248,7 @@ impl World {
             Task::Replace(_) => "replace".to_owned(),
             Task::PutBack(_) => "put back".to_owned(),
             Task::Clear(_) => "clear".to_owned(),
-            Task::ReleaseLeases => "release leases".to_owned(),
+            Task::ReleaseLeases(_) => "release leases".to_owned(),
             Task::Load(service, method) => format!("{service} {method:?}").to_lowercase(),
             Task::MakeDirectory(directory) => {
                 let verb = if directory.is_in_use { "keep" } else { "make" };

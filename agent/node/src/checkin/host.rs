@@ -5,6 +5,7 @@
 
 mod ca_file;
 mod certificates;
+mod copies;
 mod daemons;
 mod files;
 mod health;
@@ -17,6 +18,7 @@ mod missing_workers;
 mod nginx;
 mod ports;
 mod probes;
+mod relay;
 mod reload;
 mod servers;
 mod start_failure;
@@ -285,7 +287,7 @@ impl<'a> Host<'a> {
             Task::Load(service, method) => return self.load(*service, *method).await,
             Task::Enable(service) => {
                 if *service == Service::Postfix {
-                    self.start_postsrsd(JobKind::Start).await?;
+                    self.load_postsrsd(JobKind::Start).await;
                 }
                 let unit = ManagedService::of(*service).unit;
                 return self.switch_on(JobKind::Start, unit).await;
@@ -303,7 +305,7 @@ impl<'a> Host<'a> {
             Task::CollectMailboxes(collect) => {
                 mailboxes::collect(&self.0.root, &self.0.facts.mail, collect)?;
             }
-            Task::ReleaseLeases => return self.release_leases().await,
+            Task::ReleaseLeases(removed_hosts) => return self.release_leases(removed_hosts).await,
             Task::ReadMounts => {
                 return Ok(TaskOutput::Mounts(fs::read_to_string(self.path(MOUNTS))?));
             }
@@ -312,8 +314,8 @@ impl<'a> Host<'a> {
         Ok(TaskOutput::Plain)
     }
 
-    /// Inspects the host. Also makes room for nginx's workers, and removes markers that an earlier
-    /// run left.
+    /// Inspects the host. Also makes room for nginx's workers, starts postsrsd, and removes markers
+    /// that an earlier run left.
     async fn inspect_and_repair(&self, query: &InspectRequest) -> Result<TaskOutput, TaskError> {
         let mut udp_full_counter = None;
         let mut udp_drops_error = None;
@@ -334,12 +336,14 @@ impl<'a> Host<'a> {
             self.create_marker_directory()?;
         }
 
-        let host_state = HostState {
+        let mut host_state = HostState {
             udp_full_counter,
             udp_drops_error,
             nginx_missing_workers,
             ..self.inspect_state(query).await?
         };
+
+        self.revive_postsrsd(&mut host_state).await;
 
         // A run may have ended between starting a unit and removing its marker.
         for (unit, status) in &host_state.units {

@@ -135,10 +135,15 @@ impl Portal<Agent> for Manager<'_> {
                 let snapshot = self.host.snapshot();
                 let has_claim = snapshot.is_some_and(|it| !matches!(it.mail(), Ok(None)));
                 let suspension = self.host.postsrsd_suspension().await.filter(|_| has_claim);
+                let state = self.host.postsrsd_state().await;
+                let has_failed =
+                    state == Some(UnitState::Failed) && postfix.last_apply == LastApply::Failure;
+                let failure =
+                    has_failed.then(|| format!("not running; see `journalctl -u {POSTSRSD_UNIT}`"));
                 Some(ServiceReport {
-                    state: self.host.postsrsd_state().await,
+                    state,
                     last_apply: suspension.map_or(postfix.last_apply, |_| LastApply::Failure),
-                    detail: suspension.map(|it| it.to_string()),
+                    detail: suspension.map(|it| it.to_string()).or(failure),
                 })
             }
             _ => None,

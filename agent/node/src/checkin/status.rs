@@ -281,6 +281,7 @@ impl Status {
             || status.state == Some(UnitState::Deactivating)
             || health_probe(service, facts, true)
                 .is_some_and(|probe| run.failed_probes.contains(&probe))
+            || service == Service::Postfix && run.failed_probes.contains(&Probe::RelayTakesMail)
             || findings.lacks_workers;
         let outage = findings.problems_while_waiting.filter(|_| is_broken);
         let kind = match status.last_apply {

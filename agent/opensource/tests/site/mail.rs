@@ -3,6 +3,8 @@
 
 mod continuity;
 mod faults;
+mod postsrsd;
+mod relay;
 mod settings;
 
 use serde_json::{Value, json};
@@ -177,10 +179,20 @@ fn many_imap_clients_connect(host: &Host) {
 fn start_relay(host: &Host) {
     host.sh("ip netns add relay && ip link add relay type veth peer name eth0 netns relay &&
         ip address add 10.9.0.2/24 dev relay && ip link set relay up &&
-        ip -n relay address add 10.9.0.9/24 dev eth0 && ip -n relay link set eth0 up && ip -n relay link set lo up &&
-        systemd-run --quiet ip netns exec relay python3 /srv/mail/relay.py");
+        ip -n relay address add 10.9.0.9/24 dev eth0 && ip -n relay link set eth0 up && ip -n relay link set lo up");
+    // Only the first certificate is among the system's CAs.
+    host.sh("for name in public private; do
+            openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=$name \
+                -addext subjectAltName=DNS:relay.test,IP:10.9.0.9 -keyout /srv/$name.key -out /srv/$name.crt || exit
+        done
+        cp /srv/public.crt /usr/local/share/ca-certificates/ && update-ca-certificates");
+    run_relay(host);
+}
+
+fn run_relay(host: &Host) {
+    host.sh("systemd-run --quiet --unit=relay ip netns exec relay python3 /srv/mail/relay.py");
     host.wait_until("the relay listens", |host| {
-        host.sh("ip netns exec relay ss -Hltn").contains(":465 ")
+        host.sh("ip netns exec relay ss -Hltn").contains(":589 ")
     });
 }
 
@@ -303,10 +315,13 @@ fn mail_services_follow_the_claim(host: &Host) {
 }
 
 fn deleted_account_mailbox_is_removed(host: &Host) {
+    host.sh("mkdir -p /var/vmail/archive/Maildir");
     configure_mail(host, &["a1"]);
     host.wait_until("the mailbox is removed", |host| {
         host.container.exec(&["systemctl", "start", AGENT]);
-        host.sh("ls /var/vmail") == "a1"
+        host.sh("ls /var/vmail") == "a1\narchive"
     });
+    let status = host.sh("opensource-agent status; true");
+    assert!(status.contains("never removes them: archive\n"), "{status}");
     assert_eq!(host.portal.manager.site(SITE).unwrap().agents.len(), 2);
 }

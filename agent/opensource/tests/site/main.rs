@@ -13,6 +13,7 @@ mod auth_servers;
 mod container;
 #[cfg(feature = "lab")]
 mod containers;
+mod edits;
 mod environment;
 #[cfg(feature = "lab")]
 mod failed_starts;

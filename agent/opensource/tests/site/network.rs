@@ -3,7 +3,7 @@
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::containers::{Host, IMAGE};
 use crate::lab::{SITE, TIMEOUT, site};
@@ -114,6 +114,62 @@ fn addresses_move_and_dead_daemons_return() {
         host.reported_status("nginx")
             .starts_with("failure not running")
     );
+}
+
+/// Without forwarders, dnsmasq answers all queries for internal names itself.
+fn set_containers(host: &Host, containers: &[(&str, u8)]) {
+    let containers = containers.iter().map(|(name, number)| {
+        json!({"hostname": name, "ipv4_address": format!("10.0.0.{number}"), "mac_address": mac(*number)})
+    });
+    let mut site = site();
+    site["dns_forwarders"] = Value::Null;
+    site["nodes"][0]["containers"] = containers.collect();
+    let site = serde_json::from_value(site).unwrap();
+    host.portal.manager.put_site(SITE, site).unwrap();
+    // The test restarts dnsmasq faster than systemd's limit allows.
+    host.sh("systemctl reset-failed");
+    host.run();
+}
+
+fn mac(number: u8) -> String {
+    format!("02:00:00:00:00:{number:02x}")
+}
+
+// rule SVC-12
+#[test]
+fn svc_12_removed_container_no_longer_resolves() {
+    let host = Host::new(&IMAGE, "AGENT_SERVICES=dnsmasq\n");
+    add_client_network(&host);
+    let resolves = |name: &str| host.resolve(&format!("{name}.one.internal")).is_some();
+    let containers = [("db", 11), ("web", 12), ("old", 13), ("idle", 14)];
+    set_containers(&host, &containers);
+    for (name, number) in [("db", 11), ("web", 12), ("old", 13), ("laptop", 99)] {
+        host.sh(&format!(
+            "ip -n client link set eth0 address {} && \
+             ip netns exec client busybox udhcpc -fnq -t 20 -T 1 -s /bin/true -x hostname:{name} 2>&1",
+            mac(number)
+        ));
+    }
+
+    // A container without a lease needs no restart.
+    let process = host.sh("pidof dnsmasq");
+    set_containers(&host, &containers[..3]);
+    assert_eq!(host.sh("pidof dnsmasq"), process);
+
+    set_containers(&host, &[("web", 12), ("renamed", 13)]);
+    assert_eq!(host.reported_status("dnsmasq"), "success");
+    assert_eq!(["db", "old"].map(resolves), [false; 2]);
+    assert_eq!(["web", "renamed", "laptop"].map(resolves), [true; 3]);
+    let process = host.sh("pidof dnsmasq");
+    host.run();
+    assert_eq!(host.sh("pidof dnsmasq"), process);
+
+    // A removal while the operator keeps dnsmasq down.
+    host.sh("systemctl stop dnsmasq");
+    set_containers(&host, &[("renamed", 13)]);
+    host.sh("systemctl start dnsmasq");
+    host.run();
+    assert_eq!(["web", "laptop"].map(resolves), [false, true]);
 }
 
 /// Asserts that a connection from [`begin_request`] still works.

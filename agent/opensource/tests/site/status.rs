@@ -104,7 +104,13 @@ fn status_is_unhealthy_if_the_last_run_is_old() {
     let mut stored: Value = serde_json::from_str(&lab.read(LAST_RUN)).unwrap();
     stored["uptime_seconds"] = json!(stored["uptime_seconds"].as_i64().unwrap() - 180);
     lab.write(LAST_RUN, &stored.to_string());
-    assert_status(&lab, 3, "no run has finished for");
+    assert_status(&lab, 3, "minutes; the timer is stopped");
+    lab.write("run/pbx-agent/units/opensource-agent.timer", "");
+    assert_status(
+        &lab,
+        3,
+        "no run has finished for 3 minutes; see `systemctl status",
+    );
 }
 
 // rule CHK-13

@@ -315,7 +315,7 @@ impl World {
             Task::Disable(service) => _ = effects.enabled.remove(service),
             Task::CollectMailboxes(_) => effects.has_removed_mailbox = true,
             Task::MakeDirectory(_) => effects.has_volume = true,
-            Task::ReleaseLeases => effects.has_released_lease = true,
+            Task::ReleaseLeases(_) => effects.has_released_lease = true,
             _ => {}
         }
         Ok(self.site.perform_task(task))

@@ -3,10 +3,12 @@
 //! Nothing in a snapshot announces forwarding, and Postfix defers all mail if a lookup table fails.
 //! Each run therefore probes the Manager's view and postsrsd, and configures only the parts that
 //! exist. postsrsd is managed together with Postfix: its file is one of Postfix's, and the host
-//! starts it first and stops it last.
+//! starts it first and stops it last. The inspection starts a postsrsd that is down, so Postfix
+//! goes without it only if that has failed.
 
 use std::collections::BTreeSet;
 
+use protocol::checkin::snapshot::Mail;
 use serde_json::json;
 
 use super::database::SqlTables;
@@ -39,32 +41,28 @@ pub fn uses_postsrsd(main_cf: &str) -> bool {
     main_cf.contains(&format!("tcp:127.0.0.1:{SRS_FORWARD_PORT}"))
 }
 
-pub(crate) fn postsrsd_is_down(desired: &[File], host_state: &HostState) -> bool {
-    desired
-        .iter()
-        .any(|file| file.path == MAIN_CF && uses_postsrsd(&file.content))
-        && matches!(host_state.probe_result(&Probe::PostsrsdRuns), Some(Err(_)))
-}
-
 /// Requests the files and probes that [`Forwarding::plan`] depends on.
-pub(super) fn add_inputs(request: &mut InspectRequest, tables: &SqlTables<'_>) {
+pub(super) fn add_inputs(request: &mut InspectRequest, mail: &Mail, tables: &SqlTables<'_>) {
     request
         .files
         .extend([POSTSRSD, FORWARDS, FORWARD_ONLY].map(str::to_owned));
     request.units.push(POSTSRSD_UNIT);
-    request.probes.extend([
-        tables.probe(FORWARDS_QUERY),
-        Probe::PostsrsdUsable,
-        Probe::PostsrsdRuns,
-    ]);
+    request
+        .probes
+        .extend([tables.probe(FORWARDS_QUERY), Probe::PostsrsdUsable]);
+    if mail.hostname.is_some() {
+        request.probes.push(Probe::PostsrsdRuns);
+    }
 }
 
 /// The parts of forwarding that this host and its Manager support.
 #[derive(Default)]
 pub(super) struct Forwarding<'a> {
     pub(super) is_enabled: bool,
-    /// The domain of rewritten senders, if postsrsd is used.
+    /// The domain of rewritten senders, if postsrsd should run.
     pub(super) srs_domain: Option<&'a str>,
+    /// Senders are not rewritten, and bounces to rewritten ones are deferred.
+    pub(super) postsrsd_is_down: bool,
     pub(super) files: Vec<File>,
     pub(super) problems: Vec<String>,
 }
@@ -121,7 +119,14 @@ impl<'a> Forwarding<'a> {
             (Some(_), Some(Err(error))) => Some(error.message),
             _ => None,
         };
-        if let Some(obstacle) = obstacle.filter(|_| plan.is_enabled) {
+        let mut obstacle = obstacle.filter(|_| plan.is_enabled);
+        if plan.srs_domain.is_some()
+            && let Some(Err(error)) = host_state.probe_result(&Probe::PostsrsdRuns)
+        {
+            plan.postsrsd_is_down = true;
+            obstacle = Some(error.message);
+        }
+        if let Some(obstacle) = obstacle {
             plan.problems.push(format!(
                 "forwarded mail keeps its sender and may fail SPF: {obstacle}"
             ));

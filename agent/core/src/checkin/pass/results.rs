@@ -14,6 +14,7 @@ use crate::checkin::duties::Duty;
 use crate::checkin::host_task::TaskOutput;
 use crate::checkin::log_event::LogEvent;
 use crate::checkin::mailboxes::collect;
+use crate::checkin::managed::ManagedService;
 use crate::checkin::volumes::{Directory, resolve_directory};
 use crate::machine::TaskFailure;
 
@@ -123,6 +124,10 @@ impl Agent {
                 outcome,
                 needs_cleanup,
             } => {
+                if outcome.has_lost_postsrsd && !mem::replace(&mut self.has_repeated_postfix, true)
+                {
+                    jobs.push_front(Job::Service(ManagedService::of(service)));
+                }
                 self.record_service_outcome(service, outcome);
                 if needs_cleanup {
                     jobs.push_front(Job::Apply(apply));
@@ -260,6 +265,11 @@ impl Agent {
         let awaits_start = outcome.findings.awaits_start;
         self.findings
             .insert(service, mem::take(&mut outcome.findings));
+        if let Some(installed) = outcome.installed.take()
+            && self.journal.installed.get(&service) != Some(&installed)
+        {
+            self.change().installed.insert(service, installed);
+        }
         // The stored result has the reason, and the time of the next attempt.
         if outcome.is_waiting && !awaits_start {
             return;

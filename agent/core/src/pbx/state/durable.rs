@@ -469,7 +469,7 @@ pub struct PreUpgradeState {
     /// The Deployments in `kube-system`.
     pub deployments: Vec<String>,
     /// The release of each one that Helm installed. Agents up to 0.8.0 did not record them.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub helm_releases: Option<BTreeMap<String, String>>,
 }
 

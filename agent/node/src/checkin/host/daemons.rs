@@ -254,6 +254,10 @@ impl Host<'_> {
         if status.awaits_agent && status.enablement != Enablement::Masked {
             self.units(unit)?.enable(unit).await?;
         }
+        if unit == POSTSRSD_UNIT && status.activity == Activity::Failed {
+            // Its `Restart=always` uses up the start limit at once, which would hide the cause.
+            self.units(unit)?.reset_failed(unit).await?;
+        }
         let started = self.bring_up(job, unit).await;
         // The operator may also disable a unit because it fails.
         if status.awaits_agent && self.units(unit)?.state(unit).await? != UnitState::Inactive {
@@ -287,7 +291,7 @@ impl Host<'_> {
             Service::Nginx if self.path(LIMITS).exists() => units.reload().await?,
             Service::Postfix => {
                 self.test_postfix_values().await?;
-                self.start_postsrsd(JobKind::Restart).await?;
+                self.load_postsrsd(JobKind::Restart).await;
             }
             _ if method == Load::Restart => self.drain_milter(service).await,
             _ => {}
@@ -310,6 +314,9 @@ impl Host<'_> {
                     missing_workers = self.check_workers(None).await;
                 }
             }
+        }
+        if service == Service::Postfix {
+            self.retry_waiting_mail().await;
         }
         if let Some(command) = managed.after {
             let command: Vec<String> = command.iter().map(|it| (*it).to_owned()).collect();

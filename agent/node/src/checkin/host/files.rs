@@ -1,12 +1,11 @@
 //! Stages, replaces and restores the services' files, and creates their directories.
 
 use std::fs::{self, Permissions};
-use std::io::{self, Read as _};
+use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _, chown};
 use std::path::{Path, PathBuf};
 
 use agent_core::checkin::task::{DirectorySpec, File, FileReplacement, backup_path, staged};
-use agent_core::internal::checkin::MANAGED_HEADER;
 use agent_drive::crash_point;
 use agent_drive::files::{self, Durability, replace, temp_path};
 
@@ -70,7 +69,7 @@ impl Host<'_> {
             let live = self.path(&target.path);
             let backup = self.path(&backup_path(&target.path));
             files::link(&live, &backup, Durability::PowerLoss)
-                .and_then(|()| self.preserve_original(&target.path))
+                .and_then(|()| self.copy_before_replacing(target))
                 .map_err(|error| file_error(target, error))?;
         }
         crash_point!("site.kept");
@@ -84,42 +83,14 @@ impl Host<'_> {
         Ok(())
     }
 
-    /// Preserves a file that the agent did not write as `.original`, without overwriting an
-    /// existing file of that name.
-    fn preserve_original(&self, path: &str) -> io::Result<()> {
-        let is_ours = |path: &Path| {
-            let mut header = [0; MANAGED_HEADER.len()];
-            let read = fs::File::open(path)?.read_exact(&mut header);
-            Ok::<_, io::Error>(read.is_ok() && header == MANAGED_HEADER.as_bytes())
-        };
-        let live = self.path(path);
-        if is_ours(&live)? || !is_ours(&self.path(&staged(path)))? {
-            return Ok(());
-        }
-        let content = fs::read(&live)?;
-        let names = (1..).map(|number| match number {
-            1 => format!("{path}.original"),
-            _ => format!("{path}.original-{number}"),
-        });
-        for backup in names.map(|name| self.path(&name)) {
-            if !entry_exists(&backup) {
-                return files::link(&live, &backup, Durability::PowerLoss);
-            }
-            // An earlier run saved this content and then rolled back.
-            if fs::read(&backup).is_ok_and(|it| it == content) {
-                break;
-            }
-        }
-        Ok(())
-    }
-
     pub(super) fn restore_backups(&self, targets: &[FileReplacement]) -> Result<(), TaskError> {
         for target in targets {
             let live = self.path(&target.path);
             let backup = self.path(&backup_path(&target.path));
             let result = if target.was_there {
                 if entry_exists(&backup) {
-                    files::rename(&backup, &live, Durability::PowerLoss)
+                    self.copy_before_rollback(target)
+                        .and_then(|()| files::rename(&backup, &live, Durability::PowerLoss))
                 } else {
                     // Without a backup, the file was never replaced.
                     Ok(())
@@ -128,7 +99,8 @@ impl Host<'_> {
                 // The staged file was never moved into place, so any file there is not the agent's.
                 Ok(())
             } else {
-                remove_if_exists(&live)
+                self.copy_before_rollback(target)
+                    .and_then(|()| remove_if_exists(&live))
             };
             result.map_err(|error| TaskError(format!("{}: {error}", target.path)))?;
             crash_point!("site.put_back");

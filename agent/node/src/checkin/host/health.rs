@@ -37,6 +37,8 @@ pub(super) enum HealthError {
     UnknownPostfixParameter { name: String },
     #[error("port 25 cannot take mail: {symptom}; see `journalctl -u postfix`")]
     Smtp { symptom: String },
+    #[error("{message}")]
+    Relay { message: String },
     #[error("postsrsd is not installed")]
     PostsrsdMissing,
     #[error("postsrsd 2 is not supported; install version 1")]

@@ -5,25 +5,29 @@ use std::io::{self, ErrorKind, Write as _};
 use std::net::{Ipv4Addr, TcpListener};
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _, fchown};
 use std::path::Path;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use agent_core::checkin::mail::MAIN_CF;
 use agent_core::checkin::mail::forwarding::{SRS_PORTS, uses_postsrsd};
+use agent_core::checkin::probe::Probe;
 use agent_core::internal::checkin::{
-    POSTSRSD_UNIT as POSTSRSD, ProbeFailure, Suspension, TaskOutput,
+    HostState, POSTSRSD_UNIT as POSTSRSD, ProbeFailure, Suspension, TaskOutput,
 };
 use protocol::checkin::UnitState;
 use rustix::process::geteuid;
 use tokio::net::TcpStream;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::health::HealthError;
+use super::probes::DEADLINE;
 use super::{Host, Owners, POLL_INTERVAL, POLLS_MAX, TaskError};
 use crate::child;
 use crate::host::systemd::JobKind;
 
 /// Only postsrsd 2 has this file. It has other settings and another lookup protocol.
 const POSTSRSD_2_CONFIGURATION: &str = "/etc/postsrsd.conf";
+/// A postsrsd that cannot use its settings has exited after this time.
+const POSTSRSD_START_TIME: Duration = Duration::from_millis(500);
 /// It sends log messages to a socket that does not exist. Otherwise a Manager without the
 /// forwarding view would cause a fatal error in the mail log in every run.
 const PROBE_MAIN_CF: &str = "compatibility_level = 3.6
@@ -116,27 +120,73 @@ impl Host<'_> {
         uses_postsrsd(&String::from_utf8_lossy(&main_cf))
     }
 
-    /// Enables and starts postsrsd if Postfix's files need it, and waits until it listens. A
-    /// restart makes it reread its file; Postfix reconnects without failing a message.
-    pub(super) async fn start_postsrsd(&self, job: JobKind) -> Result<(), TaskError> {
-        if !self.needs_postsrsd() {
-            return Ok(());
+    /// `None` if systemd cannot be queried.
+    pub(super) async fn postsrsd_runs(&self) -> Option<bool> {
+        if self.postsrsd_state().await? != UnitState::Active {
+            return Some(false);
         }
-        let units = self.units(POSTSRSD)?;
-        let output = self.switch_on(job, POSTSRSD).await?;
-        if output != TaskOutput::Plain || !self.0.root.is_system_root() {
-            return Ok(());
+        let address = (Ipv4Addr::LOCALHOST, SRS_PORTS[0]);
+        Some(!self.0.root.is_system_root() || TcpStream::connect(address).await.is_ok())
+    }
+
+    /// Starts a usable postsrsd that an inspection has found down, and updates the probe's result.
+    /// One that Postfix does not use yet must also keep running, because it may be in a crash loop.
+    pub(super) async fn revive_postsrsd(&self, host_state: &mut HostState) {
+        if host_state.probes.get(&Probe::PostsrsdUsable) == Some(&Ok(()))
+            && host_state.suspension(POSTSRSD).is_none()
+            && let Some(result) = host_state.probes.get_mut(&Probe::PostsrsdRuns)
+            && (result.is_err() || !self.needs_postsrsd())
+        {
+            let started = self.start_postsrsd(JobKind::Start).await;
+            *result = started.map_err(|TaskError(message)| message.into());
         }
-        // systemd reports success as soon as the process exists.
-        for _ in 0..POLLS_MAX {
-            let connection = TcpStream::connect((Ipv4Addr::LOCALHOST, SRS_PORTS[0])).await;
-            if connection.is_ok() && units.state(POSTSRSD).await? == UnitState::Active {
-                return Ok(());
+    }
+
+    /// Enables and starts postsrsd if Postfix's files need it. A restart makes it reread its file;
+    /// Postfix reconnects without failing a message.
+    ///
+    /// A failure must not keep Postfix down. The engine probes postsrsd after the change, and then
+    /// configures Postfix without it.
+    pub(super) async fn load_postsrsd(&self, job: JobKind) {
+        if self.needs_postsrsd()
+            && let Err(TaskError(error)) = self.start_postsrsd(job).await
+        {
+            tracing::warn!("postsrsd: {error}");
+        }
+    }
+
+    async fn start_postsrsd(&self, job: JobKind) -> Result<(), TaskError> {
+        let start = async {
+            let output = self.switch_on(job, POSTSRSD).await?;
+            if output != TaskOutput::Plain || !self.0.root.is_system_root() {
+                return Ok(true);
             }
-            sleep(POLL_INTERVAL).await;
+            Ok::<_, TaskError>(self.wait_for_postsrsd().await)
+        };
+        // A start that hangs would delay every run by systemd's 90 seconds.
+        if timeout(DEADLINE, start).await.unwrap_or(Ok(false))? {
+            return Ok(());
         }
         let message = format!("{POSTSRSD} did not start; see `journalctl -u {POSTSRSD}`");
         Err(TaskError(self.with_exit_reason(POSTSRSD, message).await))
+    }
+
+    /// Returns whether it listens and keeps running. systemd reports success as soon as the process
+    /// exists, and postsrsd opens its ports before it reads its secret.
+    async fn wait_for_postsrsd(&self) -> bool {
+        for _ in 0..POLLS_MAX {
+            if self.postsrsd_runs().await == Some(true) {
+                let invocation = self.invocation(POSTSRSD).await;
+                sleep(POSTSRSD_START_TIME).await;
+                return self.postsrsd_runs().await == Some(true)
+                    && self.invocation(POSTSRSD).await == invocation;
+            }
+            if self.postsrsd_state().await == Some(UnitState::Failed) {
+                break;
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+        false
     }
 
     pub(super) async fn disable_postsrsd(&self) -> Result<(), TaskError> {

@@ -9,7 +9,6 @@ use std::time::Duration;
 use agent_core::checkin::probe::Probe;
 use agent_core::internal::checkin::ProbeFailure;
 use futures_util::stream::{self, StreamExt as _};
-use protocol::checkin::UnitState;
 use rustix::io::Errno;
 use tokio::time::{Instant, timeout_at};
 
@@ -76,9 +75,10 @@ impl Host<'_> {
         let result = match probe {
             Probe::PostsrsdUsable => Some(self.check_postsrsd().await),
             Probe::PostsrsdRuns => Some(require(
-                self.postsrsd_state().await? == UnitState::Active,
+                self.postsrsd_runs().await?,
                 HealthError::PostsrsdDown,
             )),
+            Probe::RelayTakesMail => self.check_relay().await,
             Probe::SaslModules => Some(require(
                 self.has_sasl_modules(),
                 HealthError::SaslModulesMissing,

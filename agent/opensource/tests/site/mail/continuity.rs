@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use super::faults::{assert_works, run, submit};
-use super::{HELPER, PSQL, SERVICES, edit_mail, mail_host, send};
+use super::{HELPER, PSQL, SERVICES, edit_mail, mail_host};
 use crate::containers::{AGENT, Host};
 use crate::lab::SITE;
 use crate::network::kill;
@@ -24,7 +24,6 @@ fn mail_sessions_and_operator_decisions_last() {
     locked_table_delays_no_volume(&host);
     helper_follows_postfix(&host);
     suspended_daemons_stay_down(&host);
-    mail_waits_for_postsrsd_unless_it_is_masked(&host);
 }
 
 fn hold_sessions(host: &Host, script: &str) {
@@ -190,20 +189,4 @@ fn suspended_daemons_stay_down(host: &Host) {
         "systemctl unmask opendkim; systemctl enable --now {all}"
     ));
     assert_works(host);
-}
-
-fn mail_waits_for_postsrsd_unless_it_is_masked(host: &Host) {
-    let receive = || send(host, 25, "x@example.net", "ann@example.com");
-    host.sh(
-        r"printf '[Service]\nRestart=no\nExecStartPre=false\n' | systemctl edit --stdin postsrsd",
-    );
-    kill(host, "postsrsd");
-    host.run();
-    let report = host.reported_status("postfix");
-    assert!(report.starts_with("failure"), "{report}");
-    assert_eq!(receive(), "451");
-
-    host.sh("systemctl mask --now postsrsd");
-    host.assert_suspended("postsrsd", "is masked");
-    assert_eq!(receive(), "250");
 }

@@ -5,7 +5,7 @@ use portal_core::Settings;
 use portal_core::manager::KeyInput;
 use serde_json::json;
 
-use super::{HELPER, PSQL, edit_mail, mail_host, relayed, reported_statuses, send, start_relay};
+use super::{HELPER, PSQL, edit_mail, mail_host, reported_statuses, send};
 use crate::containers::Host;
 use crate::lab::{SITE, site};
 
@@ -53,7 +53,6 @@ fn mail_faults_are_reported_with_their_cause() {
     database_access_is_probed(&host);
     damaged_dkim_key_is_not_installed(&host);
     certificates_are_chosen_by_name(&host);
-    relay_password_needs_tls(&host);
     mail_runs_on_while_its_section_is_withheld(&host);
     host.sh(&format!(
         "echo 'import signal; signal.pause()' > {HELPER}/helper.py; \
@@ -174,23 +173,6 @@ fn certificates_are_chosen_by_name(host: &Host) {
         assert_fails(host, service, "example.com.key: No such file");
     }
     host.create_certificate("example.com");
-}
-
-fn relay_password_needs_tls(host: &Host) {
-    start_relay(host);
-    edit_mail(host, |mail| mail["relay"]["host"] = json!("[10.9.0.9]:588"));
-    run(host);
-    assert_eq!(
-        relayed(host, 587, "ann@example.com", "far@example.net").1,
-        "far@example.net"
-    );
-    edit_mail(host, |mail| mail["relay"]["host"] = json!("[10.9.0.9]:587"));
-    run(host);
-    assert_eq!(send(host, 587, "ann@example.com", "far@example.net"), "250");
-    host.wait_until("the message is deferred", |host| {
-        host.sh("postqueue -p")
-            .contains("TLS is required, but was not offered")
-    });
 }
 
 fn mail_runs_on_while_its_section_is_withheld(host: &Host) {
