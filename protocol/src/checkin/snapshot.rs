@@ -209,8 +209,7 @@ pub struct Mail {
     pub dkim: Vec<DkimKey>,
     /// Domains for which this host accepts mail.
     pub receive_domains: Vec<String>,
-    /// All existing accounts. A mailbox directory with any other name belongs to a deleted account
-    /// (MAIL-4).
+    /// All existing accounts. An account that leaves this list was deleted (MAIL-4).
     pub mailbox_ids: Vec<String>,
     pub db: MailDatabase,
     pub unsubscribe: Unsubscribe,

@@ -103,8 +103,8 @@ pub struct RelayOutage {
 }
 
 impl RelayOutage {
-    /// `failed_at` has the Unix time of each message's last failed attempt. `previous` is the result
-    /// of the last run, which stands while Postfix tries its messages again.
+    /// `failed_at` has the Unix time of each message's last failed attempt. `previous` is the
+    /// result of the last run, which stands while Postfix tries its messages again.
     pub fn find(
         relays: &Relays<'_>,
         queue: &[QueuedMessage],
