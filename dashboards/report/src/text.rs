@@ -46,7 +46,7 @@ pub(crate) fn markup(template: &str, values: &serde_json::Value) -> String {
     ) + "\n"
 }
 
-/// Escapes all markup, except backticks around a plain name.
+/// Escapes all markup, except backticks around a plain name. Nothing in the text becomes a link.
 pub(crate) fn markdown(text: &str) -> String {
     let text = one_line(text);
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "_-.*".contains(c);
@@ -56,12 +56,37 @@ pub(crate) fn markdown(text: &str) -> String {
         .map(|(index, part)| match index % 2 {
             0 => escape_markdown(part),
             _ if !part.is_empty() && part.chars().all(is_plain) => format!("`{part}`"),
+            _ if may_become_link(part) && !part.contains('|') => format!("`{part}`"),
             _ => escape_markdown(&format!("`{part}`")),
         })
         .collect()
 }
 
+/// Whether GitHub could find a URL, a mail address, a user or an issue in the text.
+fn may_become_link(text: &str) -> bool {
+    let mut after_hashes = text.split('#').skip(1);
+    text.contains("://")
+        || text.contains('@')
+        || text.to_ascii_lowercase().contains("www.")
+        || after_hashes.any(|rest| rest.starts_with(|c: char| c.is_ascii_digit()))
+}
+
+/// A backslash does not prevent a link, so a word that could be one becomes code.
 fn escape_markdown(text: &str) -> String {
+    // Code can contain neither a backtick nor, in a table, a bar.
+    const SEPARATORS: [char; 3] = [' ', '`', '|'];
+    let escape_word = |piece: &str| {
+        let word = piece.trim_end_matches(SEPARATORS);
+        if !may_become_link(word) {
+            return escape_characters(piece);
+        }
+        let word = word.trim_end_matches(['.', ',', ';', ':']);
+        format!("`{word}`{}", escape_characters(&piece[word.len()..]))
+    };
+    text.split_inclusive(SEPARATORS).map(escape_word).collect()
+}
+
+fn escape_characters(text: &str) -> String {
     let mut escaped = String::new();
     for c in text.chars() {
         if r"\`*_[]<>|&~#$@".contains(c) {
@@ -85,6 +110,23 @@ pub(crate) fn cell(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn nothing_becomes_a_link() {
+        for (text, expected) in [
+            (
+                "at https://a.invalid/b_c, or",
+                "at `https://a.invalid/b_c`, or",
+            ),
+            ("WWW.a.invalid.", "`WWW.a.invalid`."),
+            ("me@a.invalid #12", "`me@a.invalid` `#12`"),
+            ("[a](ftp://b)", "`[a](ftp://b)`"),
+            ("`http://a`", "`http://a`"),
+            ("http://a|www.b`<i>", r"`http://a`\|`www.b`\`\<i\>"),
+        ] {
+            assert_eq!(markdown(text), expected);
+        }
+    }
 
     #[test]
     fn only_paired_backticks_mark_code() {
