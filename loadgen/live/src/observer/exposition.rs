@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use agent_drive::secrets::{REDACTED, SecretSet, is_sensitive_name, redact_start};
+use agent_drive::secrets::{REDACTED, SecretSet, is_secret_label, redact_start};
 use prometheus_scraper::borrowed::{MetricFamily, MetricValue};
 use prometheus_scraper::owned::MetricType;
 use prometheus_scraper::{TextFormat, text_parse_family};
@@ -14,6 +14,7 @@ use prometheus_scraper::{TextFormat, text_parse_family};
 const LINE_BYTES_MAX: usize = 16 << 10;
 const LABELS_MAX: usize = 16;
 const LABEL_BYTES_MAX: usize = 120;
+/// From this length on, lower-case letters are not taken for a word.
 const CREDENTIAL_BYTES_MIN: usize = 32;
 
 /// The value of one series.
@@ -30,9 +31,11 @@ impl Sample {
     pub(super) fn shown_labels(&self) -> BTreeMap<String, String> {
         let shown = |text: &str| redact_start(text, LABEL_BYTES_MAX, &SecretSet::default());
         let label = |(name, value): (&String, &String)| {
-            // A key can look like a pod's name. A short value, as in `key="sessions"`, names
-            // something else.
-            let is_credential = is_sensitive_name(name) && value.len() >= CREDENTIAL_BYTES_MIN;
+            // A word under this name, as in `key="sessions"`, names an entry of a cache or a map.
+            let is_entry = name == "key"
+                && value.len() < CREDENTIAL_BYTES_MIN
+                && value.chars().all(|it| it.is_ascii_lowercase() || it == '_');
+            let is_credential = is_secret_label(name) && !is_entry;
             (
                 shown(name),
                 shown(if is_credential { REDACTED } else { value }),
