@@ -15,6 +15,7 @@
 mod active;
 mod dial;
 mod go;
+mod idle_closes;
 mod stream;
 mod usage;
 
@@ -39,6 +40,7 @@ use tokio_rustls::TlsConnector;
 
 use self::active::{ActiveConnection, ExchangeError, RequestTimeout};
 pub(crate) use self::go::ResponseError;
+use self::idle_closes::IdleCloses;
 use self::stream::Stream;
 #[doc(hidden)]
 pub use self::usage::{CompressedBody, ConnectionUsage};
@@ -180,6 +182,8 @@ pub struct Transport {
     /// Whether `source` overrides the shared list, and excludes the other IP version.
     is_source_fixed: bool,
     may_go_stale: bool,
+    /// See [`Self::accelerated`].
+    is_accelerated: bool,
     /// Set if connections behave like those of Go's client.
     go: Option<Arc<go::Profile>>,
 }
@@ -202,6 +206,7 @@ struct Shared {
     /// The addresses of the proxy if connections are tunnelled, otherwise of the portal.
     addresses: dns::Cache,
     response_bytes_max: usize,
+    idle_closes: IdleCloses,
 }
 
 struct TlsTarget {
@@ -257,12 +262,14 @@ impl Transport {
             proxy: settings.proxy,
             addresses: dns::Cache::default(),
             response_bytes_max: settings.answer_bytes_max,
+            idle_closes: IdleCloses::default(),
         };
         Ok(Self {
             shared: Arc::new(shared),
             source: None,
             is_source_fixed: false,
             may_go_stale: true,
+            is_accelerated: false,
             go: None,
         })
     }
@@ -296,6 +303,16 @@ impl Transport {
     pub fn without_stale_connections(self) -> Self {
         Self {
             may_go_stale: false,
+            ..self
+        }
+    }
+
+    /// For agents that sync more often than real ones. Their connections avoid a short idle timeout
+    /// that only they could meet.
+    #[must_use]
+    pub fn accelerated(self) -> Self {
+        Self {
+            is_accelerated: true,
             ..self
         }
     }
@@ -373,6 +390,7 @@ impl Transport {
             peer: None,
             idle_timeout: None,
             may_go_stale: self.may_go_stale,
+            is_accelerated: self.is_accelerated,
             go: self.go.as_ref().map(|it| it.extensions),
             session: None,
             usage: ConnectionUsage::new(client),
@@ -403,6 +421,7 @@ pub struct Connection {
     /// The timeout that the server announced on the latest connection.
     idle_timeout: Option<IdleTimeout>,
     may_go_stale: bool,
+    is_accelerated: bool,
     /// Set for a client like Go's.
     go: Option<&'static dyn go::Extensions>,
     /// Takes the place of `idle_stream` if the server chose HTTP/2.
@@ -611,8 +630,13 @@ impl Connection {
     /// Takes the idle stream, unless the portal has closed it or sent unsolicited data.
     fn take_idle_stream(&mut self) -> Option<Stream> {
         let is_reusable = self.is_open();
-        let (mut stream, _) = self.idle_stream.take()?;
-        (is_reusable && stream.is_silent()).then_some(stream)
+        let (mut stream, since) = self.idle_stream.take().filter(|_| is_reusable)?;
+        let mut is_usable = stream.is_silent();
+        if self.is_accelerated {
+            let closes = &self.shared.idle_closes;
+            is_usable = closes.allows(since.elapsed(), is_usable, Instant::now());
+        }
+        is_usable.then_some(stream)
     }
 }
 

@@ -327,6 +327,7 @@ impl Shard {
                             self.check_in_transport.clone().without_stale_connections()
                         }
                         (Protocol::Pbx, None) => self.transport.clone().without_stale_connections(),
+                        _ if population.tempo < 1.0 => self.transport.clone().accelerated(),
                         _ => self.transport.clone(),
                     }
                     .with_client(self.scenario.client_of(population)),
