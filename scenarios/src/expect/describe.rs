@@ -23,7 +23,7 @@ impl Expected {
     }
 
     /// The description with `at least`, if [`Self::text`] states a minimum share without it. That
-    /// text has to stay, because it names the expectation in JUnit reports and declarations.
+    /// text has to stay, because it names the expectation in JUnit reports.
     pub(super) fn text_with_minimum(&self) -> Option<String> {
         match *self {
             Expected::Convergence { share, .. } if share != Share::ALL => {

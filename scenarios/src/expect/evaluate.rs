@@ -46,6 +46,10 @@ impl Expectation {
             self.qualify(self.expected.with_default_outcome().text()),
             self.former_text(),
         ];
+        if let Some(shown) = self.expected.text_with_minimum() {
+            let shown = self.qualify(shown);
+            names.extend([self.with_title(shown.clone()), shown]);
+        }
         names.extend(self.title.clone());
         names
     }

@@ -21,6 +21,7 @@ use crate::evaluation::measure::Measurements;
 use crate::evaluation::measure::requirements::{Exemption, Requirement};
 use crate::evaluation::measure::timeline::IneffectiveStep;
 use crate::evaluation::{FinishedRun, portal_kind_of};
+use crate::internal::Action;
 use crate::scenario::tempo::Tempo;
 
 #[derive(Debug, Clone)]
@@ -140,7 +141,7 @@ impl<'a> Problem<'a> {
         if run.result.interrupted {
             problems.push(Self::Interrupted);
         }
-        problems.extend(never_responded(run.result));
+        problems.extend(never_responded(run));
         problems.extend(violations(run).into_iter().map(Self::Violation));
         problems.extend(run.details.panics.iter().map(Self::Panic));
         problems
@@ -171,9 +172,18 @@ impl<'a> Problem<'a> {
     }
 }
 
-fn never_responded<'a>(result: &RunResult) -> Option<Problem<'a>> {
-    let total = result.account.total();
-    if total.started == 0 || total.of(Class::Answered) > 0 {
+/// Whether the scenario's own faults account for every missing response.
+fn is_silenced_by_faults(run: FinishedRun<'_>) -> bool {
+    let mut actions = run.scenario.timeline.iter().map(|step| &step.action);
+    let has_faults = actions.any(|it| matches!(it, Action::Inject(_) | Action::Crash { .. }));
+    // Only in front of an external target are injected errors marked.
+    let mut errors = run.result.fleet.responses.errors.iter();
+    has_faults && (run.result.run.portal.is_none() || errors.all(|it| it.kind.injected))
+}
+
+fn never_responded(run: FinishedRun<'_>) -> Option<Problem<'_>> {
+    let total = run.result.account.total();
+    if total.started == 0 || total.of(Class::Answered) > 0 || is_silenced_by_faults(run) {
         return None;
     }
     let most_frequent = total
