@@ -45,6 +45,7 @@ mod tap;
 pub mod tls;
 pub mod wire;
 
+pub use proxy::Upstream;
 pub use server::{Config, RunningServer, Server, StartError};
 
 pub use crate::deprecated::in_root::*;

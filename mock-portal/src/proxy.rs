@@ -9,12 +9,15 @@ use std::sync::Arc;
 
 use agent_drive::{Connection, Exchange, TimeoutMode, Transport};
 use bytes::Bytes;
+use http::header::ORIGIN;
 use http::request::Parts;
-use http::{HeaderMap, HeaderValue, Request, Response};
+use http::{HeaderMap, HeaderValue, Method, Request, Response};
 use http_body_util::Full;
 use hyper::body::Incoming;
+use percent_encoding::percent_decode_str;
 use portal_core::fault::relay::{Outgoing, Relay};
 use portal_core::{EncodedResponse, Explanation, Portal};
+use protocol::checkin::parse_last_access_path;
 use protocol::dialect::{Dialect, Message};
 use protocol::endpoint::{self, Endpoint};
 use protocol::id::AgentId;
@@ -40,10 +43,19 @@ const NOT_FORWARDED: [&str; 9] = [
     "upgrade",
 ];
 
+/// The portal or Manager behind a proxy.
+#[derive(Debug)]
+pub struct Upstream {
+    /// For the agents' routes. It has the user's headers and client certificate.
+    pub with_credentials: Transport,
+    /// For all other requests, such as downloads.
+    pub anonymous: Transport,
+}
+
 /// The state that all proxied connections share.
 pub(crate) struct Proxy {
     relay: Relay,
-    upstream: Transport,
+    upstream: Upstream,
     journal: Arc<Journal>,
     clock: Clock,
 }
@@ -51,13 +63,14 @@ pub(crate) struct Proxy {
 /// One agent's connection through the proxy.
 pub(crate) struct ProxiedConnection {
     proxy: Arc<Proxy>,
-    upstream: Mutex<Connection>,
+    with_credentials: Mutex<Connection>,
+    anonymous: Mutex<Connection>,
 }
 
 impl Proxy {
     pub(crate) fn new(
         rules: Arc<Portal>,
-        upstream: Transport,
+        upstream: Upstream,
         journal: Arc<Journal>,
         clock: Clock,
     ) -> Self {
@@ -77,7 +90,8 @@ impl Proxy {
     pub(crate) fn accept(self: &Arc<Self>) -> Arc<ProxiedConnection> {
         Arc::new(ProxiedConnection {
             proxy: Arc::clone(self),
-            upstream: Mutex::new(self.upstream.connection()),
+            with_credentials: Mutex::new(self.upstream.with_credentials.connection()),
+            anonymous: Mutex::new(self.upstream.anonymous.connection()),
         })
     }
 
@@ -122,6 +136,17 @@ impl ProxiedConnection {
             return Ok(close_after(response, &head, incoming));
         };
 
+        if head.headers.contains_key(ORIGIN) {
+            let text =
+                "requests with an Origin header are not forwarded, because web pages send them";
+            return Ok(fail(flight, 403, "a request from an agent", text));
+        }
+        let upstream = if is_agent_route(&head, endpoint) {
+            &self.with_credentials
+        } else {
+            &self.anonymous
+        };
+
         let request = Outgoing {
             method: &head.method,
             path,
@@ -157,7 +182,7 @@ impl ProxiedConnection {
                     body: body.clone(),
                     patience: TimeoutMode::Stall,
                 };
-                let mut upstream = self.upstream.lock().await;
+                let mut upstream = upstream.lock().await;
                 let result = flight
                     .unless_reset(upstream.exchange(exchange, &mut ()))
                     .await?;
@@ -207,6 +232,18 @@ impl ProxiedConnection {
         }
         Ok(response)
     }
+}
+
+fn is_agent_route(head: &Parts, endpoint: Option<Endpoint>) -> bool {
+    let path = head.uri.path();
+    let is_last_access = head.method == Method::POST && parse_last_access_path(path).is_some();
+    // A placeholder in a dialect's path matches any text, which the upstream may resolve to another
+    // route.
+    let is_plain = |segment: &str| {
+        let segment = percent_decode_str(segment).decode_utf8_lossy();
+        !segment.contains(['/', '\\']) && !matches!(segment.split(';').next(), Some("." | ".."))
+    };
+    (endpoint.is_some() || is_last_access) && path.split('/').all(is_plain)
 }
 
 fn forwarded_headers(mut headers: HeaderMap, peer: Option<&Peer>) -> HeaderMap {

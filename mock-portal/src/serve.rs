@@ -144,7 +144,7 @@ pub async fn serve<M, S, B>(
         };
 
         listener_config.connections.accepted.fetch_add(1, Relaxed);
-        let peer = stream.peer_addr().ok().map(|peer| peer.ip());
+        let peer = stream.peer_addr().ok();
         let progress = Arc::new(Progress::from(peer));
         let connection = Connection {
             service: service(Arc::clone(&progress)),
@@ -153,7 +153,7 @@ pub async fn serve<M, S, B>(
             timeouts: listener_config.patience,
             connections: Arc::clone(&listener_config.connections),
             phase: phase.clone(),
-            tls_faults: tls_faults.clone().zip(peer),
+            tls_faults: tls_faults.clone().zip(peer.map(|it| it.ip())),
         };
         tasks.spawn(connection.run(stream, acceptor.clone()));
     }

@@ -7,7 +7,6 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use agent_drive::Transport;
 use axum::Extension;
 use http::{Request, Response};
 use hyper::body::Incoming;
@@ -20,6 +19,7 @@ use protocol::endpoint::Endpoint;
 use record::{Outcome, PortalCounters};
 use rustls::ServerConfig;
 use serde::Serialize;
+use tempfile::TempPath;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -29,10 +29,11 @@ use crate::agent_api::{AgentApi, CheckIns, Peer, Profile, Wiring};
 use crate::clock::Clock;
 use crate::connection_gate::ConnectionGate;
 use crate::control_api::calls::connection::ConnectionView;
+use crate::control_api::peer::{Client, can_identify_clients};
 use crate::control_api::{self, ControlApi, LabToken};
 use crate::journal::{Capacity, Journal};
 use crate::latency::Latencies;
-use crate::proxy::Proxy;
+use crate::proxy::{Proxy, Upstream};
 use crate::serve::{self, BindError, ConnectionFaults, Connections, ListenerConfig, Phase};
 use crate::store::{self, Data, DataError, PersistError, Store};
 use crate::tap::Tap;
@@ -59,7 +60,8 @@ pub struct Config {
     pub check_in_keys: bool,
     /// Address of the control API; port 0 picks a free port.
     pub lab: SocketAddr,
-    /// The token of the control API. Required unless its address is loopback.
+    /// The token of the control API. Required unless its address is loopback. Without one, the API
+    /// serves only this process's user and root.
     pub lab_token: Option<LabToken>,
     pub settings: Settings,
     pub journal: Capacity,
@@ -106,6 +108,9 @@ pub enum StartError {
         "the control API would be exposed on {0} without authentication; set a lab token, or use a loopback address"
     )]
     OpenLab(SocketAddr),
+    /// The system does not show who owns a connection, so the control API needs a token.
+    #[error("cannot write a token for the control API to the temporary directory: {0}")]
+    LabToken(std::io::Error),
     /// The data file cannot be used.
     #[error(transparent)]
     Data(#[from] DataError),
@@ -129,7 +134,7 @@ impl Server {
     /// and journal calls, and the reset.
     pub async fn start_proxy(
         config: Config,
-        upstream: Transport,
+        upstream: Upstream,
     ) -> Result<RunningServer, StartError> {
         let mut running = Self::launch(config, Some(upstream))?;
         // The upstream signs the releases.
@@ -137,13 +142,8 @@ impl Server {
         Ok(running)
     }
 
-    fn launch(
-        mut config: Config,
-        upstream: Option<Transport>,
-    ) -> Result<RunningServer, StartError> {
-        if !config.lab.ip().is_loopback() && config.lab_token.is_none() {
-            return Err(StartError::OpenLab(config.lab));
-        }
+    fn launch(mut config: Config, upstream: Option<Upstream>) -> Result<RunningServer, StartError> {
+        let token_file = protect_control_api(&mut config)?;
 
         let tls = config
             .certificate
@@ -265,8 +265,27 @@ impl Server {
             journal,
             store,
             gate,
+            _token_file: token_file,
         })
     }
+}
+
+/// Makes sure that the control API has a token, unless it can tell its own user from others. Returns
+/// the file of a generated token.
+fn protect_control_api(config: &mut Config) -> Result<Option<TempPath>, StartError> {
+    if config.lab_token.is_some() {
+        return Ok(None);
+    }
+    if !config.lab.ip().is_loopback() {
+        return Err(StartError::OpenLab(config.lab));
+    }
+    if can_identify_clients() {
+        return Ok(None);
+    }
+    let (token, file) = LabToken::generate().map_err(StartError::LabToken)?;
+    tracing::info!(file = %file.display(), "control calls need the token in this file");
+    config.lab_token = Some(token);
+    Ok(Some(file))
 }
 
 /// Creates the portal and, if there is a data file, restores its state and starts the store.
@@ -309,6 +328,7 @@ pub struct RunningServer {
     lab: ListenerTask,
     taps: Vec<TapListener>,
     routers: Vec<ListenerTask>,
+    _token_file: Option<TempPath>,
 }
 
 /// An additional listener of the agent API, with the data that a restart needs to open it again.
@@ -568,7 +588,7 @@ impl AgentService {
             service_fn(move |mut request: Request<Incoming>| {
                 let content_length_line = progress.request_begins();
                 if let Some(peer) = progress.peer() {
-                    request.extensions_mut().insert(Peer(peer));
+                    request.extensions_mut().insert(Peer(peer.ip()));
                 }
                 if let Some(tap) = &tap {
                     request.extensions_mut().insert(Arc::clone(tap));
@@ -615,9 +635,12 @@ pub(crate) fn start_router(
         connections: Arc::default(),
         faults: ConnectionFaults::default(),
     };
+    let server = address(&listener, (Ipv4Addr::UNSPECIFIED, 0).into());
     let service = move |progress: Arc<Progress>| {
         let router = router.clone();
-        service_fn(move |request: Request<Incoming>| {
+        let client = Arc::new(Client::new(progress.peer(), server));
+        service_fn(move |mut request: Request<Incoming>| {
+            request.extensions_mut().insert(Arc::clone(&client));
             progress.request_begins();
             let router = router.clone();
             let progress = Arc::clone(&progress);

@@ -12,7 +12,7 @@
 mod player;
 
 use std::io;
-use std::net::IpAddr;
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -59,7 +59,7 @@ pub struct Progress {
     content_length_line: AtomicBool,
     /// The script for the response that hyper writes next.
     script: Mutex<Option<Box<Script>>>,
-    peer: Option<IpAddr>,
+    peer: Option<SocketAddr>,
 }
 
 /// The connection is idle between requests.
@@ -73,14 +73,14 @@ const SCRIPTED: u8 = 3;
 
 impl Progress {
     /// Creates the state for a connection from `peer`.
-    pub fn from(peer: Option<IpAddr>) -> Self {
+    pub fn from(peer: Option<SocketAddr>) -> Self {
         Self {
             peer,
             ..Self::default()
         }
     }
 
-    pub fn peer(&self) -> Option<IpAddr> {
+    pub fn peer(&self) -> Option<SocketAddr> {
         self.peer
     }
 

@@ -12,9 +12,10 @@ pub use crate::hetzner::HetznerServer;
 pub use error::ControlError;
 pub use request::{AgentsQuery, AgentsState, ClockInput, OperationInput, TokensInput};
 pub use response::{
-    AgentDetail, AgentKey, AgentState, AgentSummary, AgentsPage, Census, ClockView, CounterLine,
-    Counters, DesiredSet, DesiredView, FaultView, OperationPosted, OperationStatus, OperationView,
-    ReleaseKeyView, ReleasePublished, ReleaseView, SignedReleasePublished, TokenLine, TokensMade,
+    AgentDetail, AgentKey, AgentState, AgentSummary, AgentsPage, Census, ClockView, ClusterView,
+    CounterLine, Counters, DesiredSet, DesiredView, FaultView, OperationPosted, OperationStatus,
+    OperationView, ReleaseKeyView, ReleasePublished, ReleaseView, SignedReleasePublished,
+    TokenLine, TokensMade,
 };
 
 use std::collections::BTreeMap;
@@ -29,6 +30,7 @@ use protocol::id::{
 use protocol::internal::Kind;
 use protocol::limits::BODY_BYTES_MAX;
 use protocol::pbx::operation::ParamsError;
+use protocol::pbx::release::Manifest;
 use protocol::verified::{SignedManifest, sign_manifest};
 use scenario::fault::FaultId;
 use scenario::internal::{ActiveRule, FaultRule, Injection};
@@ -108,8 +110,12 @@ impl<'a> Control<'a> {
             .collect();
         let mut tokens = Vec::new();
         let mut changes = Vec::new();
+        let mut created = true;
         for (shard, bindings) in locked.iter_mut().zip(by_shard.into_values()) {
             let Shard { state, sealer, .. } = &mut **shard;
+            created &= bindings
+                .iter()
+                .all(|(_, it)| !state.clusters.contains_key(&it.cluster));
             let mut tx = Transaction::new(state);
             for (index, binding) in bindings {
                 if !tx.state().clusters.contains_key(&binding.cluster) {
@@ -130,7 +136,10 @@ impl<'a> Control<'a> {
         }
         tokens.sort_by_key(|(index, _)| *index);
         let tokens = tokens.into_iter().map(|(_, line)| line).collect();
-        Ok((TokensMade { tokens }, self.portal.assign_sequence(changes)))
+        Ok((
+            TokensMade { tokens, created },
+            self.portal.assign_sequence(changes),
+        ))
     }
 
     /// `GET /agents`.
@@ -254,6 +263,21 @@ impl<'a> Control<'a> {
         ))
     }
 
+    /// `GET /clusters/{id}`.
+    pub fn cluster(&self, id: &ClusterId) -> Result<ClusterView, ControlError> {
+        let shard = self.portal.cluster_shard(id);
+        let cluster = find_cluster(&shard.state, id)?;
+        let agents = cluster
+            .agents
+            .iter()
+            .filter_map(|id| shard.state.agents.get(id));
+        let active = agents.filter(|agent| !agent.is_revoked());
+        Ok(ClusterView {
+            servers: active.map(|agent| agent.node_name.clone()).collect(),
+            document: cluster.document.as_ref().map(|it| it.input.redacted()),
+        })
+    }
+
     /// `GET /clusters/{id}/desired`.
     pub fn desired(&self, cluster: &ClusterId) -> Result<DesiredView, ControlError> {
         let shard = self.portal.cluster_shard(cluster);
@@ -354,6 +378,11 @@ impl<'a> Control<'a> {
     /// `GET /releases`.
     pub fn releases(&self) -> Vec<ReleaseView> {
         self.portal.releases().views()
+    }
+
+    /// `GET /releases/{id}`.
+    pub fn release(&self, version: &ReleaseVersion) -> Option<Manifest> {
+        self.portal.releases().manifest(version).cloned()
     }
 
     /// `POST /releases`: signs the manifest payload byte for byte and publishes it.

@@ -51,6 +51,9 @@ pub struct DiscardedEvents {
     pub repeats: u64,
     /// Duplicates that differ from the stored event with the same sequence number.
     pub different_repeats: u64,
+    /// Those of the different duplicates that contradict the stored event.
+    #[serde(default)]
+    pub conflicting_repeats: u64,
     /// Events that arrived while earlier ones were missing.
     pub beyond_a_gap: u64,
 }
@@ -299,10 +302,26 @@ fn classify_events(
                 discarded.repeats += 1;
             } else {
                 discarded.different_repeats += 1;
+                let is_conflict = first.is_none_or(|first| contradicts(first, event));
+                discarded.conflicting_repeats += u64::from(is_conflict);
             }
         }
     }
     (stored, discarded)
+}
+
+/// An agent that resends an event may change its time, message and log, and omit its details (OPS-8).
+fn contradicts(first: &OperationEvent, repeat: &OperationEvent) -> bool {
+    fn differ<T: PartialEq>(first: Option<&T>, repeat: Option<&T>) -> bool {
+        first
+            .zip(repeat)
+            .is_some_and(|(first, repeat)| first != repeat)
+    }
+
+    first.step != repeat.step
+        || first.state != repeat.state
+        || differ(first.reason.as_ref(), repeat.reason.as_ref())
+        || differ(first.result.as_ref(), repeat.result.as_ref())
 }
 
 impl Operation {
@@ -340,6 +359,7 @@ impl Operation {
             events: self.events.clone(),
             repeats: self.not_stored.repeats,
             different_repeats: self.not_stored.different_repeats,
+            conflicting_repeats: self.not_stored.conflicting_repeats,
             beyond_a_gap: self.not_stored.beyond_a_gap,
             made_at: self.made_at,
             handed_out_at: self.handed_out_at,

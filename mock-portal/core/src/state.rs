@@ -447,6 +447,7 @@ impl ShardState {
         operation.events.extend_from_slice(stored);
         operation.not_stored.repeats += discarded.repeats;
         operation.not_stored.different_repeats += discarded.different_repeats;
+        operation.not_stored.conflicting_repeats += discarded.conflicting_repeats;
         operation.not_stored.beyond_a_gap += discarded.beyond_a_gap;
         if operation.ended_at.is_none() && operation.final_event().is_some() {
             operation.ended_at = Some(at);

@@ -14,14 +14,14 @@ mod releases;
 use axum::routing::MethodFilter;
 use portal_core::ControlError;
 use portal_core::control::{
-    AgentSummary, AgentsPage, AgentsState, ClockView, DesiredInput, DesiredSet, DesiredView,
-    FaultView, HetznerServer, OperationInput, OperationPosted, OperationView, ReleasePublished,
-    SignedReleasePublished, TokensInput, TokensMade,
+    AgentSummary, AgentsPage, AgentsState, ClockView, ClusterView, DesiredInput, DesiredSet,
+    DesiredView, FaultView, HetznerServer, OperationInput, OperationPosted, OperationView,
+    ReleasePublished, SignedReleasePublished, TokensInput, TokensMade,
 };
 use portal_core::internal::{MailInput, MailView};
 use portal_core::manager::site::SiteInput;
 use portal_core::manager::{KeyInput, KeyMade, SiteView};
-use protocol::id::{AgentId, ClusterId, OperationId, ServerId};
+use protocol::id::{AgentId, ClusterId, OperationId, ReleaseVersion, ServerId};
 use protocol::pbx::release::Manifest;
 use protocol::verified::SignedManifest;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
@@ -163,6 +163,27 @@ impl Verb {
     }
 }
 
+/// The response of `GET /capabilities`.
+#[derive(Serialize, JsonSchema)]
+struct Capabilities {
+    /// The groups of adapter calls that this API has.
+    capabilities: &'static [&'static str],
+}
+
+fn capabilities(_: &ControlApi, _: &ControlRequest) -> CallResult {
+    json_response(&Capabilities {
+        capabilities: &[
+            "document",
+            "operation",
+            "release",
+            "revoke",
+            "site",
+            "report",
+            "inspect",
+        ],
+    })
+}
+
 /// All routes of the control API.
 pub const CALLS: &[Call] = &[
     Call {
@@ -174,6 +195,16 @@ pub const CALLS: &[Call] = &[
         does: "lists all calls",
         answer: schema_of::<Index>,
         handler: index,
+    },
+    Call {
+        verb: Verb::Get,
+        path: "/capabilities",
+        id: None,
+        query: &[],
+        body: Body::None,
+        does: "lists what this API can do as the adapter of loadgen --control",
+        answer: schema_of::<Capabilities>,
+        handler: capabilities,
     },
     Call {
         verb: Verb::Post,
@@ -217,6 +248,16 @@ pub const CALLS: &[Call] = &[
         does: "revokes an agent",
         answer: schema_of::<AgentSummary>,
         handler: agents::revoke,
+    },
+    Call {
+        verb: Verb::Get,
+        path: "/clusters/{id}",
+        id: Some(schema_of::<ClusterId>),
+        query: &[],
+        body: Body::None,
+        does: "shows a cluster's servers, and its document without the secrets",
+        answer: schema_of::<ClusterView>,
+        handler: clusters::cluster,
     },
     Call {
         verb: Verb::Put,
@@ -391,6 +432,16 @@ pub const CALLS: &[Call] = &[
         does: "lists the releases and the keys that sign them",
         answer: schema_of::<releases::ReleasesView>,
         handler: releases::releases,
+    },
+    Call {
+        verb: Verb::Get,
+        path: "/releases/{id}",
+        id: Some(schema_of::<ReleaseVersion>),
+        query: &[],
+        body: Body::None,
+        does: "shows a release's manifest",
+        answer: schema_of::<Manifest>,
+        handler: releases::release,
     },
     Call {
         verb: Verb::Post,

@@ -1,22 +1,33 @@
 //! Access control for the control API. The API can revoke a whole fleet, so a web page must not be
 //! able to call it.
 //!
-//! Without a token, the API listens on loopback and the `Host` header must also name a
-//! loopback address. Otherwise a page whose domain resolves to 127.0.0.1 would get access (DNS
-//! rebinding). With a token, the token replaces that check. In both cases, writes from a browser
+//! Without a token, the API listens on loopback and serves only its own user and root. The `Host`
+//! header must also name a loopback address, or a page whose domain resolves to 127.0.0.1 would get
+//! access (DNS rebinding). A token replaces these checks. In both cases, writes from a browser
 //! must be same-origin.
 
+use std::io::{self, Write as _};
 use std::net::IpAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
 
 use http::header::{AUTHORIZATION, HOST, ORIGIN};
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, Method};
+use protocol::hash::Sha256Hex;
+use ring::rand::SystemRandom;
+use tempfile::TempPath;
 
 use super::error::{Code, ControlApiError};
+use super::peer::{Client, is_trusted};
 
 /// The bearer token of the control API. `Debug` redacts it.
 #[derive(Clone, PartialEq, Eq)]
-pub struct LabToken(String);
+pub struct LabToken {
+    text: String,
+    /// Where the user finds a token that the server has generated.
+    file: Option<PathBuf>,
+}
 
 /// The text cannot be used as a bearer token. The message does not include the text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -30,7 +41,10 @@ impl std::str::FromStr for LabToken {
         let is_valid =
             (8..=200).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_graphic());
         if is_valid {
-            Ok(Self(text.to_owned()))
+            Ok(Self {
+                text: text.to_owned(),
+                file: None,
+            })
         } else {
             Err(InvalidLabToken)
         }
@@ -44,9 +58,33 @@ impl std::fmt::Debug for LabToken {
 }
 
 impl LabToken {
+    /// Creates a random token in a file that only this user can read. Dropping the path deletes it.
+    pub(crate) fn generate() -> io::Result<(Self, TempPath)> {
+        let random = ring::rand::generate::<[u8; 32]>(&SystemRandom::new())
+            .map_err(|_| io::Error::other("the system's random source failed"))?;
+        let text = Sha256Hex::of(&random.expose()).to_string();
+        let mut file = tempfile::Builder::new()
+            .prefix("mock-portal-token-")
+            .tempfile()?;
+        file.write_all(text.as_bytes())?;
+        let token = Self {
+            text,
+            file: Some(file.path().to_owned()),
+        };
+        Ok((token, file.into_temp_path()))
+    }
+
+    fn hint(&self) -> String {
+        let hint = "send Authorization: Bearer TOKEN";
+        match &self.file {
+            Some(file) => format!("{hint}; the token is in {}", file.display()),
+            None => hint.to_owned(),
+        }
+    }
+
     /// Compares in constant time, so that timing does not reveal how many bytes matched.
     fn matches(&self, other: &str) -> bool {
-        let own = self.0.as_bytes();
+        let own = self.text.as_bytes();
         let other = other.as_bytes();
         own.len() == other.len()
             && own.iter().zip(other).fold(0, |diff, (a, b)| diff | (a ^ b)) == 0
@@ -54,7 +92,7 @@ impl LabToken {
 
     /// Returns the token for use in an `Authorization` header.
     pub fn expose(&self) -> &str {
-        &self.0
+        &self.text
     }
 }
 
@@ -81,7 +119,7 @@ pub(super) fn check(token: Option<&LabToken>, request: &Parts) -> Result<(), Con
                 return Err(ControlApiError::new(
                     Code::Unauthorized,
                     detail,
-                    "send Authorization: Bearer TOKEN",
+                    token.hint(),
                 ));
             }
         }
@@ -106,6 +144,25 @@ pub(super) fn check(token: Option<&LabToken>, request: &Parts) -> Result<(), Con
         ));
     }
     Ok(())
+}
+
+/// Checks that the connection belongs to a trusted user. A call in process has no connection.
+pub(super) async fn check_user(request: &Parts) -> Result<(), ControlApiError> {
+    let Some(client) = request.extensions.get::<Arc<Client>>() else {
+        return Ok(());
+    };
+    let detail = match client.user().await {
+        Some(user) if is_trusted(user) => return Ok(()),
+        Some(user) => {
+            format!("this control API serves only its own user and root, not user {user}")
+        }
+        None => "cannot find out which user owns this connection".to_owned(),
+    };
+    Err(ControlApiError::new(
+        Code::Forbidden,
+        detail,
+        "call it as the user who started the server, or start mock-portal with --lab-token",
+    ))
 }
 
 /// Returns the value of a header, if present. Rejects repeated headers.

@@ -10,6 +10,7 @@ mod guard;
 pub mod metrics;
 mod page;
 pub(crate) mod parse;
+pub(crate) mod peer;
 mod process_metrics;
 mod proxy;
 
@@ -151,6 +152,10 @@ impl FromRequest<Arc<ControlApi>> for ControlRequest {
     ) -> Result<Self, ControlApiError> {
         let (mut head, body) = request.into_parts();
         guard::check(api.token.as_ref(), &head)?;
+        // Prometheus runs as a user of its own.
+        if api.token.is_none() && head.uri.path() != metrics::METRICS_PATH {
+            guard::check_user(&head).await?;
+        }
         let params = RawPathParams::from_request_parts(&mut head, api)
             .await
             .map_err(|_| {

@@ -66,10 +66,13 @@ fn calls(generator: &mut SchemaGenerator) -> Vec<AdapterCall> {
         "restart",
         "clean_up",
         "expiry",
+        "inspect",
     ];
     let report = json!({"type": ["object", "null"], "description": "The stored fields of the last sync request."});
+    let created =
+        json!({"type": "boolean", "description": "Whether this call created the cluster."});
 
-    vec![
+    let mut calls = vec![
         AdapterCall {
             verb: "GET",
             path: "/capabilities",
@@ -82,7 +85,10 @@ fn calls(generator: &mut SchemaGenerator) -> Vec<AdapterCall> {
             path: "/tokens",
             capability: "setup",
             summary: "creates one token, and its cluster if necessary",
-            response: field("tokens", &list(token)),
+            response: object(
+                &json!({"tokens": list(token), "created": created}),
+                &["tokens"],
+            ),
         },
         AdapterCall {
             verb: "PUT",
@@ -144,9 +150,43 @@ fn calls(generator: &mut SchemaGenerator) -> Vec<AdapterCall> {
             verb: "DELETE",
             path: "/clusters/{id}",
             capability: "clean_up",
-            summary: "deletes a cluster that POST /tokens returned",
+            summary: "deletes a cluster that POST /tokens created",
             response: any(),
         },
+    ];
+    calls.extend(inspect_calls());
+    calls
+}
+
+/// The calls with which a run checks that it changes only what is the lab's.
+fn inspect_calls() -> [AdapterCall; 3] {
+    let cluster = json!({
+        "servers": {"type": "array", "items": {"type": "string"}, "description": "The node names of the agents that are not revoked."},
+        "document": {"type": ["object", "null"], "description": "The document as it was set, with or without its secrets. Null if there is none, or only a placeholder."},
+    });
+    let call = |path, summary, response| AdapterCall {
+        verb: "GET",
+        path,
+        capability: "inspect",
+        summary,
+        response,
+    };
+    [
+        call(
+            "/clusters/{id}",
+            "shows a cluster; 404 if it is unknown",
+            object(&cluster, &["servers", "document"]),
+        ),
+        call(
+            "/releases/{id}",
+            "shows an unsigned manifest; 404 if POST /releases would replace none",
+            json_schema!({"type": "object"}),
+        ),
+        call(
+            "/sites/{id}",
+            "shows a Manager's site; 404 if it is unknown",
+            field("site", &json!({"type": "object"})),
+        ),
     ]
 }
 

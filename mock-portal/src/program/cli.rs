@@ -181,7 +181,7 @@ pub(super) struct Proxy {
     /// Seed for the random choices of fault rules.
     #[arg(long, value_name = "N", default_value_t = 1, env = "MOCK_PORTAL_SEED")]
     pub seed: u64,
-    /// Header to add to upstream requests, or @FILE with one header per line. Repeatable.
+    /// Header to add to requests on the agents' routes, or @FILE with one header per line. Repeatable.
     #[arg(
         long,
         value_name = "NAME: VALUE",
@@ -192,7 +192,7 @@ pub(super) struct Proxy {
     /// PEM file with the upstream's CA or self-signed certificate.
     #[arg(long, value_name = "FILE", env = "MOCK_PORTAL_CA_FILE")]
     pub ca_file: Option<PathBuf>,
-    /// PEM file with a client certificate for the upstream.
+    /// PEM file with a client certificate for the agents' routes of the upstream.
     #[arg(long, value_name = "FILE", env = "MOCK_PORTAL_CLIENT_CERT")]
     pub client_cert: Option<PathBuf>,
     /// PEM file with the private key, if --client-cert does not contain it.

@@ -4,13 +4,13 @@
 use std::io::Write as _;
 use std::path::Path;
 
+use agent_drive::BaseUrl;
 use agent_drive::client::ClientOptions;
-use agent_drive::{BaseUrl, Transport};
 use anyhow::{Context as _, anyhow};
 use mock_portal::journal::Capacity;
 use mock_portal::store::{Data, DataError};
 use mock_portal::tls::Certificate;
-use mock_portal::{Config, Server, StartError, keys};
+use mock_portal::{Config, Server, StartError, Upstream, keys};
 use protocol::checkin::RESPONSE_BYTES_MAX;
 use rustix::process::Signal;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -30,12 +30,15 @@ pub(super) fn proxy(options: Proxy) -> Result<(), Failure> {
         portal_core::Settings::of_seed(options.seed),
     )?;
     config.journal = Capacity::of(options.journal as usize);
-    let client = ClientOptions {
-        headers: options.header,
+    let anonymous = ClientOptions {
         ca_file: options.ca_file,
+        ..ClientOptions::default()
+    };
+    let with_credentials = ClientOptions {
+        headers: options.header,
         client_cert: options.client_cert,
         client_key: options.client_key,
-        ..ClientOptions::default()
+        ..anonymous.clone()
     };
     let url = options.upstream.trim_end_matches('/');
     let url = url
@@ -48,18 +51,25 @@ pub(super) fn proxy(options: Proxy) -> Result<(), Failure> {
             "--upstream {base} is the proxy's own port; choose another with --listen"
         )));
     }
-    let upstream = client
-        .load()
-        .and_then(|client| match client.id_headers()?.first() {
-            Some((name, _)) => Err(format!(
+    let transport = |options: ClientOptions| {
+        let client = options.load().map_err(usage)?;
+        if let Some((name, _)) = client.id_headers().map_err(usage)?.first() {
+            return Err(usage(format!(
                 "--header: {name} has a placeholder, which only loadgen fills in; use a fixed value"
-            )),
-            None => client.transport(base, RESPONSE_BYTES_MAX),
-        });
-    run_server(config, Some(upstream.map_err(usage)?))
+            )));
+        }
+        client
+            .transport(base.clone(), RESPONSE_BYTES_MAX)
+            .map_err(usage)
+    };
+    let upstream = Upstream {
+        with_credentials: transport(with_credentials)?,
+        anonymous: transport(anonymous)?,
+    };
+    run_server(config, Some(upstream))
 }
 
-fn run_server(config: Config, upstream: Option<Transport>) -> Result<(), Failure> {
+fn run_server(config: Config, upstream: Option<Upstream>) -> Result<(), Failure> {
     raise_open_files();
     let runtime = tokio::runtime::Runtime::new().context("cannot start the async runtime")?;
     runtime.block_on(serve(config, upstream))
@@ -81,7 +91,7 @@ fn raise_open_files() {
     }
 }
 
-async fn serve(config: Config, upstream: Option<Transport>) -> Result<(), Failure> {
+async fn serve(config: Config, upstream: Option<Upstream>) -> Result<(), Failure> {
     // Install the handlers before printing the ready line, since its reader may send a signal
     // immediately.
     let mut terminate = signal(SignalKind::terminate()).context("SIGTERM cannot be caught")?;
@@ -120,6 +130,7 @@ async fn serve(config: Config, upstream: Option<Transport>) -> Result<(), Failur
 fn start_failure(error: StartError) -> Failure {
     match error {
         StartError::Bind(error) => Failure::Failed(error.into()),
+        error @ StartError::LabToken(_) => Failure::Failed(error.into()),
         StartError::OpenLab(address) => Failure::Usage(anyhow!(
             "--lab {address} would expose the control API without authentication; \
              add --lab-token, or use a loopback address"

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use agent_drive::BaseUrl;
 use agent_drive::client::ClientOptions;
-use mock_portal::{Config, RunningServer, Server};
+use mock_portal::{Config, RunningServer, Server, Upstream};
 use portal_core::Settings;
 use serde_json::{Value, json};
 use tokio::io::AsyncWriteExt as _;
@@ -29,7 +29,11 @@ impl Target {
         let base = BaseUrl::parse_manager(&upstream.manager_url).unwrap();
         let client = ClientOptions::default().load().unwrap();
         let transport = client.transport(base, 1 << 20).unwrap();
-        let proxy = Server::start_proxy(Config::new(Settings::of_seed(7)), transport).await;
+        let transports = Upstream {
+            with_credentials: transport.clone(),
+            anonymous: transport,
+        };
+        let proxy = Server::start_proxy(Config::new(Settings::of_seed(7)), transports).await;
         [
             (server(|_| {}).await, None),
             (upstream, Some(proxy.unwrap())),

@@ -8,6 +8,7 @@
     reason = "a failed unwrap points to the failing line of the test"
 )]
 
+mod access;
 mod agent_api;
 mod client;
 mod control_api;

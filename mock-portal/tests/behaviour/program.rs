@@ -12,7 +12,7 @@ use super::client::{Message, address, exchange, post};
 
 pub(crate) const PROGRAM: &str = env!("CARGO_BIN_EXE_mock-portal");
 
-fn command(arguments: &[&str]) -> Command {
+pub(crate) fn command(arguments: &[&str]) -> Command {
     let mut command = Command::new(PROGRAM);
     command
         .args(arguments)

@@ -1,6 +1,6 @@
 //! The response types of the control API. They contain no secrets except newly created tokens.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use protocol::endpoint::Endpoint;
@@ -32,6 +32,18 @@ use crate::request::PortalNow;
 pub struct TokensMade {
     /// The tokens, in the order of their nodes.
     pub tokens: Vec<TokenLine>,
+    /// Whether this call created all their clusters.
+    #[serde(default)]
+    pub created: bool,
+}
+
+/// Response of `GET /clusters/{id}`.
+#[derive(Debug, Clone, PartialEq, Serialize, JsonSchema)]
+pub struct ClusterView {
+    /// The node names of the agents that are not revoked.
+    pub servers: BTreeSet<NodeName>,
+    /// The document, its secrets redacted; null before the first.
+    pub document: Option<Value>,
 }
 
 /// An enrollment token and its bindings; null means unbound.
@@ -230,6 +242,8 @@ pub struct OperationView {
     pub repeats: u64,
     /// Duplicate events with different content; the first version was kept (OPS-8).
     pub different_repeats: u64,
+    /// Those of the different duplicates that have another step, state, reason or result.
+    pub conflicting_repeats: u64,
     /// Events dropped because earlier ones were missing (OPS-8).
     pub beyond_a_gap: u64,
     /// The creation time.

@@ -192,12 +192,16 @@ fn ops_8_acknowledges_highest_contiguous_event() {
         );
     }
     // A repeat that differs is counted and not stored.
-    let mut other = event(2, Some(Step::ConfirmS3), EventState::Succeeded);
+    let mut other = event(2, Some(Step::Save), EventState::Started);
     other.message = Some("another".to_owned());
     assert_eq!(send_events(&mut lab, &agent, &id, vec![other]), 7);
     let view = lab.portal.control(lab.now).operation(&id).unwrap();
     assert_eq!(view.events[1], step_events([2])[0]);
-    assert_eq!(view.different_repeats, 1);
+    assert_eq!((view.different_repeats, view.conflicting_repeats), (1, 0));
+    let failed = event(2, Some(Step::Save), EventState::Failed);
+    send_events(&mut lab, &agent, &id, vec![failed]);
+    let view = lab.portal.control(lab.now).operation(&id).unwrap();
+    assert_eq!((view.different_repeats, view.conflicting_repeats), (2, 1));
 }
 
 // rule OPS-8: a result repeated after the end is acknowledged, and the first result is kept.
@@ -219,6 +223,7 @@ fn ops_8_keeps_first_result() {
     let view = lab.portal.control(lab.now).operation(&id).unwrap();
     assert_eq!(view.result.unwrap().get(), r#"{"n":1}"#);
     assert_eq!((view.repeats, view.different_repeats), (1, 1));
+    assert_eq!(view.conflicting_repeats, 1);
 }
 
 // rule SIGN-6, rule OPS-10: events get 404 unless the operation was delivered to their sender.

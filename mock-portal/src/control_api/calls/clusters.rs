@@ -54,6 +54,10 @@ pub(super) fn set_desired(api: &ControlApi, request: &ControlRequest) -> CallRes
     json_with_changes(&result, changes)
 }
 
+pub(super) fn cluster(api: &ControlApi, request: &ControlRequest) -> CallResult {
+    json_response(&api.control().cluster(&request.id()?)?)
+}
+
 pub(super) fn desired(api: &ControlApi, request: &ControlRequest) -> CallResult {
     json_response(&api.control().desired(&request.id()?)?)
 }

@@ -5,7 +5,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::control_api::{
-    CallResult, ControlApi, ControlRequest, json_response, json_with_changes,
+    CallResult, ControlApi, ControlApiError, ControlRequest, json_response, json_with_changes,
 };
 
 pub(super) fn publish_release(api: &ControlApi, request: &ControlRequest) -> CallResult {
@@ -18,6 +18,17 @@ pub(super) fn publish_signed_release(api: &ControlApi, request: &ControlRequest)
     let (published, changes) = api.control().publish_signed_release(&request.body)?;
     tracing::info!(release = %published.version, "signed release published");
     json_with_changes(&published, changes)
+}
+
+pub(super) fn release(api: &ControlApi, request: &ControlRequest) -> CallResult {
+    let version = request.id()?;
+    let manifest = api.control().release(&version).ok_or_else(|| {
+        ControlApiError::not_found(
+            format!("there is no release {version}"),
+            "GET /releases lists them",
+        )
+    })?;
+    json_response(&manifest)
 }
 
 /// The response of `GET /releases`.

@@ -90,7 +90,7 @@ fn to_lookup(view: OperationView) -> Lookup {
         kind: view.kind,
         end: operation_end(view.state),
         finals: view.events.iter().filter(|event| is_final(event)).count() as u64,
-        different_repeats: view.different_repeats,
+        conflicting_repeats: view.conflicting_repeats,
         result,
     };
     Lookup::Found(operation, stored)
