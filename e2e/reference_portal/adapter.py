@@ -14,7 +14,11 @@ from typing import Any
 import store
 
 # Add "clean_up" to have each run delete its clusters.
-CAPABILITIES = ["document", "operation", "release", "revoke", "report"]
+CAPABILITIES = ["document", "operation", "release", "revoke", "report", "inspect"]
+
+
+def has_cluster(db: sqlite3.Connection, cluster: str) -> bool:
+    return db.execute("SELECT 1 FROM tokens WHERE cluster = ?", (cluster,)).fetchone() is not None
 
 
 def handle(db: sqlite3.Connection, method: str, path: str, body: Any) -> tuple[int, Any]:
@@ -25,11 +29,19 @@ def handle(db: sqlite3.Connection, method: str, path: str, body: Any) -> tuple[i
 
         case "POST", ["tokens"]:
             token = {**body, "token": secrets.token_urlsafe(24)}
+            created = not has_cluster(db, body["cluster_id"])
             db.execute(
                 "INSERT INTO tokens (token, cluster, node, image) VALUES (?, ?, ?, ?)",
                 (token["token"], body["cluster_id"], body["node_name"], body.get("boot_image_sha256")),
             )
-            return 200, {"tokens": [token]}
+            return 200, {"tokens": [token], "created": created}
+
+        case "GET", ["clusters", cluster]:
+            if not has_cluster(db, cluster):
+                return 404, {"detail": "no such cluster"}
+            servers = db.execute("SELECT node FROM agents WHERE cluster = ? AND NOT revoked", (cluster,)).fetchall()
+            row = db.execute("SELECT document FROM documents WHERE cluster = ?", (cluster,)).fetchone()
+            return 200, {"servers": [node for (node,) in servers], "document": row and json.loads(row["document"])}
 
         case "PUT", ["clusters", cluster, "desired"]:
             previous = db.execute("SELECT generation FROM documents WHERE cluster = ?", (cluster,)).fetchone()
@@ -58,6 +70,7 @@ def handle(db: sqlite3.Connection, method: str, path: str, body: Any) -> tuple[i
             }
 
         case "POST", ["releases"]:
+            # This never replaces a release, so `inspect` needs no GET /releases/{version}.
             added = db.execute("INSERT OR IGNORE INTO releases VALUES (?, ?)", (body["version"], json.dumps(body))).rowcount
             return (200, {}) if added else (409, {"detail": "the release exists"})
 

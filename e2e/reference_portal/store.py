@@ -18,6 +18,7 @@ PRAGMA synchronous = OFF;
 CREATE TABLE IF NOT EXISTS release_key (id INTEGER PRIMARY KEY, seed BLOB);
 INSERT OR IGNORE INTO release_key VALUES (1, randomblob(32));
 CREATE TABLE IF NOT EXISTS tokens (token PRIMARY KEY, cluster, node, image, agent, used_with);
+CREATE INDEX IF NOT EXISTS tokens_by_cluster ON tokens (cluster);
 CREATE TABLE IF NOT EXISTS agents (
     id PRIMARY KEY, cluster, node, signing_key UNIQUE, sealing_key, next_signing_key, next_sealing_key, revoked DEFAULT 0
 );

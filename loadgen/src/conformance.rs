@@ -192,8 +192,14 @@ fn check_portal(options: PortalOptions) -> Result<Exit, Usage> {
     let (target, external) = options
         .target
         .into_options(*options.shared, token_command.clone());
+    let clusters = external.clusters.clone();
     let open_session = move || Session::open(&target, &external);
-    let was_interrupted = || Ok(interrupted("interrupted before the last case ended", json));
+    let was_interrupted = || {
+        if let Some(note) = clusters.remainder_note() {
+            print_diagnostic(&note);
+        }
+        Ok(interrupted("interrupted before the last case ended", json))
+    };
     let Some((opened, (mut signals, runtime))) = prepare(listener, &token_command, open_session)
     else {
         return was_interrupted();
@@ -216,7 +222,7 @@ fn check_portal(options: PortalOptions) -> Result<Exit, Usage> {
     session.plan(&cases, model, max_lag, options.max_rate, declarations);
 
     let interrupt = session.interrupt();
-    let mut task = runtime.spawn_blocking(move || run_cases(session, &cases, table));
+    let mut task = runtime.spawn_blocking(move || run_cases(session, &cases, table, json));
     let ended = runtime.block_on(async {
         loop {
             tokio::select! {
@@ -238,18 +244,28 @@ fn check_portal(options: PortalOptions) -> Result<Exit, Usage> {
     }
 }
 
-fn run_cases(mut session: Session, cases: &[&Case], mut table: Table) -> Exit {
+fn run_cases(mut session: Session, cases: &[&Case], mut table: Table, json: bool) -> Exit {
     for (index, case) in cases.iter().enumerate() {
         if case.id == "replay-late" && !table.is_interrupted {
             print_diagnostic("the next case waits for up to a minute");
         }
         let outcome = session.run_with_evidence(case);
+        if session.refusal().is_some() {
+            break;
+        }
         table.is_interrupted = *session.interrupt().borrow();
         table.record(index, outcome);
     }
     table.coverage = session.coverage();
-    if let Some(note) = session.clean_up() {
-        print_diagnostic(&note);
+    let refusal = session.refusal();
+    for note in [session.unchecked_note(), session.clean_up()]
+        .iter()
+        .flatten()
+    {
+        print_diagnostic(note);
+    }
+    if let Some(refusal) = refusal {
+        return not_started(vec![refusal], json);
     }
     let mut not_covered = match &table.coverage {
         Some(coverage) => coverage.unavailable.clone(),

@@ -36,6 +36,7 @@ struct Settings {
     ca_file: Option<PathBuf>,
     dialect: Option<PathBuf>,
     is_owned: bool,
+    overwrite: bool,
 }
 
 impl Target {
@@ -175,6 +176,19 @@ impl Target {
         self
     }
 
+    /// Lets the adapter replace documents, releases and sites that the lab did not write, and use
+    /// clusters that have other servers. Without this, such a run does not start.
+    ///
+    /// ```
+    /// let target = load_test::Target::portal("http://127.0.0.1:8470")
+    ///     .control("http://127.0.0.1:8471")
+    ///     .overwrite();
+    /// ```
+    pub fn overwrite(mut self) -> Self {
+        self.settings.overwrite = true;
+        self
+    }
+
     pub(crate) fn is_owned(&self) -> bool {
         self.settings.is_owned
     }
@@ -212,6 +226,8 @@ impl Target {
             },
             control,
             control_headers: settings.control_headers,
+            overwrite: settings.overwrite,
+            ..ExternalOptions::default()
         };
         Ok((portal, external))
     }
@@ -234,6 +250,7 @@ impl Target {
             _ if settings.control.is_none() && !settings.control_headers.is_empty() => {
                 "`control_header` needs `control`"
             }
+            _ if settings.control.is_none() && settings.overwrite => "`overwrite` needs `control`",
             _ => return Ok(()),
         };
         Err(Error::input(problem))

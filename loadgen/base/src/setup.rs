@@ -5,3 +5,4 @@ pub mod dialect;
 pub mod external;
 pub mod host_addresses;
 pub mod options;
+mod writes;

@@ -17,11 +17,12 @@ use fleet_base::setup::external::{ValidatedTarget, run_id};
 use fleet_base::setup::options::{ExternalOptions, Options};
 use fleet_base::targets::control::ControlResult;
 use fleet_base::targets::external::calls::ControlClient;
+use fleet_base::targets::external::ownership::{ClusterWrites, own_nodes};
 use fleet_base::targets::external::request_ids::RequestIds;
 use portal_core::control::TokenLine;
 use protocol::dialect::{Dialect, Message};
 use protocol::hash::Sha256Hex;
-use protocol::id::AgentId;
+use protocol::id::{AgentId, ClusterId};
 use protocol::time::{Timestamp, UnixSeconds};
 use protocol::verified::ReleaseKeys;
 use record::internal::Declarations;
@@ -161,6 +162,28 @@ impl Agent {
     }
 }
 
+/// Checks that the cases would change only the lab's release and clusters.
+async fn check_ownership(
+    control: &ControlClient,
+    scenario: &Scenario,
+    tokens: &[TokenLine],
+    queues_operations: bool,
+) -> ControlResult {
+    let document = scenario.portal.document.clone();
+    control.plan_writes(ClusterWrites {
+        documents: document
+            .filter(|_| control.has(Capability::Document))
+            .into_iter()
+            .collect(),
+        has_operations: queues_operations && control.has(Capability::Operation),
+    });
+    if control.has(Capability::Release) {
+        control.check_releases(&[first_release()]).await?;
+    }
+    let nodes = own_nodes(tokens.iter().map(|it| (&it.cluster_id, &it.node_name)));
+    control.check_given_clusters(&nodes).await
+}
+
 impl Session {
     /// Runs the preflight checks of a load test against `options.portal`.
     ///
@@ -205,7 +228,16 @@ impl Session {
         let (control, unavailable) =
             runtime.block_on(target.probe(&scenario, options.reach_within))?;
 
-        let run_id = run_id();
+        if let Some(control) = &control {
+            let used = agents.map_or(usize::MAX, |count| count as usize);
+            let tokens = &target.tokens[..used.min(target.tokens.len())];
+            let checked = check_ownership(control, &scenario, tokens, agents.is_none());
+            runtime.block_on(checked).map_err(preflight_failed)?;
+        }
+
+        let run_id = control
+            .as_ref()
+            .map_or_else(run_id, |it| it.clusters().run_id());
         Ok(Self {
             dialect,
             release_keys: target
@@ -379,6 +411,21 @@ impl Session {
 
     pub(super) fn block_on<T>(&self, future: impl Future<Output = T>) -> T {
         self.runtime.block_on(future)
+    }
+
+    /// Why the check must stop: the adapter returned a cluster that is not the lab's.
+    pub fn refusal(&self) -> Option<String> {
+        self.control.as_ref()?.refusal().map(ToString::to_string)
+    }
+
+    /// Names the ownership checks that the adapter did not allow.
+    pub fn unchecked_note(&self) -> Option<String> {
+        self.control.as_ref()?.unchecked_note()
+    }
+
+    pub(super) fn existed_before(&self, cluster: &ClusterId) -> bool {
+        let control = self.control.as_ref();
+        control.is_some_and(|it| it.clusters().existed_before(cluster))
     }
 
     /// Deletes the session's clusters if the adapter asks for that, and describes the outcome.

@@ -24,6 +24,7 @@ mod preparation;
 pub mod read;
 pub mod reports;
 mod result_directory;
+mod result_redaction;
 pub mod run;
 #[doc(hidden)]
 pub mod summary;

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::thread::JoinHandle;
 
 use agent_drive::files::{Durability, replace};
-use agent_drive::secrets::{add_own_path, scrub};
+use agent_drive::secrets::add_own_path;
 use fleet::credentials::TokenCommand;
 use fleet::run::{ExternalOptions, NotStarted, Options, Run};
 use fleet::usage::check_thread_capacity;
@@ -42,6 +42,7 @@ pub use crate::result_directory::set_result_aside;
 #[doc(hidden)]
 pub use crate::result_directory::set_suite_aside;
 use crate::result_directory::{self, DirectoryError};
+use crate::result_redaction::without_credentials;
 #[doc(hidden)]
 pub use crate::summary::print_summary;
 
@@ -181,6 +182,7 @@ impl LiveRun {
         let base = fleet_options(frontend.version, frontend.commit, frontend.program);
         let (fleet_options, external) = self.options.into_options(base, token_command.clone());
 
+        let clusters = external.clusters.clone();
         let starting = move || {
             start(
                 self.preparer,
@@ -192,8 +194,13 @@ impl LiveRun {
                 writes_requests,
             )
         };
-        let (started, (mut interrupts, runtime)) =
-            prepare(listener, &token_command, starting).ok_or(NoResult::Interrupted)?;
+        let prepared = prepare(listener, &token_command, starting);
+        if !matches!(prepared, Some((Ok(_), _)))
+            && let Some(note) = clusters.remainder_note()
+        {
+            print_diagnostic(&note);
+        }
+        let (started, (mut interrupts, runtime)) = prepared.ok_or(NoResult::Interrupted)?;
         let (run, out) = started.map_err(NoResult::NotStarted)?;
 
         let screen = out.as_deref().and_then(|out| (frontend.show)(&run, out));
@@ -457,17 +464,6 @@ pub fn print_steps(timeline: &[Step], printed: &mut BTreeSet<usize>) {
     new.sort_by_key(|(at, _)| *at);
     for (at, description) in new {
         print_wrapped_diagnostic(&format!("timeline, {}: {description}", at.format_elapsed()));
-    }
-}
-
-/// Redacts credentials, unless that makes the result unreadable, as a password that is also the
-/// name of a node can. Text from other programs is already redacted.
-fn without_credentials(result: String) -> String {
-    let scrubbed = scrub(&result);
-    if scrubbed != result && CompleteResult::is_readable(scrubbed.as_bytes()) {
-        scrubbed
-    } else {
-        result
     }
 }
 

@@ -1,7 +1,7 @@
 //! Builds the local shards of a run: their agents, their portals or the connection to an external
 //! one, and their interpreters.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -256,12 +256,16 @@ impl Assembly<'_> {
             Protocol::Pbx => clusters,
             Protocol::CheckIn => Vec::new(),
         });
+        let shared = match &target {
+            Target::Embedded(_) => BTreeSet::new(),
+            Target::External(portal) => portal.shared_clusters(),
+        };
         Ok(ShardHandle {
             number,
             agents,
             target,
             interpreter: Arc::new(Mutex::new(Interpreter::new(
-                Selection::new(ranges, by_population.collect()),
+                Selection::new(ranges, by_population.collect()).with_shared_clusters(shared),
                 self.global_shard_number(number),
             ))),
         })

@@ -1,5 +1,6 @@
 //! The live backend of the timeline interpreter, for an embedded portal or an external target.
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -22,7 +23,7 @@ use fleet_base::timeline::interpreter::FleetControl;
 use fleet_base::timeline::reach::StepNotice;
 use fleet_base::worker::WorkerLost;
 use protocol::checkin::EntityTag;
-use protocol::id::{AgentId, Generation, OperationId};
+use protocol::id::{AgentId, ClusterId, Generation, OperationId};
 use protocol::pbx::release::Manifest;
 use protocol::time::Timestamp;
 use record::Micros;
@@ -140,6 +141,16 @@ impl External {
 
     pub(super) async fn clean_up(&self) -> Option<String> {
         self.control.as_ref()?.clean_up().await
+    }
+
+    pub(super) fn remainder_note(&self) -> Option<String> {
+        self.control.as_ref()?.clusters().remainder_note()
+    }
+
+    /// The clusters that may have servers of others.
+    pub(super) fn shared_clusters(&self) -> BTreeSet<ClusterId> {
+        let control = self.control.as_ref();
+        control.map(|it| it.clusters().shared()).unwrap_or_default()
     }
 
     fn control(&self) -> &ControlClient {

@@ -166,6 +166,12 @@ pub(super) fn prepare_part(
                             (--release-key)";
                 messages.push(note.to_owned());
             }
+            messages.extend(
+                connected
+                    .control
+                    .as_ref()
+                    .and_then(|it| it.unchecked_note()),
+            );
             messages.extend(scenario.skips(&connected.unavailable).notices());
             (
                 runtime.block_on(assembly.with_external_target(&target, &connected))?,

@@ -1,9 +1,12 @@
 //! Tests against an external portal: token sources, release keys, identities and preflight errors.
 
 mod control_address;
+mod correct_portals;
 mod diagnosis;
 mod errors;
 mod first_contact;
+mod ownership;
+mod redaction;
 
 use std::collections::BTreeSet;
 use std::fs;

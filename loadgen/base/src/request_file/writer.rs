@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, mpsc};
 use std::time::Duration;
 
+use agent_drive::secrets::scrub;
 use record::internal::{RequestFile, RowCounts};
 use tokio::sync::oneshot;
 
@@ -131,9 +132,11 @@ fn write_all(
 ) -> Result<(), WriteError> {
     let mut length = HEADER.len() as u64;
     for text in texts {
-        let bytes = text.len() as u64;
+        // A credential can also be part of a node's name. Workers do not know which secrets those are.
+        let scrubbed = scrub(&text);
+        let bytes = scrubbed.len() as u64;
         let written = file.check_room(length, bytes).and_then(|()| {
-            file.write_at(text.as_bytes(), length)
+            file.write_at(scrubbed.as_bytes(), length)
                 .map_err(WriteError::Write)
         });
         if let Err(WriteError::Write(_)) = written {

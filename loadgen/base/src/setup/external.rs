@@ -22,14 +22,17 @@ use scenario::internal::{Action, Scenario};
 use serde::{Deserialize, Serialize};
 
 use super::options::{ExternalOptions, ExternalPortal, Options};
+use super::writes::Writes;
 use crate::plan::credentials::{TokenSource, read_release_keys};
 use crate::plan::identities::Identities;
 use crate::plan::population::AgentSeed;
-use crate::plan::secrets::{canaries, documents, register};
+use crate::plan::secrets::{canaries, register};
 use crate::plan::{NotStarted, preflight_failed};
 use crate::targets::address::{TargetAddress, parse_base_url};
 use crate::targets::external::adapter::{Adapter, ControlSource};
 use crate::targets::external::calls::ControlClient;
+use crate::targets::external::clusters::RunClusters;
+use crate::targets::external::ownership::own_nodes;
 
 const RUN_ID_CHARS: usize = 8;
 /// The pause between two attempts to reach the target.
@@ -41,6 +44,8 @@ pub struct ValidatedTarget {
     pub is_loopback: bool,
     pub client: Client,
     control: Option<(ControlSource, ControlHeaders)>,
+    may_overwrite: bool,
+    clusters: RunClusters,
     /// Empty without `--tokens`.
     pub tokens: Vec<TokenLine>,
     identities: Option<Identities>,
@@ -66,6 +71,7 @@ pub struct PortableTarget {
     client: Client,
     /// The value of `--control`, and its header lines.
     control: Option<(String, Vec<String>)>,
+    may_overwrite: bool,
     tokens: Vec<TokenLine>,
 }
 
@@ -80,6 +86,8 @@ impl PortableTarget {
             is_loopback: self.is_loopback,
             client: self.client,
             control,
+            may_overwrite: self.may_overwrite,
+            clusters: RunClusters::default(),
             tokens: self.tokens,
             identities: None,
             identities_dir: None,
@@ -137,6 +145,7 @@ impl ValidatedTarget {
             is_loopback: self.is_loopback,
             client: self.client.with_fixed_headers(),
             control,
+            may_overwrite: self.may_overwrite,
             tokens,
         }
     }
@@ -205,6 +214,8 @@ impl ValidatedTarget {
                         .control
                         .clone()
                         .map(|source| (source, control_headers)),
+                    may_overwrite: external.overwrite,
+                    clusters: external.clusters.clone(),
                     tokens,
                     identities,
                     identities_dir: portal.identities.clone(),
@@ -250,22 +261,20 @@ impl ValidatedTarget {
         within: Duration,
     ) -> Result<ConnectedTarget, NotStarted> {
         let (control, unavailable) = self.probe(scenario, within).await?;
-        let issuer = control.as_ref().filter(|_| self.tokens.is_empty());
+        let writes = Writes::of(scenario, ranges, &unavailable);
+        if let Some(control) = &control {
+            writes.check(control).await.map_err(preflight_failed)?;
+        }
         let tokens = assign_tokens(
             scenario,
             ranges,
             std::mem::take(&mut self.tokens),
             self.identities.as_ref(),
-            issuer,
+            control.as_ref(),
         )
         .await?;
-        // Scenarios rely on the sample release that a mock portal starts with.
-        let sample = portal_core::first_release();
-        if let Some(control) = &control
-            && !unavailable.contains_key(&Capability::Release)
-            && documents(scenario).any(|document| document.release == sample.version)
-        {
-            control.publish(&sample).await.map_err(preflight_failed)?;
+        if let (Some(control), Some(sample)) = (&control, &writes.sample_release) {
+            control.publish(sample).await.map_err(preflight_failed)?;
         }
         Ok(ConnectedTarget {
             control: control.map(Arc::new),
@@ -280,7 +289,7 @@ impl ValidatedTarget {
         };
         let adapter = Adapter::open(&source, &headers, &self.client)
             .map_err(|error| preflight_failed(format!("--control: {error}")))?;
-        ControlClient::connect(adapter)
+        ControlClient::connect(adapter, self.clusters.clone(), self.may_overwrite)
             .await
             .map(Some)
             .map_err(preflight_failed)
@@ -523,12 +532,13 @@ async fn wait_until_reachable(transport: &Transport, within: Duration) -> Result
 }
 
 /// The tokens by population and index: one for each agent in `ranges` that has no stored identity.
+/// Without `tokens`, `control` creates them. It also checks the clusters that the agents belong to.
 async fn assign_tokens(
     scenario: &Scenario,
     ranges: &[IndexRange],
     mut tokens: Vec<TokenLine>,
     identities: Option<&Identities>,
-    issuer: Option<&ControlClient>,
+    control: Option<&ControlClient>,
 ) -> Result<Vec<Vec<Option<TokenLine>>>, NotStarted> {
     let mut stored_agents = Vec::new();
     let mut new_agents = Vec::new();
@@ -550,11 +560,33 @@ async fn assign_tokens(
         stored_agents.push(specs);
     }
 
-    if let Some(issuer) = issuer {
-        tokens = issuer
-            .make_tokens(&new_agents, &run_id())
+    if let Some(control) = control {
+        let stored = stored_agents.iter().flatten().flatten();
+        let mut nodes = own_nodes(stored.map(|spec| (&spec.cluster, &spec.node)));
+        let is_stored = |it: &&TokenLine| {
+            nodes
+                .get(&it.cluster_id)
+                .is_some_and(|names| names.contains(&it.node_name))
+        };
+        let unused: Vec<_> = tokens.iter().filter(|it| !is_stored(it)).collect();
+        for (position, token) in unused.into_iter().enumerate() {
+            // A spare token names a node of the lab, but brings no further cluster into the run.
+            if position < new_agents.len() || nodes.contains_key(&token.cluster_id) {
+                let names = nodes.entry(token.cluster_id.clone()).or_default();
+                names.insert(token.node_name.clone());
+            }
+        }
+        control
+            .check_given_clusters(&nodes)
             .await
             .map_err(preflight_failed)?;
+        if tokens.is_empty() {
+            let run_id = control.clusters().run_id();
+            tokens = control
+                .make_tokens(&new_agents, &run_id)
+                .await
+                .map_err(preflight_failed)?;
+        }
     }
     // Like the keys, an unspecified server ID follows the token, so that it is new exactly when the
     // token is.

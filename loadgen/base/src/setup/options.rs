@@ -8,6 +8,7 @@ use agent_drive::client::ClientOptions;
 
 use crate::plan::credentials::{TokenCommand, TokenSource};
 use crate::targets::external::adapter::ControlSource;
+use crate::targets::external::clusters::RunClusters;
 use crate::worker::Program;
 
 /// The options of a live run that are not part of its scenario.
@@ -64,4 +65,8 @@ pub struct ExternalOptions {
     pub control: Option<ControlSource>,
     /// Headers for an HTTP adapter: `Name: value`, or `@FILE`.
     pub control_headers: Vec<String>,
+    /// Whether the run may change clusters, releases and sites that are not the lab's.
+    pub overwrite: bool,
+    /// Receives the clusters that the run creates.
+    pub clusters: RunClusters,
 }

@@ -169,8 +169,8 @@ pub struct PortalOperation {
     pub end: OperationEnd,
     /// The number of final events.
     pub finals: u64,
-    /// The number of events that were sent again with different content.
-    pub different_repeats: u64,
+    /// The number of events that were sent again with another outcome.
+    pub conflicting_repeats: u64,
     /// The result in the final event.
     pub result: Option<Value>,
 }

@@ -6,7 +6,9 @@
 pub mod adapter;
 pub mod calls;
 pub mod cancellation;
+pub mod clusters;
 mod error;
 mod inspector;
 pub mod interceptor;
+pub mod ownership;
 pub mod request_ids;

@@ -161,6 +161,7 @@ impl Ledger {
             let QueuedOperation { id, request, .. } = operation;
             let (population, servers) = clusters[&request.cluster];
             let first_server = servers.node(ServerSelector::First);
+            let target = request.target.as_ref().unwrap_or(first_server);
 
             audit.check_queue(&operation.queue_entry(&lookup));
             let at_agent = progress.accepted.get(id).copied();
@@ -174,7 +175,7 @@ impl Ledger {
                 Ok(Lookup::Found(record, stored)) => {
                     state.end = record.end;
                     state.finals = record.finals;
-                    state.conflicts = record.different_repeats;
+                    state.conflicts = record.conflicting_repeats;
                     state.is_cut_off = record.end == OperationEnd::Unfinished && needs_more_time;
                     if !state.is_cut_off {
                         state.result = audit.check_stored(record.end, &stored);
@@ -185,7 +186,7 @@ impl Ledger {
                 }
                 Ok(Lookup::NotFound(_)) if !lacks_lookups => {
                     if index >= self.expected_lost {
-                        audit.record_forgotten(request.target.as_ref().unwrap_or(first_server));
+                        audit.record_forgotten(target);
                     }
                 }
                 Ok(Lookup::NotFound(error)) | Err(error) => {
@@ -206,7 +207,7 @@ impl Ledger {
             }
             let server = || AgentName {
                 cluster: request.cluster.to_string(),
-                node: first_server.to_string(),
+                node: target.to_string(),
             };
             let count = |fleet: &mut Fleet| state.count_in(fleet, &request.kind, server);
             summary
@@ -272,7 +273,7 @@ struct FinalState {
     is_cut_off: bool,
     /// The number of final events that the portal stored.
     finals: u64,
-    /// The number of events that were sent again with different content.
+    /// The number of events that were sent again with another outcome.
     conflicts: u64,
     result: StoredResult,
 }

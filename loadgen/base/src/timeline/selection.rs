@@ -41,7 +41,8 @@ pub struct Selection {
     ranges: Vec<IndexRange>,
     /// Their clusters, by population.
     pub(super) clusters: Vec<Vec<ClusterServers>>,
-
+    /// The clusters in which the portal could choose a server that is not the run's.
+    shared: BTreeSet<ClusterId>,
     /// The positions in the round-robin orders of [`Self::next_share`], by population. `None` is
     /// the whole fleet.
     cursors: BTreeMap<Option<usize>, u64>,
@@ -52,9 +53,15 @@ impl Selection {
         Self {
             ranges,
             clusters,
-
+            shared: BTreeSet::new(),
             cursors: BTreeMap::new(),
         }
+    }
+
+    /// Gives every operation in these clusters a target.
+    #[must_use]
+    pub fn with_shared_clusters(self, shared: BTreeSet<ClusterId>) -> Self {
+        Self { shared, ..self }
     }
 
     /// The clusters by population. With `only`, the other populations have none.
@@ -168,10 +175,14 @@ impl Selection {
                 if let Some(which) = operation.node {
                     params.insert("node".to_owned(), servers.node(which).as_str().into());
                 }
+                let is_shared = self.shared.contains(&servers.cluster);
+                let target = operation
+                    .target
+                    .or(is_shared.then_some(ServerSelector::First));
                 operations.push(NewOperation {
                     cluster: servers.cluster.clone(),
                     kind: operation.kind.clone(),
-                    target: operation.target.map(|which| servers.node(which).clone()),
+                    target: target.map(|which| servers.node(which).clone()),
                     params,
                     consent: operation.consent.as_ref().map(|consent| Consent {
                         by: consent.by.clone(),

@@ -4,6 +4,7 @@
 //! a value that is stale, or belongs to another cluster or operation.
 
 use agent_core::seed::{Seed, SeededRng};
+use fleet_base::targets::external::ownership::TAG_PREFIX;
 use protocol::hash::Sha256Hex;
 use protocol::limits::{LOG_LINE_BYTES_MAX, LOG_TAIL_LINES_MAX};
 use protocol::pbx::operation::OperationKind;
@@ -14,7 +15,6 @@ use twox_hash::XxHash3_64;
 
 use crate::message::Keys;
 
-const TAG_PREFIX: &str = "zq7";
 const TAG_DIGITS: usize = 9;
 /// The add-ons that the [`LARGE`] variant adds to a document.
 const EXTRA_ADDONS: usize = 30;

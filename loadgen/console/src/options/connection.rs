@@ -100,6 +100,8 @@ impl ConnectionArgs {
             },
             control: control.control,
             control_headers: control.control_header,
+            overwrite: control.overwrite,
+            ..ExternalOptions::default()
         }
     }
 }

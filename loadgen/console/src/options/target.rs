@@ -111,6 +111,10 @@ pub struct ControlArgs {
         hide_env_values = true
     )]
     pub control_header: Vec<String>,
+    /// Let --control replace documents, releases and sites that the lab did not write, and use
+    /// clusters that have other servers.
+    #[arg(long, requires = "control", env = "LOADGEN_OVERWRITE", value_parser = yes_or_no())]
+    pub overwrite: bool,
 }
 
 /// For every command that contacts a portal.

@@ -58,7 +58,9 @@ impl Coordinator {
         {
             self.notes.extend(tokio::select! {
                 biased;
-                Ok(_) = self.interrupted.wait_for(|it| *it == Interrupt::AtOnce) => None,
+                Ok(_) = self.interrupted.wait_for(|it| *it == Interrupt::AtOnce) => {
+                    portal.remainder_note()
+                }
                 note = portal.clean_up() => note,
             });
         }

@@ -1,7 +1,8 @@
 //! The subset of the mock portal's control API that an adapter implements. `docs/own-portal.md`
 //! specifies it.
 
-use std::collections::BTreeSet;
+mod guard;
+
 use std::fmt::Display;
 use std::sync::{Arc, OnceLock};
 
@@ -9,7 +10,7 @@ use agent_drive::secrets::{SecretSet, redact_start};
 use futures_util::{StreamExt as _, stream};
 use portal_core::control::TokenLine;
 use protocol::checkin::EntityTag;
-use protocol::id::{AgentId, ClusterId, Generation, OperationId};
+use protocol::id::{AgentId, Generation, OperationId};
 use protocol::pbx::release::Manifest;
 use record::fleet::OperationEnd;
 use record::timeline::Capability;
@@ -17,15 +18,18 @@ use scenario::Population;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
-use tokio::sync::Mutex;
 
+use self::guard::Guard;
 use super::adapter::{Adapter, Call, CallError, Response};
 use super::cancellation::Cancellation;
+use super::clusters::{Origin, RunClusters};
 use super::error::ResponseError;
+use super::ownership::own_nodes;
 use crate::content::audit::StoredOperation;
 use crate::plan::names::scenario_names;
 use crate::plan::population::{artifact_hash, first_release};
 use crate::plan::token_file;
+use crate::setup::external::run_id;
 use crate::targets::control::{
     ControlError, ControlResult, DescribeSites, Lookup, NewOperation, PortalOperation,
     SetClusterDocuments, operation_end,
@@ -44,8 +48,8 @@ pub struct ControlClient {
     cancellation: Cancellation,
     /// None if the adapter has no `GET /capabilities`.
     declared: Option<Vec<Feature>>,
-    /// The clusters of the tokens that this client created.
-    clusters: Arc<Mutex<BTreeSet<ClusterId>>>,
+    clusters: RunClusters,
+    guard: Arc<Guard>,
 }
 
 /// An item of `GET /capabilities`.
@@ -55,6 +59,7 @@ pub enum Feature {
     Report,
     CleanUp,
     Expiry,
+    Inspect,
     #[serde(untagged)]
     Step(Capability),
 }
@@ -70,12 +75,18 @@ fn call(method: &'static str, path: impl Into<String>, body: Value) -> Call {
 
 impl ControlClient {
     /// Reads the adapter's capabilities, which also proves that it is reachable.
-    pub(crate) async fn connect(adapter: Adapter) -> ControlResult<Self> {
+    pub(crate) async fn connect(
+        adapter: Adapter,
+        clusters: RunClusters,
+        may_overwrite: bool,
+    ) -> ControlResult<Self> {
+        clusters.begin(run_id());
         let mut client = Self {
             adapter: Arc::new(adapter),
             cancellation: Cancellation::default(),
             declared: None,
-            clusters: Arc::default(),
+            clusters,
+            guard: Arc::new(Guard::new(may_overwrite)),
         };
         let read = |response: Response| match response.status {
             404 | 405 | 501 => Ok(None),
@@ -141,28 +152,6 @@ impl ControlClient {
             .collect()
     }
 
-    /// Deletes the clusters that [`Self::make_tokens`] created, if the adapter asks for that, and
-    /// describes the outcome.
-    pub async fn clean_up(&self) -> Option<String> {
-        let clusters = std::mem::take(&mut *self.clusters.lock().await);
-        if !self.declares(Feature::CleanUp)? || clusters.is_empty() {
-            return None;
-        }
-        let calls = clusters
-            .iter()
-            .map(|id| call("DELETE", format!("/clusters/{id}"), Value::Null));
-        let results = self.send_all(calls, Response::success).await;
-        let note = format!(
-            "clean-up: deleted {} of {} clusters",
-            results.iter().flatten().count(),
-            clusters.len()
-        );
-        Some(match results.into_iter().find_map(Result::err) {
-            Some(error) => format!("{note}; {error}"),
-            None => note,
-        })
-    }
-
     /// Creates a token for each agent. `run_id` keeps the clusters apart from those of earlier
     /// runs.
     pub async fn make_tokens(
@@ -182,24 +171,32 @@ impl ControlClient {
         self.request_tokens(bodies.collect()).await
     }
 
-    /// Leaves a cluster that was already deleted out of the clean-up.
-    pub async fn forget_cluster(&self, id: &ClusterId) {
-        self.clusters.lock().await.remove(id);
-    }
-
-    /// Calls `POST /tokens` with each body.
+    /// Calls `POST /tokens` with each body, and checks the clusters that it did not create.
     pub async fn request_tokens(&self, bodies: Vec<Value>) -> ControlResult<Vec<TokenLine>> {
-        let calls = bodies.into_iter().map(|body| call("POST", "/tokens", body));
+        let calls = bodies
+            .iter()
+            .map(|body| call("POST", "/tokens", body.clone()));
         let results = self
-            .send_all(calls, |response| {
-                let [token]: [Value; 1] = field(&response.success()?, "tokens")?;
-                Ok(token_file::token(&token)?)
+            .send_each(calls, |index, response| {
+                let body = response.success()?;
+                let [token]: [Value; 1] = field(&body, "tokens")?;
+                let token = token_file::token(&token)?;
+                // The requested ID is new, even if a retry finds its cluster.
+                let has_requested_id = bodies[index]["cluster_id"] == token.cluster_id.as_str();
+                let origin = match (has_requested_id, body["created"].as_bool()) {
+                    (true, _) | (_, Some(true)) => Origin::Created,
+                    (false, Some(false)) => Origin::Existing,
+                    (false, None) => Origin::Unknown,
+                };
+                self.clusters.record(&token.cluster_id, origin);
+                Ok(token)
             })
             .await;
-        self.clusters
-            .lock()
-            .await
-            .extend(results.iter().flatten().map(|it| it.cluster_id.clone()));
+        let nodes = results
+            .iter()
+            .flatten()
+            .map(|it| (&it.cluster_id, &it.node_name));
+        self.check_clusters(&own_nodes(nodes)).await?;
         let tokens: Vec<TokenLine> = results.into_iter().collect::<ControlResult<_>>()?;
         token_file::reject_duplicates(&tokens, |at| format!("token {}", at + 1))
             .map_err(ControlError::external)?;
@@ -319,15 +316,23 @@ impl ControlClient {
         }
     }
 
-    /// Once the adapter fails to respond, the remaining calls fail at once instead of each waiting
-    /// for its timeout.
     async fn send_all<T>(
         &self,
         calls: impl Iterator<Item = Call>,
         read: impl Fn(Response) -> Result<T, ResponseError>,
     ) -> Vec<ControlResult<T>> {
+        self.send_each(calls, |_, response| read(response)).await
+    }
+
+    /// Passes each response to `read` as it arrives, with the index of its call. Once the adapter
+    /// fails to respond, the remaining calls fail at once instead of each waiting for its timeout.
+    async fn send_each<T>(
+        &self,
+        calls: impl Iterator<Item = Call>,
+        read: impl Fn(usize, Response) -> Result<T, ResponseError>,
+    ) -> Vec<ControlResult<T>> {
         let unreachable = OnceLock::<ControlError>::new();
-        let send = async |call: Call| {
+        let send = async |(index, call): (usize, Call)| {
             if self.cancellation.is_cancelled() {
                 return Err(not_sent());
             }
@@ -335,14 +340,14 @@ impl ControlClient {
                 return Err(error.clone());
             }
             match self.adapter.send(&call, &self.cancellation).await {
-                Ok(response) => read(response).map_err(|reason| self.error(&call, &reason)),
+                Ok(response) => read(index, response).map_err(|reason| self.error(&call, &reason)),
                 Err(CallError::NotSent) => Err(not_sent()),
                 Err(CallError::Failed(reason)) => Err(unreachable
                     .get_or_init(|| self.error(&call, &reason))
                     .clone()),
             }
         };
-        stream::iter(calls)
+        stream::iter(calls.enumerate())
             .map(&send)
             .buffered(CONCURRENCY)
             .collect()
@@ -394,7 +399,7 @@ fn operation(body: &Value) -> Result<PortalOperation, ResponseError> {
             Some(events) => events.iter().filter(is_final).count() as u64,
             None => u64::from(end != OperationEnd::Unfinished),
         },
-        different_repeats: body["different_repeats"].as_u64().unwrap_or(0),
+        conflicting_repeats: body["conflicting_repeats"].as_u64().unwrap_or(0),
         result: field(body, "result")?,
     })
 }

@@ -62,6 +62,8 @@ pub(super) enum ResponseError {
     Status { status: u16, detail: Option<String> },
     #[error("`{name}` is missing or invalid in the response; see docs/own-portal.md")]
     Field { name: &'static str },
+    #[error("expected `servers` and `document` in the response; see docs/own-portal.md")]
+    Cluster,
     #[error("`last_report` is missing")]
     NoLastReport,
     #[error(transparent)]

@@ -164,6 +164,14 @@ impl Trial<'_> {
         if self.world.nodes[node].is_revoked || self.world.clusters[cluster].is_queue_undefined {
             return Err(Stop::Skipped);
         }
+        // The portal could choose a real server.
+        if action == Action::QueueForLeader
+            && self
+                .session
+                .existed_before(&self.world.clusters[cluster].id.portal)
+        {
+            return Err(Stop::Skipped);
+        }
 
         let values = &mut self.values(value);
         let release = self.release(node, values).await?;

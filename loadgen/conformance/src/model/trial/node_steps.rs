@@ -242,7 +242,7 @@ impl Trial<'_> {
             .nodes
             .iter()
             .any(|node| node.cluster == index && node.slot < NEIGHBOUR);
-        if is_shared {
+        if is_shared || self.session.existed_before(&id) {
             return Err(Stop::Skipped);
         }
 
@@ -269,8 +269,8 @@ impl Trial<'_> {
             Err(error) => return Err(Stop::Untested(error.to_string())),
         }
         self.or_end(Topic::Enrollment, self.session.adapter())?
-            .forget_cluster(&id)
-            .await;
+            .clusters()
+            .forget(&id);
 
         self.world.clusters[index].is_deleted = true;
         for node in self.world.nodes.iter_mut().filter(|it| it.cluster == index) {
