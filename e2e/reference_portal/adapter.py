@@ -39,9 +39,10 @@ def handle(db: sqlite3.Connection, method: str, path: str, body: Any) -> tuple[i
         case "GET", ["clusters", cluster]:
             if not has_cluster(db, cluster):
                 return 404, {"detail": "no such cluster"}
-            servers = db.execute("SELECT node FROM agents WHERE cluster = ? AND NOT revoked", (cluster,)).fetchall()
+            nodes = db.execute("SELECT node FROM agents WHERE cluster = ? AND NOT revoked", (cluster,))
+            servers = [{"node_name": node} for (node,) in nodes]
             row = db.execute("SELECT document FROM documents WHERE cluster = ?", (cluster,)).fetchone()
-            return 200, {"servers": [node for (node,) in servers], "document": row and json.loads(row["document"])}
+            return 200, {"servers": servers, "document": row and json.loads(row["document"])}
 
         case "PUT", ["clusters", cluster, "desired"]:
             previous = db.execute("SELECT generation FROM documents WHERE cluster = ?", (cluster,)).fetchone()

@@ -232,4 +232,5 @@ def test_declarations_do_not_excuse_a_portal_that_enrolls_no_agent(lab: Any, ser
 def test_result_stays_readable_if_a_password_is_also_a_name(lab: Any, server: Any) -> None:
     lab.write("tokens.json", json.dumps(TOKENS).replace("n1", "portal-test"))
     run(lab, "--portal", server.url, "--tokens=cmd:PGPASSWORD=portal-test cat tokens.json", *HEADERS)
-    assert json.loads(lab.read("out/result.json"))["details"]["requests"]["failed"][0]["node"] == "portal-test"
+    assert json.loads(lab.read("out/result.json"))["details"]["requests"]["failed"][0]["node"] == "redacted"
+    assert "portal-test" not in lab.read("out/result.json")

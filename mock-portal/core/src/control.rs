@@ -12,10 +12,10 @@ pub use crate::hetzner::HetznerServer;
 pub use error::ControlError;
 pub use request::{AgentsQuery, AgentsState, ClockInput, OperationInput, TokensInput};
 pub use response::{
-    AgentDetail, AgentKey, AgentState, AgentSummary, AgentsPage, Census, ClockView, ClusterView,
-    CounterLine, Counters, DesiredSet, DesiredView, FaultView, OperationPosted, OperationStatus,
-    OperationView, ReleaseKeyView, ReleasePublished, ReleaseView, SignedReleasePublished,
-    TokenLine, TokensMade,
+    AgentDetail, AgentKey, AgentState, AgentSummary, AgentsPage, Census, ClockView, ClusterServer,
+    ClusterView, CounterLine, Counters, DesiredSet, DesiredView, FaultView, OperationPosted,
+    OperationStatus, OperationView, ReleaseKeyView, ReleasePublished, ReleaseView,
+    SignedReleasePublished, TokenLine, TokensMade,
 };
 
 use std::collections::BTreeMap;
@@ -272,8 +272,12 @@ impl<'a> Control<'a> {
             .iter()
             .filter_map(|id| shard.state.agents.get(id));
         let active = agents.filter(|agent| !agent.is_revoked());
+        let server = |agent: &Agent| ClusterServer {
+            node_name: agent.node_name.clone(),
+            server_id: agent.enrollment.server_id,
+        };
         Ok(ClusterView {
-            servers: active.map(|agent| agent.node_name.clone()).collect(),
+            servers: active.map(server).collect(),
             document: cluster.document.as_ref().map(|it| it.input.redacted()),
         })
     }

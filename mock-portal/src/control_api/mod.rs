@@ -244,9 +244,14 @@ fn unknown_method(request: &ControlRequest) -> Response {
                 .zip(&request_segments)
                 .all(|(a, b)| a == b || a.starts_with('{'))
     };
-    let allow = CALLS
+    // As in the router, `/releases/signed` takes precedence over `/releases/{id}`.
+    let best = CALLS
         .iter()
         .filter(matches_path)
+        .min_by_key(|call| call.id.is_some());
+    let allow = CALLS
+        .iter()
+        .filter(|call| best.is_some_and(|best| best.path == call.path))
         .map(|call| call.verb.as_str())
         .collect::<Vec<_>>()
         .join(", ");

@@ -160,8 +160,9 @@ fn calls(generator: &mut SchemaGenerator) -> Vec<AdapterCall> {
 
 /// The calls with which a run checks that it changes only what is the lab's.
 fn inspect_calls() -> [AdapterCall; 3] {
+    let server = json!({"node_name": {"type": "string"}, "server_id": {"type": "integer"}});
     let cluster = json!({
-        "servers": {"type": "array", "items": {"type": "string"}, "description": "The node names of the agents that are not revoked."},
+        "servers": {"type": "array", "items": object(&server, &["node_name"]), "description": "The servers of the agents that are not revoked."},
         "document": {"type": ["object", "null"], "description": "The document as it was set, with or without its secrets. Null if there is none, or only a placeholder."},
     });
     let call = |path, summary, response| AdapterCall {

@@ -658,3 +658,12 @@ async fn unauthorized_requests_do_not_reveal_routes() {
         }
     }
 }
+
+#[tokio::test]
+async fn allow_names_the_methods_of_the_path_that_is_routed() {
+    let lab = lab(None);
+    for (path, methods) in [("/releases/signed", "POST"), ("/releases/2026.11.1", "GET")] {
+        let (status, allow, _) = call(&lab, "DELETE", path, "").await;
+        assert_eq!((status.as_u16(), allow.as_str()), (405, methods));
+    }
+}

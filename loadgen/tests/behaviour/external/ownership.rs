@@ -44,10 +44,16 @@ fn run_as(portal: &Portal, node: &str, steps: &str, extra: &[&str]) -> ProcessOu
     dir.run(&[&target, extra].concat())
 }
 
-/// A portal whose cluster `prod` has the server `n1`.
+/// A portal whose cluster `prod` has the server `n1`, with an ID like a real server's.
 fn portal_with_server() -> Portal {
     let portal = Portal::plain();
-    run_as(&portal, "n1", "", &[]).assert_verdict(0, "PASS");
+    let mut token = token(&portal, "prod", "n1");
+    token["server_id"] = json!(112_233_445);
+    let dir = with_steps("");
+    dir.write("tokens", token.to_string());
+    let url = &portal.running.agents_url;
+    dir.run(&["--portal", url, "--tokens=tokens", "--agents=1"])
+        .assert_verdict(0, "PASS");
     portal
 }
 
@@ -116,6 +122,7 @@ fn second_run_on_a_test_cluster_needs_no_option() {
     for document in [LAB_DOCUMENT, program::DOCUMENT] {
         let portal = Portal::plain();
         let control = format!("--control={}", portal.running.lab_url);
+        run_as(&portal, "n0", "", &[]).assert_verdict(0, "PASS");
         for node in ["n1", "n2"] {
             let output = run_as(&portal, node, document, &[&control]);
             output.assert_verdict(0, "PASS");

@@ -1,6 +1,6 @@
-//! A credential that is also a name leaves the result readable, and without any credential.
+//! Secrets stay out of a result, also as a part of a name or as a metric's label.
 
-use crate::portal::Portal;
+use crate::portal::{Portal, serve_text};
 use crate::program::{ENROLLED, TestDir, scenario_expecting};
 
 #[test]
@@ -35,5 +35,29 @@ fn credential_that_is_a_node_name_is_redacted_with_the_others() {
             !text.contains("web-eu-01") && !text.contains("Second-Secret-77"),
             "{text}"
         );
+    }
+}
+
+#[test]
+fn short_secret_label_of_a_metric_is_redacted() {
+    let page = serve_text(
+        200,
+        "heap_bytes{api_key=\"LABELKEY12345\",pool=\"main\"} 100\n",
+    );
+    let metric = "metric = { name = 'heap_bytes', at_most = 250 }";
+    let dir = TestDir::with_scenario(&scenario_expecting(metric));
+    let output = dir.run(&["--observe", &page]);
+    let read = |name: &str| std::fs::read_to_string(dir.path("out").join(name)).unwrap();
+    assert!(
+        read("result.json").contains(r#""api_key":"[redacted]","pool":"main""#),
+        "{output:#?}"
+    );
+    for text in [
+        read("result.json"),
+        read("report.html"),
+        output.stdout,
+        output.stderr,
+    ] {
+        assert!(!text.contains("LABELKEY12345"));
     }
 }

@@ -1,6 +1,6 @@
 //! The response types of the control API. They contain no secrets except newly created tokens.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use protocol::endpoint::Endpoint;
@@ -40,10 +40,19 @@ pub struct TokensMade {
 /// Response of `GET /clusters/{id}`.
 #[derive(Debug, Clone, PartialEq, Serialize, JsonSchema)]
 pub struct ClusterView {
-    /// The node names of the agents that are not revoked.
-    pub servers: BTreeSet<NodeName>,
+    /// The servers of the agents that are not revoked.
+    pub servers: Vec<ClusterServer>,
     /// The document, its secrets redacted; null before the first.
     pub document: Option<Value>,
+}
+
+/// A server of a cluster.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
+pub struct ClusterServer {
+    /// Its node.
+    pub node_name: NodeName,
+    /// The ID with which it enrolled.
+    pub server_id: ServerId,
 }
 
 /// An enrollment token and its bindings; null means unbound.

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use protocol::checkin::SiteId;
-use protocol::id::{ClusterId, NodeName, ReleaseVersion};
+use protocol::id::{ClusterId, NodeName, ReleaseVersion, ServerId};
 use protocol::pbx::release::Manifest;
 use scenario::{DocumentSpec, ReleaseSpec, SiteSpec};
 use serde::Deserialize;
@@ -16,6 +16,10 @@ use crate::targets::control::Publish;
 
 /// The start of each name that the conformance check generates.
 pub const TAG_PREFIX: &str = "zq7";
+
+/// The provider's server IDs are far below this. All but one in 2,000 of the lab's generated ones are
+/// above it.
+const GENERATED_SERVER_ID_MIN: u64 = 1 << 29;
 
 /// What a run may write to its clusters.
 #[derive(Debug, Clone, Default)]
@@ -42,11 +46,17 @@ pub fn own_nodes<'a>(nodes: impl Iterator<Item = (&'a ClusterId, &'a NodeName)>)
 /// The response to `GET /clusters/{id}`.
 #[derive(Debug, Default, Deserialize)]
 pub(super) struct ClusterState {
-    /// The node names of the agents that are not revoked.
-    pub(super) servers: BTreeSet<String>,
+    servers: Vec<Server>,
     // Without this attribute, a misspelled field would read as "no document".
     #[serde(deserialize_with = "Option::deserialize")]
-    pub(super) document: Option<Value>,
+    document: Option<Value>,
+}
+
+/// The server of an agent that is not revoked.
+#[derive(Debug, Deserialize)]
+struct Server {
+    node_name: String,
+    server_id: Option<ServerId>,
 }
 
 /// Something at the target that the lab did not put there, and that a run would change.
@@ -80,15 +90,26 @@ impl ClusterWrites {
     }
 }
 
+impl Server {
+    fn is_simulated(&self) -> bool {
+        self.server_id
+            .is_some_and(|id| id.0 >= GENERATED_SERVER_ID_MIN)
+    }
+}
+
 impl ClusterState {
     pub(super) fn is_empty(&self) -> bool {
         self.servers.is_empty() && self.document.is_none()
     }
 
-    /// A server that is none of `own`.
-    pub(super) fn other_server(&self, own: &BTreeSet<NodeName>) -> Option<&String> {
-        let is_own = |server: &str| own.iter().any(|node| node.as_str() == server);
-        self.servers.iter().find(|server| !is_own(server))
+    fn other_servers(&self, own: &BTreeSet<NodeName>) -> impl Iterator<Item = &Server> {
+        let is_own = |server: &Server| own.iter().any(|node| node.as_str() == server.node_name);
+        self.servers.iter().filter(move |server| !is_own(server))
+    }
+
+    /// Whether the portal could choose a server that is none of `own`.
+    pub(super) fn is_shared(&self, own: &BTreeSet<NodeName>) -> bool {
+        self.other_servers(own).next().is_some()
     }
 
     /// The reason to keep `writes` away from this cluster, if there is one.
@@ -103,10 +124,13 @@ impl ClusterState {
             Some(document) if is_lab_document(cluster, document, &writes.documents) => None,
             Some(_) if !writes.documents.is_empty() => Some(Foreign::Document(cluster.clone())),
             _ if writes.is_empty() => None,
-            _ => self.other_server(own).map(|server| Foreign::Server {
-                cluster: cluster.clone(),
-                server: server.clone(),
-            }),
+            _ => self
+                .other_servers(own)
+                .find(|it| !it.is_simulated())
+                .map(|server| Foreign::Server {
+                    cluster: cluster.clone(),
+                    server: server.node_name.clone(),
+                }),
         }
     }
 }

@@ -145,9 +145,7 @@ impl ControlClient {
             }
             let own = &nodes[cluster];
             match self.guard.refuse(state.conflict(cluster, own, writes)) {
-                Ok(()) => self
-                    .clusters
-                    .admit(cluster, state.other_server(own).is_some()),
+                Ok(()) => self.clusters.admit(cluster, state.is_shared(own)),
                 refused => outcome = refused,
             }
         }
