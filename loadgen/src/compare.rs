@@ -10,7 +10,9 @@ use console::output::{one_line, print_diagnostic, print_line};
 use console::run::print_verdict;
 use record::result::RunInfo;
 use record::{Decision, Exit, Verdict};
-use report::compare::{BaselineComparison, ComparedRun, Limits, LoadComparison, Statistic};
+use report::compare::{
+    BaselineComparison, ComparedRun, Difference, Limits, LoadComparison, Statistic,
+};
 use scenario::internal::load_differences;
 use scenario::read_duration;
 use serde_json::json;
@@ -91,12 +93,17 @@ pub(crate) fn compare(options: &Options) -> Result<Exit, Usage> {
         .collect();
 
     let compared = BaselineComparison::of_runs(&baselines, candidate, &options.fail_on);
-    let decision = options.threshold.map(|percent| {
+    let limits = options.threshold.map(|percent| {
         let mut limits = Limits::new(percent, options.error_threshold);
         limits.min_change = options.min_change.unwrap_or_default().into();
         limits.fail_on.clone_from(&options.fail_on);
-        compared.decide(&limits)
+        limits
     });
+    let decision = limits.as_ref().map(|limits| compared.decide(limits));
+    let unjudged = limits
+        .iter()
+        .flat_map(|it| it.unjudged(&compared.comparison));
+    let unjudged: Vec<String> = unjudged.map(Difference::name).collect();
 
     if options.json {
         let mut output = json!(compared.comparison);
@@ -105,11 +112,18 @@ pub(crate) fn compare(options: &Options) -> Result<Exit, Usage> {
             output["rows"][row]["baseline_range"] = json!(range);
         }
         output["verdict"] = json!(decision.as_ref().and_then(Decision::verdict));
+        output["unjudged"] = json!(unjudged);
         output["baseline_verdicts"] = json!(verdicts);
         output["candidate_verdict"] = json!(result.verdict);
         print_line(&output.to_string());
     } else {
         print(&compared);
+        if !unjudged.is_empty() && decision.as_ref().is_some_and(|it| it.exit == Exit::Held) {
+            let rows = unjudged.join(", ");
+            print_line(&format!(
+                "not judged, because noise could hide a regression: {rows}"
+            ));
+        }
         let lost_pass = lost_pass(&verdicts, result.verdict);
         if lost_pass.is_some() {
             let conclusion = result.details.conclusion.as_ref();
@@ -188,7 +202,7 @@ fn print(compared: &BaselineComparison) {
             baseline: &format!("{baseline_mark}{}", row.baseline),
             candidate: &format!("{candidate_mark}{}", row.candidate),
             change: &change,
-            assessment: row.assessment,
+            assessment: row.assessment.label(),
             range: &format!("{lowest} to {highest}"),
         };
         line.print(has_ranges);

@@ -1,31 +1,34 @@
 //! Compares results by endpoint.
 //!
-//! A difference is noise if the 95 % confidence intervals overlap. They cover sampling error within
-//! a run, not the variation of the machine between runs, which only several baselines show.
+//! `significance` tests whether a difference is more than the sampling error within the runs. Only
+//! several baselines show the variation of the machine between runs.
 //!
-//! The 95 % confidence intervals use order statistics for percentiles, the Poisson distribution for
-//! throughput and the Wilson interval for error rates.
+//! The 95 % confidence interval of an [`Estimate`] is for charts and outliers. It uses order
+//! statistics for percentiles, the Poisson distribution for throughput and the Wilson interval for
+//! error rates.
 
 mod baselines;
+#[cfg(test)]
+mod error_rates;
 mod limits;
 mod outliers;
 mod run;
 mod selection;
 pub(crate) mod setup;
+mod significance;
 mod steps;
 
 use record::internal::CompleteResult;
-use record::{Decision, Endpoint, Histogram, Micros, Quantity, Verdict, requests};
+use record::{Endpoint, Histogram, Micros, Quantity, Verdict, requests};
 use serde::Serialize;
 
-use self::steps::Steps;
-#[doc(hidden)]
+use self::significance::{Measured, Proportion, Sample};
 pub use self::{
     baselines::BaselineComparison,
     limits::{Limits, Statistic},
     run::{ComparedRun, LoadComparison},
+    significance::Assessment,
 };
-pub use crate::deprecated::compare;
 use crate::distribution;
 
 /// The standard score of a two-sided 95 % confidence interval.
@@ -38,13 +41,8 @@ const WHOLE_RUN: [(&str, f64); 3] = [("run_p50", 0.5), ("run_p95", 0.95), ("run_
 /// The relative error of a response time from the time series.
 const SERIES_ERROR: f64 = 0.0625;
 
-// The values of `Difference::assessment` that decide the verdict. The field was released as a
-// string.
-const WORSE: &str = "worse";
-const TOO_FEW_SAMPLES: &str = "too few samples";
-
 /// The differences between a baseline and a candidate.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Default, Serialize)]
 pub struct Comparison {
     /// Reasons why the runs are not comparable.
     pub incomparable: Vec<String>,
@@ -52,13 +50,9 @@ pub struct Comparison {
     pub warnings: Vec<String>,
     /// One row per endpoint and statistic.
     pub rows: Vec<Difference>,
-}
-
-impl Comparison {
-    /// The verdict for the thresholds of [`Difference::is_regression`].
-    pub fn decide(&self, percent: f64, error_points: f64) -> Decision {
-        Limits::new(percent, error_points).decide(self, 1, Steps::Completed)
-    }
+    /// The endpoint with the most requests. A PASS must have judged it.
+    #[serde(skip)]
+    main_endpoint: Option<Endpoint>,
 }
 
 /// One statistic in both runs.
@@ -76,21 +70,36 @@ pub struct Difference {
     /// The change in percent; for `errors`, in percentage points. Infinite (null in JSON) after a
     /// baseline of zero.
     pub change: f64,
-    /// `better`, `worse`, `within noise` or `too few samples`.
-    pub assessment: &'static str,
+    /// Whether the change is more than noise.
+    pub assessment: Assessment,
 }
 
 impl Difference {
-    /// Whether it is worse beyond noise, and by more than `percent`, or for errors by more than
-    /// `error_points`.
-    pub fn is_regression(&self, percent: f64, error_points: f64) -> bool {
-        let includes_warm_up = WHOLE_RUN.iter().any(|(name, _)| *name == self.statistic);
-        let limit = if self.statistic == "errors" {
-            error_points
+    fn new(
+        endpoint: Endpoint,
+        statistic: &'static str,
+        baseline: &Estimate,
+        candidate: &Estimate,
+        assessment: Assessment,
+    ) -> Self {
+        let base = if statistic == Statistic::Errors.name() || baseline.value == candidate.value {
+            1.0
         } else {
-            percent
+            baseline.value
         };
-        self.assessment == WORSE && !includes_warm_up && self.change.abs() > limit
+        Self {
+            endpoint,
+            statistic,
+            baseline: baseline.quantity,
+            candidate: candidate.quantity,
+            change: 100.0 * (candidate.value - baseline.value) / base,
+            assessment,
+        }
+    }
+
+    /// Such as `sync p95`.
+    pub fn name(&self) -> String {
+        format!("{} {}", self.endpoint, self.statistic)
     }
 }
 
@@ -103,6 +112,21 @@ pub(crate) struct Estimate {
     pub(crate) high: f64,
     /// Whether the value comes from the time series.
     is_approximate: bool,
+}
+
+impl Estimate {
+    fn is_throughput(&self) -> bool {
+        matches!(self.quantity, Quantity::PerSecond(_))
+    }
+
+    /// Orders the estimates of one statistic from the best to the worst.
+    fn badness(&self) -> f64 {
+        if self.is_throughput() {
+            -self.value
+        } else {
+            self.value
+        }
+    }
 }
 
 fn unreliability(name: &str, run: &CompleteResult) -> Option<String> {
@@ -184,7 +208,7 @@ fn setup_differences(baseline: ComparedRun<'_>, candidate: ComparedRun<'_>) -> C
     Comparison {
         incomparable: incomparable.into_iter().flatten().collect(),
         warnings: warnings.into_iter().flatten().collect(),
-        rows: Vec::new(),
+        ..Comparison::default()
     }
 }
 
@@ -194,68 +218,69 @@ fn override_of(result: &CompleteResult, option: &str) -> String {
     value.map_or("not given", String::as_str).to_owned()
 }
 
-fn difference(
-    endpoint: Endpoint,
-    statistic: &'static str,
-    a: &Estimate,
-    b: &Estimate,
-) -> Difference {
-    // Without a lower bound, the candidate could not be worse whatever its value.
-    let is_unbounded = a.high.is_infinite()
-        || b.high.is_infinite()
-        || (statistic == Statistic::P1.name() && b.low == 0.0 && b.value > 0.0);
-    let is_significant = b.low > a.high || b.high < a.low;
-    let is_better = (b.value > a.value) == (statistic == "throughput");
-    let assessment = if is_significant && is_better {
-        "better"
-    } else if is_significant {
-        WORSE
-    } else if is_unbounded {
-        TOO_FEW_SAMPLES
-    } else {
-        "within noise"
-    };
-    let base = if statistic == "errors" || a.value == b.value {
-        1.0
-    } else {
-        a.value
-    };
-    Difference {
-        endpoint,
-        statistic,
-        baseline: a.quantity,
-        candidate: b.quantity,
-        change: 100.0 * (b.value - a.value) / base,
-        assessment,
-    }
-}
-
 pub(crate) fn estimate(
     result: &CompleteResult,
     endpoint: Endpoint,
     statistic: Statistic,
 ) -> Option<Estimate> {
-    let times = distribution::successes(result, Some(endpoint));
+    Some(measure_endpoint(result, endpoint, statistic)?.estimate)
+}
+
+fn measure_endpoint(
+    result: &CompleteResult,
+    endpoint: Endpoint,
+    statistic: Statistic,
+) -> Option<Measured> {
     let statistics = &result.figures.endpoints[endpoint];
-    let window = result.run.window;
-    // The count is taken as Poisson distributed.
-    let margin = Z * (statistics.successes.max(1) as f64).sqrt() / window.length().as_seconds();
-    let throughput = window.rate(statistics.successes).map(|value| Estimate {
+    let errors = Proportion {
+        hits: statistics.ended.saturating_sub(statistics.successes),
+        total: statistics.ended,
+    };
+    let times = distribution::successes(result, Some(endpoint));
+    measure(statistic, times, errors, result.run.window.length())
+}
+
+/// `times` are those of the successful requests, in a window of this `length`.
+fn measure(
+    statistic: Statistic,
+    times: Histogram,
+    errors: Proportion,
+    length: Micros,
+) -> Option<Measured> {
+    let (estimate, sample) = match statistic {
+        Statistic::P1 => (percentile(&times, 0.01)?, Sample::FastestTimes(times)),
+        Statistic::P50 => (percentile(&times, 0.5)?, Sample::Times(times)),
+        Statistic::P95 => (percentile(&times, 0.95)?, Sample::Times(times)),
+        Statistic::P99 => (percentile(&times, 0.99)?, Sample::Times(times)),
+        Statistic::Throughput if length > Micros::ZERO => {
+            let successes = Proportion {
+                hits: errors.total - errors.hits,
+                total: length.0,
+            };
+            (rate(successes.hits, length), Sample::Throughput(successes))
+        }
+        Statistic::Errors if errors.total > 0 => {
+            let total = errors.total as f64;
+            (
+                share(errors.hits as f64 / total, total),
+                Sample::Errors(errors),
+            )
+        }
+        Statistic::Throughput | Statistic::Errors => return None,
+    };
+    Some(Measured { estimate, sample })
+}
+
+/// The count is taken as Poisson distributed.
+fn rate(count: u64, length: Micros) -> Estimate {
+    let value = count as f64 / length.as_seconds();
+    let margin = Z * (count.max(1) as f64).sqrt() / length.as_seconds();
+    Estimate {
         quantity: Quantity::PerSecond(value),
         value,
         low: value - margin,
         high: value + margin,
         is_approximate: false,
-    });
-    match statistic {
-        Statistic::P1 => percentile(&times, 0.01),
-        Statistic::P50 => percentile(&times, 0.5),
-        Statistic::P95 => percentile(&times, 0.95),
-        Statistic::P99 => percentile(&times, 0.99),
-        Statistic::Throughput => throughput,
-        Statistic::Errors => statistics
-            .error_share
-            .map(|it| share(it, statistics.ended as f64)),
     }
 }
 
@@ -280,14 +305,17 @@ fn enrolls_in_warm_up(result: &CompleteResult) -> bool {
 }
 
 /// Like [`percentile`], for all enrollments of the run.
-fn enrollment_percentile(result: &CompleteResult, quantile: f64) -> Option<Estimate> {
+fn enrollment_percentile(result: &CompleteResult, quantile: f64) -> Option<Measured> {
     let rows = requests::whole_run(result);
     let row = rows.iter().find(|row| row.endpoint == Endpoint::Enroll)?;
-    if row.is_approximate {
-        approximate_enrollment_percentile(result, quantile)
+    let (estimate, sample) = if row.is_approximate {
+        let estimate = approximate_enrollment_percentile(result, quantile)?;
+        (estimate, Sample::ApproximateTimes)
     } else {
-        percentile(&result.samples.all_successes(Endpoint::Enroll), quantile)
-    }
+        let times = result.samples.all_successes(Endpoint::Enroll);
+        (percentile(&times, quantile)?, Sample::Times(times))
+    };
+    Some(Measured { estimate, sample })
 }
 
 /// Up to 0.6.0, only the time series had the warm-up.
@@ -329,18 +357,28 @@ mod tests {
 
     #[test]
     fn significance_of_shift_depends_on_sample_size() {
-        let assess = |count: u64, quantile| {
+        let assess = |count: u64, statistic| {
             let [a, b] = [10_000, 11_000].map(|range| {
                 let mut times = Histogram::new();
                 (1..=count).for_each(|n| times.record(Micros(n * range / count)));
-                percentile(&times, quantile).unwrap()
+                let errors = Proportion {
+                    hits: 0,
+                    total: count,
+                };
+                measure(statistic, times, errors, Micros::from_seconds(1)).unwrap()
             });
-            difference(Endpoint::Sync, "p50", &a, &b)
+            [
+                significance::assess(&a, &a, &b),
+                significance::assess(&b, &b, &a),
+            ]
         };
-        assert_eq!(assess(50, 0.5).assessment, "within noise");
-        assert_eq!(assess(50, 0.99).assessment, "too few samples");
-        assert!(assess(10_000, 0.5).is_regression(9.0, 100.0));
-        assert!(!assess(10_000, 0.5).is_regression(11.0, 0.0));
+        assert_eq!(assess(50, Statistic::P50), [Assessment::WithinNoise; 2]);
+        assert_eq!(assess(50, Statistic::P99), [Assessment::TooFewSamples; 2]);
+        assert_eq!(assess(300, Statistic::P1), [Assessment::TooFewSamples; 2]);
+        assert_eq!(
+            assess(10_000, Statistic::P50),
+            [Assessment::Worse, Assessment::Better]
+        );
     }
 
     #[test]

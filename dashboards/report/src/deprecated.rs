@@ -6,7 +6,6 @@ use std::collections::BTreeMap;
 use record::RunResult;
 use record::internal::CompleteResult;
 
-use crate::compare::{BaselineComparison, ComparedRun, Comparison, Statistic};
 use crate::{FaultBand, csv_report, html_report, junit, markdown_report};
 
 fn complete(result: &RunResult) -> CompleteResult {
@@ -42,18 +41,4 @@ pub fn csv(result: &RunResult) -> String {
 /// check.
 pub fn of_run(result: &RunResult) -> String {
     junit::run_suite(&complete(result))
-}
-
-/// Compares the measurement windows of two runs.
-pub fn compare(baseline: &RunResult, candidate: &RunResult) -> Comparison {
-    BaselineComparison::new(&[baseline], candidate, &[]).into_comparison()
-}
-
-impl BaselineComparison {
-    /// Like [`Self::of_runs`], for results without their details.
-    pub fn new(baselines: &[&RunResult], candidate: &RunResult, also: &[Statistic]) -> Self {
-        let baselines: Vec<_> = baselines.iter().copied().map(complete).collect();
-        let baselines: Vec<_> = baselines.iter().map(ComparedRun::unnamed).collect();
-        Self::of_runs(&baselines, ComparedRun::unnamed(&complete(candidate)), also)
-    }
 }

@@ -9,10 +9,11 @@ use record::{Decision, Endpoint, Quantity};
 use super::outliers::{Outlier, remove_outliers};
 use super::run::ComparedRun;
 use super::selection::{Baseline, select};
+use super::significance::{Measured, assess};
 use super::steps::Steps;
 use super::{
-    Comparison, Estimate, Limits, Statistic, WHOLE_RUN, difference, enrollment_percentile,
-    enrolls_in_warm_up, estimate,
+    Comparison, Difference, Limits, Statistic, WHOLE_RUN, enrollment_percentile,
+    enrolls_in_warm_up, measure_endpoint,
 };
 
 /// A [`Comparison`] with the median of the baselines.
@@ -46,13 +47,17 @@ impl BaselineComparison {
         };
 
         let mut add_row =
-            |endpoint, statistic, of: &dyn Fn(&CompleteResult) -> Option<Estimate>| {
+            |endpoint, statistic, of: &dyn Fn(&CompleteResult) -> Option<Measured>| {
                 let Some(candidate) = of(candidate.result) else {
                     return;
                 };
-                let mut estimates = used
+                let measured: BTreeMap<usize, Measured> = used
                     .iter()
                     .filter_map(|baseline| Some((baseline.number, of(baseline.run.result)?)))
+                    .collect();
+                let mut estimates = measured
+                    .iter()
+                    .map(|(number, it)| (*number, it.estimate))
                     .collect();
                 for outlier in remove_outliers(&mut estimates) {
                     let Outlier {
@@ -63,13 +68,20 @@ impl BaselineComparison {
                     let row = format!("{endpoint} {statistic} ({value}, median {median})");
                     outliers.entry(baseline).or_default().push(row);
                 }
-                let remaining = estimates.into_iter().map(|(_, estimate)| estimate);
-                if let Some((baseline, range)) = combine(remaining.collect()) {
-                    let row = difference(endpoint, statistic, &baseline, &candidate);
-                    comparison.rows.push(row);
-                    ranges.push(range);
-                    approximate.push([baseline.is_approximate, candidate.is_approximate]);
-                }
+                let remaining = estimates.iter().map(|(number, _)| &measured[number]);
+                let Some([lowest, median, highest]) = spread(remaining.collect()) else {
+                    return;
+                };
+                let assessment = if median.estimate.is_throughput() {
+                    assess(highest, lowest, &candidate)
+                } else {
+                    assess(lowest, highest, &candidate)
+                };
+                let [baseline, candidate] = [median.estimate, candidate.estimate];
+                let row = Difference::new(endpoint, statistic, &baseline, &candidate, assessment);
+                comparison.rows.push(row);
+                ranges.push([lowest.estimate.quantity, highest.estimate.quantity]);
+                approximate.push([baseline.is_approximate, candidate.is_approximate]);
             };
 
         if runs().any(enrolls_in_warm_up) {
@@ -79,17 +91,21 @@ impl BaselineComparison {
                 });
             }
         }
-        let has_requests =
-            |endpoint: &&Endpoint| runs().any(|it| it.figures.endpoints[**endpoint].ended > 0);
-        for &endpoint in Endpoint::ALL.iter().filter(has_requests) {
+        let requests = |endpoint: &Endpoint| {
+            let counts = runs().map(|it| it.figures.endpoints[*endpoint].ended);
+            counts.fold(0, u64::saturating_add)
+        };
+        for &endpoint in Endpoint::ALL.iter().filter(|it| requests(it) > 0) {
             for statistic in Statistic::ALL {
                 if statistic != Statistic::P1 || also.contains(&statistic) {
                     add_row(endpoint, statistic.name(), &|it| {
-                        estimate(it, endpoint, statistic)
+                        measure_endpoint(it, endpoint, statistic)
                     });
                 }
             }
         }
+
+        comparison.main_endpoint = Endpoint::ALL.iter().copied().max_by_key(requests);
 
         let describe_outlier = |baseline: &Baseline<'_>| {
             let rows = outliers.get(&baseline.number)?.join(", ");
@@ -113,25 +129,12 @@ impl BaselineComparison {
     pub fn decide(&self, limits: &Limits) -> Decision {
         limits.decide(&self.comparison, self.baselines, self.steps)
     }
-
-    /// Marks a candidate with incomplete steps as incomparable, because a [`Comparison`] has no
-    /// other way to keep it from passing.
-    pub(crate) fn into_comparison(mut self) -> Comparison {
-        self.comparison.incomparable.extend(self.steps.describe());
-        self.comparison
-    }
 }
 
-/// The median, with its interval widened to the range of all values, and that range.
-fn combine(mut estimates: Vec<Estimate>) -> Option<(Estimate, [Quantity; 2])> {
-    estimates.sort_by(|one, other| one.value.total_cmp(&other.value));
-    let lowest = estimates.first()?;
-    let highest = estimates.last()?;
-    let median = &estimates[(estimates.len() - 1) / 2];
-    let combined = Estimate {
-        low: median.low.min(lowest.value),
-        high: median.high.max(highest.value),
-        ..*median
-    };
-    Some((combined, [lowest.quantity, highest.quantity]))
+/// The lowest value, the median and the highest value.
+fn spread(mut values: Vec<&Measured>) -> Option<[&Measured; 3]> {
+    values.sort_by(|one, other| one.estimate.value.total_cmp(&other.estimate.value));
+    let lowest = *values.first()?;
+    let highest = *values.last()?;
+    Some([lowest, values[(values.len() - 1) / 2], highest])
 }

@@ -3,7 +3,7 @@
 use record::{Decision, Exit, Micros, Quantity};
 
 use super::steps::Steps;
-use super::{Comparison, Difference, TOO_FEW_SAMPLES};
+use super::{Assessment, Comparison, Difference, WHOLE_RUN};
 
 /// A statistic of an endpoint that can be a regression.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -72,17 +72,20 @@ impl Limits {
         let is_due_to_steps = |row: &Difference| {
             steps != Steps::Completed && row.statistic == Statistic::Throughput.name()
         };
-        let regressions: Vec<_> = comparison
-            .rows
-            .iter()
-            .filter(|it| self.is_regression(it) && !is_due_to_steps(it))
-            .map(|it| format!("{} {}", it.endpoint, it.statistic))
-            .collect();
+        let beyond_limits = |assessment| {
+            let rows = comparison.rows.iter().filter(|row| {
+                row.assessment == assessment && self.is_exceeded_by(row) && !is_due_to_steps(row)
+            });
+            rows.collect::<Vec<_>>()
+        };
+        let regressions = beyond_limits(Assessment::Worse).into_iter();
+        let regressions: Vec<_> = regressions.map(Difference::name).collect();
         let has_samples = |statistic: &Statistic| {
-            comparison
-                .rows
-                .iter()
-                .any(|it| it.statistic == statistic.name() && it.assessment != TOO_FEW_SAMPLES)
+            comparison.rows.iter().any(|row| {
+                Some(row.endpoint) == comparison.main_endpoint
+                    && row.statistic == statistic.name()
+                    && row.assessment != Assessment::TooFewSamples
+            })
         };
 
         let (exit, reason) = if let Some(reason) = comparison.incomparable.first() {
@@ -102,6 +105,14 @@ impl Limits {
                     format!("the runs are not comparable: {difference}"),
                 ),
             }
+        } else if let Some(row) = beyond_limits(Assessment::ProbablyWorse).first() {
+            let reason = format!(
+                "{} went from {} to {}, in too few requests to rule out chance; run longer",
+                row.name(),
+                row.baseline,
+                row.candidate
+            );
+            (Exit::NothingToJudge, reason)
         } else if has_samples(&Statistic::P50) && self.fail_on.iter().all(has_samples) {
             (Exit::Held, self.describe_pass(baselines))
         } else {
@@ -113,16 +124,34 @@ impl Limits {
         Decision { exit, reason }
     }
 
-    fn is_regression(&self, row: &Difference) -> bool {
+    /// The rows that neither show a regression nor rule one out: they have too few samples, or a
+    /// change beyond the limits that may be noise.
+    pub fn unjudged<'a>(&self, comparison: &'a Comparison) -> Vec<&'a Difference> {
+        let is_unjudged = |row: &&Difference| match row.assessment {
+            Assessment::Better | Assessment::Worse => false,
+            Assessment::TooFewSamples | Assessment::ProbablyWorse => self.applies_to(row),
+            Assessment::WithinNoise => self.is_exceeded_by(row),
+        };
+        comparison.rows.iter().filter(is_unjudged).collect()
+    }
+
+    fn applies_to(&self, row: &Difference) -> bool {
+        let includes_warm_up = WHOLE_RUN.iter().any(|(name, _)| *name == row.statistic);
         let is_chosen =
             self.fail_on.is_empty() || self.fail_on.iter().any(|it| it.name() == row.statistic);
-        let is_small = match (row.baseline, row.candidate) {
+        is_chosen && !includes_warm_up
+    }
+
+    /// Whether the change is beyond the limits, be it noise or not.
+    fn is_exceeded_by(&self, row: &Difference) -> bool {
+        let is_beyond = match (row.baseline, row.candidate) {
             (Quantity::Micros(before), Quantity::Micros(after)) => {
-                after.since(before) < self.min_change
+                row.change > self.percent && after.since(before) >= self.min_change
             }
-            _ => false,
+            (Quantity::PerSecond(_), _) => -row.change > self.percent,
+            _ => row.change > self.error_points,
         };
-        is_chosen && !is_small && row.is_regression(self.percent, self.error_points)
+        is_beyond && self.applies_to(row)
     }
 
     fn describe_pass(&self, baselines: usize) -> String {

@@ -33,7 +33,7 @@ pub(super) fn remove_outliers(estimates: &mut Vec<(usize, Estimate)>) -> Vec<Out
         return Vec::new();
     }
     // Of two middle values, the better one is the median.
-    estimates.sort_by(|(_, one), (_, other)| badness(one).total_cmp(&badness(other)));
+    estimates.sort_by(|(_, one), (_, other)| one.badness().total_cmp(&other.badness()));
     let middle = (estimates.len() - 1) / 2;
     let median = estimates[middle].1;
     let distance = |estimate: &Estimate| (estimate.value - median.value).abs();
@@ -52,21 +52,9 @@ pub(super) fn remove_outliers(estimates: &mut Vec<(usize, Estimate)>) -> Vec<Out
         .collect()
 }
 
-fn is_throughput(estimate: &Estimate) -> bool {
-    matches!(estimate.quantity, Quantity::PerSecond(_))
-}
-
-fn badness(estimate: &Estimate) -> f64 {
-    if is_throughput(estimate) {
-        -estimate.value
-    } else {
-        estimate.value
-    }
-}
-
 /// Whether it is worse by the margin, and beyond the sampling error of both runs.
 fn is_far_worse(estimate: &Estimate, median: &Estimate) -> bool {
-    if is_throughput(estimate) {
+    if estimate.is_throughput() {
         estimate.value < THROUGHPUT_MIN * median.value && estimate.high < median.low
     } else {
         estimate.value > RISE_MAX * median.value && estimate.low > median.high

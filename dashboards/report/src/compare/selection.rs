@@ -43,11 +43,7 @@ pub(super) fn select<'a>(
     baselines: &[ComparedRun<'a>],
     candidate: ComparedRun<'_>,
 ) -> (Comparison, Vec<Baseline<'a>>) {
-    let mut comparison = Comparison {
-        incomparable: Vec::new(),
-        warnings: Vec::new(),
-        rows: Vec::new(),
-    };
+    let mut comparison = Comparison::default();
     let all: Vec<_> = (1..)
         .zip(baselines)
         .map(|(number, &run)| Baseline { number, run })
