@@ -97,10 +97,12 @@ fn escape_characters(text: &str) -> String {
     escaped
 }
 
-/// A leading apostrophe keeps a spreadsheet from evaluating the cell.
+/// A leading apostrophe keeps a spreadsheet from evaluating the cell. A negative number is no
+/// formula.
 pub(crate) fn cell(text: &str) -> String {
     let text = one_line(text);
-    if text.trim_start().starts_with(['=', '+', '-', '@']) {
+    let is_number = text.starts_with('-') && text.parse().is_ok_and(f64::is_finite);
+    if text.trim_start().starts_with(['=', '+', '-', '@']) && !is_number {
         format!("'{text}")
     } else {
         text
@@ -110,6 +112,16 @@ pub(crate) fn cell(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn negative_number_stays_a_number() {
+        for number in ["-5", "-0.25", "-1e3"] {
+            assert_eq!(cell(number), number);
+        }
+        for formula in ["-5+A1", "-inf", "--5", " -5", "+49301234"] {
+            assert_eq!(cell(formula), format!("'{formula}"));
+        }
+    }
 
     #[test]
     fn nothing_becomes_a_link() {

@@ -27,8 +27,9 @@ pub const SCENARIO: &str = "scenario";
 /// The default log filter. Agents' events are off, because they are counted instead, and so are the
 /// Kubernetes client's, which repeat the errors that are reported anyway. The platform
 /// verifier's warnings are on, because they are the only explanation if the system's trust store is
-/// unreadable.
-pub const LOG: &str = "error,agent_drive=off,kube_client=off,rustls_platform_verifier=warn";
+/// unreadable. So are those about skipped rows of a token file.
+pub const LOG: &str =
+    "error,agent_drive=off,kube_client=off,rustls_platform_verifier=warn,tokens=warn";
 
 /// The exit codes, for a binary's help text.
 pub const EXIT_CODES: &str = "Exit codes:

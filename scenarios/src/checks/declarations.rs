@@ -148,6 +148,13 @@ mod tests {
     }
 
     #[test]
+    fn comment_does_not_hide_lines_that_end_in_carriage_returns() {
+        let text = "# Known problems\r[[expected_failure]]\rcheck = 'a'\rreason = 'r'\r";
+        let errors = parse_declarations("f", text).unwrap_err().to_string();
+        assert!(errors.contains("with LF or CRLF line ends"), "{errors}");
+    }
+
+    #[test]
     fn rejects_incomplete_declarations() {
         for (entries, error) in [
             ("{case = 'a'}", "reason: is missing"),

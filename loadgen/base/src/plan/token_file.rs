@@ -4,13 +4,15 @@
 //! one at a time and have a size limit, so that memory grows only with the number of valid tokens.
 
 mod error;
+mod table;
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::str::FromStr;
-use std::{fmt, io};
 
 use portal_core::control::TokenLine;
 use protocol::id::ServerId;
+use record::internal::pluralize;
 use scenario::validation::describe_invisible;
 use serde::de::{Deserializer as _, SeqAccess, Visitor};
 use serde_json::value::RawValue;
@@ -18,12 +20,13 @@ use serde_json::{Map, Value};
 
 pub(crate) use self::error::FieldError;
 use self::error::{DuplicateError, TokenFileError};
-
-/// How many CSV records, such as titles and comments, may precede the header.
-const PREAMBLE_MAX: usize = 20;
+use self::table::Table;
 
 /// The size limit of a CSV record or of a token's JSON object.
 const RECORD_BYTES_MAX: usize = 1 << 20;
+
+/// Up to here, a float holds every whole number exactly.
+const EXACT_FLOAT_MAX: f64 = 9e15;
 
 const FIELDS: [&str; 5] = [
     "token",
@@ -55,6 +58,8 @@ impl fmt::Display for Position {
 struct Tokens {
     tokens: Vec<TokenLine>,
     positions: Vec<Position>,
+    /// The lines of a CSV file that were taken for comments, but look like records.
+    commented_rows: Vec<u64>,
 }
 
 impl Tokens {
@@ -83,7 +88,7 @@ impl Tokens {
         }
         let fields = serde_json::from_str(json.get())
             .map_err(|_| TokenFileError::InvalidJson { position })?;
-        self.push(position, &fields)
+        self.push(position, &with_usual_names(fields, position)?)
     }
 
     fn reject_duplicates(&self) -> Result<(), TokenFileError> {
@@ -117,21 +122,30 @@ impl<'de> Visitor<'de> for Elements<'_> {
     }
 }
 
-/// Input that fails once `budget` bytes have been read. The CSV reader has no limit of its own.
-struct Limited<'a> {
-    rest: &'a [u8],
-    budget: usize,
+/// The field that a column or a key names, however it separates and capitalizes its words.
+fn field_named(name: &str) -> Option<&'static str> {
+    let letters = |name: &str| name.trim().to_lowercase().replace([' ', '-', '_'], "");
+    let name = letters(name);
+    FIELDS.into_iter().find(|field| letters(field) == name)
 }
 
-impl io::Read for Limited<'_> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        if self.budget == 0 {
-            return Err(io::ErrorKind::InvalidData.into());
+fn with_usual_names(fields: Value, position: Position) -> Result<Value, TokenFileError> {
+    let Value::Object(fields) = fields else {
+        return Ok(fields);
+    };
+    let mut renamed = Map::new();
+    for (key, value) in fields {
+        let name = if FIELDS.contains(&key.as_str()) {
+            key
+        } else {
+            field_named(&key).map_or(key, str::to_owned)
+        };
+        if renamed.contains_key(&name) {
+            return Err(TokenFileError::DuplicateKey { position, name });
         }
-        let length = io::Read::read(&mut self.rest, buffer)?;
-        self.budget = self.budget.saturating_sub(length);
-        Ok(length)
+        renamed.insert(name, value);
     }
+    Ok(Value::Object(renamed))
 }
 
 /// A clause for an error message that names the first invisible character of `text`. Empty if there
@@ -162,17 +176,40 @@ fn decode_utf16(bytes: &[u8], code_unit: fn([u8; 2]) -> u16) -> Option<String> {
 
 /// Parses all tokens and rejects duplicates.
 pub(crate) fn parse_tokens(text: &str) -> Result<Vec<TokenLine>, TokenFileError> {
-    let mut tokens = Tokens::default();
-    match text.trim_start().chars().next() {
-        None => {}
-        Some('{' | '[') => read_json(text, &mut tokens)?,
-        Some(_) => read_csv(text, &mut tokens)?,
+    let tokens = read(text)?;
+    if let [first, others @ ..] = &tokens.commented_rows[..] {
+        let others = match others.len() {
+            0 => String::new(),
+            count => format!(", like {}", pluralize(count as u64, "later line")),
+        };
+        tracing::warn!(
+            target: "tokens",
+            "line {first} is skipped as a comment{others}; if it is a record, put its \
+             first cell in quotes"
+        );
     }
     if tokens.tokens.is_empty() {
         return Err(TokenFileError::Empty);
     }
     tokens.reject_duplicates()?;
     Ok(tokens.tokens)
+}
+
+fn read(text: &str) -> Result<Tokens, TokenFileError> {
+    let mut tokens = Tokens::default();
+    let json_error = match text.trim_start().chars().next() {
+        None => return Ok(tokens),
+        Some('{' | '[') => match read_json(text, &mut tokens) {
+            // The title of a table can start with a bracket too.
+            Err(error) if tokens.tokens.is_empty() => Some(error),
+            read => return read.map(|()| tokens),
+        },
+        Some(_) => None,
+    };
+    let text = text.replace("\r\n", "\n").replace('\r', "\n");
+    let table = Table::find(&text).map_err(|error| json_error.unwrap_or(error))?;
+    table.read(&mut tokens)?;
+    Ok(tokens)
 }
 
 /// Fails if a token or a node occurs twice; `position` describes where a token came from.
@@ -243,102 +280,6 @@ fn read_json(text: &str, tokens: &mut Tokens) -> Result<(), TokenFileError> {
     Ok(())
 }
 
-/// Reads the next record into `row`, and returns its position. `None` is the end of the file.
-fn next_row(
-    reader: &mut csv::Reader<Limited<'_>>,
-    row: &mut csv::StringRecord,
-) -> Result<Option<Position>, TokenFileError> {
-    reader.get_mut().budget = RECORD_BYTES_MAX;
-    let position = Position::Line(reader.position().line());
-    // A flexible reader over valid UTF-8 has no other errors.
-    let has_row = reader
-        .read_record(row)
-        .map_err(|_| TokenFileError::RecordTooLong { position })?;
-    Ok(has_row.then_some(position))
-}
-
-fn read_csv(text: &str, tokens: &mut Tokens) -> Result<(), TokenFileError> {
-    let text = text.replace("\r\n", "\n").replace('\r', "\n");
-    let is_token = |cell: &str| cell.trim().eq_ignore_ascii_case("token");
-    let mut row = csv::StringRecord::new();
-    let mut preamble_error = None;
-    'delimiters: for delimiter in *b",;\t|" {
-        let mut reader = csv::ReaderBuilder::new()
-            .delimiter(delimiter)
-            .has_headers(false)
-            .flexible(true)
-            .comment(Some(b'#'))
-            .from_reader(Limited {
-                rest: text.as_bytes(),
-                budget: 0,
-            });
-        for number in 1.. {
-            match next_row(&mut reader, &mut row) {
-                Ok(Some(_)) if row.iter().any(is_token) => break,
-                Ok(Some(_)) if number < PREAMBLE_MAX => {}
-                end => {
-                    preamble_error = preamble_error.or(end.err());
-                    continue 'delimiters;
-                }
-            }
-        }
-        return read_csv_rows(&mut reader, row, tokens);
-    }
-
-    Err(preamble_error.unwrap_or_else(|| {
-        let mut clauses = text
-            .lines()
-            .take(PREAMBLE_MAX)
-            .zip(1..)
-            .map(|(line, number)| invisible_clause(&format!("line {number}"), line));
-        let hint = clauses
-            .find(|clause| !clause.is_empty())
-            .unwrap_or_default();
-        TokenFileError::UnknownFormat { hint }
-    }))
-}
-
-/// Reads the records that follow the header, which is in `row`.
-fn read_csv_rows(
-    reader: &mut csv::Reader<Limited<'_>>,
-    mut row: csv::StringRecord,
-    tokens: &mut Tokens,
-) -> Result<(), TokenFileError> {
-    let name_of = |cell: &str| cell.trim().to_lowercase().replace([' ', '-'], "_");
-    let header: Vec<String> = row.iter().map(name_of).collect();
-    let mut columns = Vec::new();
-    for name in FIELDS {
-        let mut matching = (0..header.len()).filter(|column| header[*column] == name);
-        columns.extend(matching.next().map(|column| (name, column)));
-        if matching.next().is_some() {
-            return Err(TokenFileError::DuplicateColumn { name });
-        }
-    }
-
-    let header_clause = invisible_clause("the header", &header.concat());
-    while let Some(position) = next_row(reader, &mut row)? {
-        let is_header = row.len() == header.len()
-            && row
-                .iter()
-                .zip(&header)
-                .all(|(cell, name)| name_of(cell) == *name);
-        if is_header || row.iter().all(|cell| cell.trim().is_empty()) {
-            continue;
-        }
-        let cells = columns.iter().filter_map(|(name, column)| {
-            Some(((*name).to_owned(), Value::from(row.get(*column)?)))
-        });
-        let fields = Value::Object(cells.collect::<Map<String, Value>>());
-        tokens
-            .push(position, &fields)
-            .map_err(|error| TokenFileError::CsvRow {
-                error: Box::new(error),
-                hint: header_clause.clone(),
-            })?;
-    }
-    Ok(())
-}
-
 /// Reads one token from its fields. Other fields are ignored.
 pub(crate) fn token(fields: &Value) -> Result<TokenLine, FieldError> {
     let missing = |name: &'static str| {
@@ -365,13 +306,28 @@ pub(crate) fn token(fields: &Value) -> Result<TokenLine, FieldError> {
         .ok_or_else(|| missing("cluster_id"))?,
         node_name: field(fields, "node_name", "a string of a-z, digits, `-` and `.`")?
             .ok_or_else(|| missing("node_name"))?,
-        server_id: match fields["server_id"].as_u64() {
-            None => field(fields, "server_id", "a whole number")?,
-            number => number,
-        }
-        .map(ServerId),
+        server_id: server_id(fields)?.map(ServerId),
         boot_image_sha256: field(fields, "boot_image_sha256", "64 lowercase hex digits")?,
     })
+}
+
+/// Accepts `1001.0` too, which is how pandas writes a column of whole numbers with gaps.
+fn server_id(fields: &Value) -> Result<Option<u64>, FieldError> {
+    let value = &fields["server_id"];
+    let from_float = || {
+        // Other forms are not exact: `1.000` may be a thousand, and `1.23457E+11` has lost digits.
+        let text = value
+            .as_str()
+            .map(str::trim)
+            .filter(|it| it.ends_with(".0"));
+        let number = value.as_f64().or_else(|| text?.parse().ok())?;
+        let is_whole = number.fract() == 0.0 && (0.0..EXACT_FLOAT_MAX).contains(&number);
+        is_whole.then_some(number as u64)
+    };
+    match value.as_u64().or_else(from_float) {
+        None => field(fields, "server_id", "a whole number"),
+        number => Ok(number),
+    }
 }
 
 fn field<T: FromStr>(
@@ -453,6 +409,80 @@ mod tests {
                     ("t-2", "c2", "n2", None)
                 ]
             );
+        }
+    }
+
+    #[test]
+    fn files_as_people_write_them_lose_no_field() {
+        const HEADER: &str = "token,cluster_id,node_name,server_id";
+        let json = |key: &str, id: &str| {
+            format!(
+                r#"{{"Token": "t1", "cluster_id": "c", "node_name": "n1", "{key}": {id}}}
+                {{"token": "t2", "clusterId": "c", "Node Name": "n2"}}"#
+            )
+        };
+        for text in [
+            json("Server_ID", "1001"),
+            json("serverId", "1001.0"),
+            format!("[Staging] enrollment tokens\n{HEADER}\nt1,c,n1,1001\nt2,c,n2,"),
+            format!("[2027] tokens\n{HEADER}\nt1,c,n1,1001.0\nt2,c,n2,"),
+            format!("{HEADER}\nt1,c,n1,1001\n\u{feff}{HEADER}\nt2,c,n2,"),
+            format!("{HEADER}\nt1,c,n1,1001\n\u{feff}\"node_name\",token,cluster_id\nn2,t2,c"),
+            format!("note,{HEADER}\n\"#1\",t1,c,n1,1001\n# spare\n,t2,c,n2,"),
+            "\"token\", \"cluster_id\", \"node_name\", \"server_id\"\n\
+             \"t1\", \"c\", \"n1\", \"1001\"\n\"t2\", \"c\", \"n2\", \"\""
+                .to_owned(),
+        ] {
+            let read = read(&text).unwrap_or_else(|error| panic!("{text}: {error}"));
+            let describe = |it: &TokenLine| {
+                let token = it.token.expose();
+                format!(
+                    "{token} {} {} {:?}",
+                    it.cluster_id,
+                    it.node_name,
+                    it.server_id.map(|id| id.0)
+                )
+            };
+            let tokens: Vec<_> = read.tokens.iter().map(describe).collect();
+            assert_eq!(tokens, ["t1 c n1 Some(1001)", "t2 c n2 None"], "{text}");
+            assert!(read.commented_rows.is_empty(), "{text}");
+        }
+    }
+
+    #[test]
+    fn comment_that_looks_like_a_record_is_reported() {
+        let text = "# a, b, c\nnote,token,cluster_id,node_name\n#1 in the rack,t1,c,n1\n,t2,c,n2";
+        let read = read(text).unwrap();
+        assert_eq!((read.tokens.len(), read.commented_rows), (1, vec![3]));
+    }
+
+    #[test]
+    fn ambiguous_records_are_rejected() {
+        const HEADER: &str = "note,token,cluster_id,node_name,server_id";
+        for (text, expected) in [
+            (
+                format!("{HEADER}\n,t,c,n,1.000"),
+                "line 2: `server_id` is invalid",
+            ),
+            (
+                format!("{HEADER}\n,t,c,n,1.5"),
+                "line 2: `server_id` is invalid",
+            ),
+            (
+                format!("{HEADER}\n,t,c,n,-1.0"),
+                "line 2: `server_id` is invalid",
+            ),
+            (
+                format!("{HEADER}\n \"a,b\",t,c,n"),
+                "line 2: a quote after a space",
+            ),
+            (
+                r#"{"token": "a", "TOKEN": "b"}"#.to_owned(),
+                "line 1: two keys mean `token`",
+            ),
+        ] {
+            let error = parse_tokens(&text).unwrap_err().to_string();
+            assert!(error.starts_with(expected), "{error}");
         }
     }
 

@@ -17,8 +17,9 @@ use record::{Label as _, Micros, Outcome};
 
 use super::Batch;
 
+/// DuckDB honours quotes only if the first rows have one, so one name is quoted.
 pub(super) const HEADER: &str = "sent_at,due_s,sent_s,agent,cluster,population,agent_id,endpoint,\
-    status,outcome,counted_as,response_ms,held_ms,measured,request_id,portal_request_id,fault\n";
+    status,outcome,counted_as,response_ms,held_ms,measured,request_id,portal_request_id,\"fault\"\n";
 
 /// The text of a cell without a value. Neither pandas nor DuckDB takes it for a missing value.
 const NONE: &str = "none";

@@ -233,3 +233,18 @@ fn skipped_expectation_names_the_same_needs_at_the_start_and_the_end() {
     );
     assert_eq!(dir.result().expectations[1].place, needs);
 }
+
+#[test]
+fn token_row_that_is_taken_for_a_comment_is_reported() {
+    let dir = TestDir::with_scenario(&scenario_expecting(ENROLLED));
+    let rows =
+        "note,token,cluster_id,node_name\n#1 in the rack,first-token,c,n1\n,second-token,c,n2";
+    dir.write("tokens", rows);
+    let portal = Portal::plain();
+    let output = dir.run(&["--portal", &portal.running.manager_url, "--tokens=tokens"]);
+    assert!(
+        output.stderr.contains("line 2 is skipped as a comment"),
+        "{output:#?}"
+    );
+    assert_absent(&output.stderr, &["first-token"]);
+}

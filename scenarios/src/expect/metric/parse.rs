@@ -108,8 +108,20 @@ impl FromToml for Amount {
         };
         let amount = node.value.as_str().map_or_else(|| number(node), size);
         let amount = amount.filter(|amount| amount.abs() <= AMOUNT_MAX);
-        if amount.is_none() {
-            reader.report_type_error(node, "a number up to 1e30, or a size such as \"512MiB\"");
+        match (amount, node.value.as_str()) {
+            (Some(_), _) => {}
+            (None, Some(_)) => {
+                let units = BINARY_UNITS.into_iter().chain(DECIMAL_UNITS);
+                let units: Vec<_> = units.map(|(unit, _)| unit).collect();
+                let message = format!(
+                    "expected a number without quotes, or a size such as \"512MiB\" in one of {}",
+                    units.join(", ")
+                );
+                reader.report(node, message, None);
+            }
+            (None, None) => {
+                reader.report_type_error(node, "a number up to 1e30, or a size such as \"512MiB\"");
+            }
         }
         amount.map(Self)
     }
@@ -131,8 +143,18 @@ impl FromToml for Percentage {
     fn read(node: &Node<'_>, reader: &mut Reader) -> Option<Self> {
         let percent = node.value.as_str().and_then(|it| number_before("%", it));
         let percent = percent.filter(|percent| *percent <= AMOUNT_MAX);
-        if percent.is_none() {
-            reader.report_type_error(node, "a percentage such as \"20%\"");
+        let expected = "a percentage such as \"20%\"";
+        match (percent, node.value.as_str()) {
+            (Some(_), _) => {}
+            (None, Some(text)) if text.ends_with('%') => {
+                let message =
+                    format!("expected {expected}, with only digits and a point before `%`");
+                reader.report(node, message, None);
+            }
+            (None, Some(_)) => {
+                reader.report(node, format!("expected {expected}; `%` is missing"), None);
+            }
+            (None, None) => reader.report_type_error(node, expected),
         }
         percent.map(|percent| Self(percent / 100.0))
     }

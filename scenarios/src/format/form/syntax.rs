@@ -33,6 +33,14 @@ pub(crate) fn with_tree<T>(
         ));
         return None;
     }
+    if let Some(offset) = lone_carriage_return(text) {
+        reader.errors.push(PendingError::new(
+            Origin::Syntax(offset..offset + 1),
+            "not TOML: a line ends in a carriage return alone; save the file with LF or CRLF line ends"
+                .to_owned(),
+        ));
+        return None;
+    }
     let (tree, errors): (Spanned<DeTable<'_>>, Vec<Error>) = DeTable::parse_recoverable(text);
     let mut only_duplicates = true;
     for error in &errors {
@@ -59,6 +67,11 @@ pub(crate) fn with_tree<T>(
     if errors.is_empty() { parsed } else { None }
 }
 
+fn lone_carriage_return(text: &str) -> Option<usize> {
+    let mut offsets = text.match_indices('\r').map(|(offset, _)| offset);
+    offsets.find(|offset| !text[*offset..].starts_with("\r\n"))
+}
+
 /// Suggests quotes if the value around `offset` is a percentage without them.
 fn quoted_percentage(text: &str, offset: usize) -> Option<Suggestion> {
     /// Longer than any percentage, and bounds the work for each error.
@@ -83,6 +96,9 @@ pub(crate) fn is_duplicate_key(error: &Error) -> bool {
 
 /// Whether the text has only comments, whitespace and a byte order mark.
 pub(crate) fn is_blank(text: &str) -> bool {
-    let mut lines = text.trim_start_matches('\u{feff}').lines().map(str::trim);
+    let mut lines = text
+        .trim_start_matches('\u{feff}')
+        .split(['\n', '\r'])
+        .map(str::trim);
     lines.all(|line| line.is_empty() || line.starts_with('#'))
 }

@@ -36,6 +36,10 @@ pub(crate) enum TokenFileError {
     UnknownFormat { hint: String },
     #[error("there are two `{name}` columns; remove one")]
     DuplicateColumn { name: &'static str },
+    #[error("{position}: two keys mean `{name}`; remove one")]
+    DuplicateKey { position: Position, name: String },
+    #[error("{position}: a quote after a space does not keep its cell together; remove the space")]
+    SpaceBeforeQuote { position: Position },
     /// An error in a CSV row, which an invisible character in the header may have caused.
     #[error("{error}{hint}")]
     CsvRow {
