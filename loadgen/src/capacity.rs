@@ -6,7 +6,8 @@ use clap::{Arg, Args};
 use console::Usage;
 use console::internal::{LiveArgs, ScenarioArgs};
 use console::mode::Mode;
-use console::run::{Frontend, load_and_run};
+use console::read::load_for_live_run;
+use console::run::{Frontend, run_loaded};
 use fleet::capacity::Settings;
 use fleet::worker::Program;
 use record::Exit;
@@ -51,7 +52,7 @@ pub(crate) fn adapt_option(option: Arg) -> Arg {
 #[command(mut_args = adapt_option, confirm_observed_urls())]
 pub(crate) struct Options {
     #[command(flatten)]
-    live: Box<LiveArgs>,
+    pub live: Box<LiveArgs>,
     #[command(flatten)]
     search: SearchArgs,
     #[command(flatten)]
@@ -100,6 +101,8 @@ impl SearchArgs {
 pub(crate) fn search(options: Options, program: Program) -> Result<Exit, Usage> {
     let settings = options.search.settings(&options.live.scenario)?;
     let observer = options.observe.observer(&options.live.target)?;
+    let mut scenario = load_for_live_run(&options.live)?.scenario;
+    scenario.is_observed = observer.is_active();
     let frontend = Frontend {
         version: VERSION,
         commit: COMMIT,
@@ -110,5 +113,8 @@ pub(crate) fn search(options: Options, program: Program) -> Result<Exit, Usage> 
             None
         },
     };
-    load_and_run(Mode::Capacity(settings), *options.live, frontend)
+    let preparer = Box::new(fleet::run::prepare_run);
+    let mode = Mode::Capacity(settings);
+    let save_more = |_: &_, _: &_| Vec::new();
+    run_loaded(scenario, preparer, mode, *options.live, frontend, save_more)
 }

@@ -32,7 +32,7 @@ pub use crate::recording::population::reactions::Reactions;
 pub use crate::recording::run::cpu_pressure::{CpuPressure, CpuUsage, LatenessCause};
 pub use crate::recording::run::generator_status::GeneratorStatus;
 pub use crate::recording::run::metric_reads::{
-    Growth, INFINITE_VALUE, MetricLimit, MetricReads, MetricValue, QuarterReads,
+    Doubt, Growth, INFINITE_VALUE, MetricLimit, MetricReads, MetricValue, QuarterReads,
 };
 pub use crate::recording::run::observed::{
     OBSERVED_STEPS_MAX, OBSERVED_URLS_MAX, ObservedMetrics, ObservedSeries, ObservedTarget,

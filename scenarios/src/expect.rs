@@ -47,6 +47,7 @@ mod measure;
 pub(crate) mod metric;
 pub(crate) mod missing_data;
 mod omission;
+mod one_size;
 pub(crate) mod outcomes;
 mod parse;
 mod parse_limit;

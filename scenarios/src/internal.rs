@@ -45,3 +45,4 @@ pub mod shipped {
     pub use crate::shipped::Shipped;
     pub use crate::shipped::current::{SHIPPED, find, shipped};
 }
+pub use crate::expect::metric::{LATEST_READ, LIMIT_RANGE_MIN};

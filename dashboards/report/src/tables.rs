@@ -409,7 +409,8 @@ fn endpoints(result: &CompleteResult) -> Table {
         let response = statistics.response;
         [
             endpoint.to_string(),
-            grouped(statistics.ended),
+            // As in every other table, this includes the requests that the end of the run cut off.
+            grouped(statistics.ended + result.samples.count(endpoint, Outcome::Aborted)),
             or_dash(statistics.successes_per_second.map(Quantity::PerSecond)),
             or_dash(statistics.error_share.map(Quantity::Share)),
             or_dash(response.map(|times| times.p50)),

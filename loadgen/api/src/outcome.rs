@@ -111,7 +111,7 @@ impl Outcome {
     ///
     /// ```
     /// # let outcome = load_test::LoadTest::shipped("steady")?.agents(10).simulate()?;
-    /// assert!(outcome.reason().starts_with("9 expectations passed"));
+    /// assert!(outcome.reason().starts_with("10 expectations passed"));
     /// # Ok::<(), load_test::Error>(())
     /// ```
     pub fn reason(&self) -> String {

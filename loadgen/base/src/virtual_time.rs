@@ -428,6 +428,7 @@ impl<'a> RunTotals<'a> {
         let digest = Digest::of_parts(self.digests.values().copied());
         let mut result = self.merger.finish();
         result.details.parameters = self.scenario.parameters.clone();
+        result.details.written_load = self.scenario.written_load.clone();
         result.details.tags = redacted_tags(&self.scenario.tags);
         result.details.virtual_time = Some(true);
         result.details.declarations = self.scenario.declarations.clone();

@@ -11,7 +11,7 @@ use record::capacity::{Measurement, Purpose};
 use record::internal::pluralize;
 use record::shard::ShardId;
 use scenario::capacity::{Outage, Search};
-use scenario::internal::{NoScalableExpectation, Scenario};
+use scenario::internal::{LIMIT_RANGE_MIN, NoScalableExpectation, Scenario};
 use serde::{Deserialize, Serialize};
 
 use super::agent::Size;
@@ -126,7 +126,7 @@ impl Plan {
             }
         };
 
-        let plan = Self {
+        let mut plan = Self {
             search: Search {
                 start: settings.start,
                 maximum: scenario.agents(),
@@ -139,10 +139,16 @@ impl Plan {
         };
 
         let (scenario, mut lines) = scenario.for_capacity(outage.is_some())?;
+        if !scenario.expected_metrics().is_empty() {
+            // One read may fail.
+            let needed = whole_seconds(LIMIT_RANGE_MIN.into()) + 2;
+            plan.measure_seconds = plan.measure_seconds.max(needed);
+        }
         lines.extend(
             scenario
                 .expect
                 .iter()
+                .filter(|it| !it.covers_whole_search())
                 .map(|it| format!("expected at each size: {}", it.text())),
         );
         if let Some(outage) = outage {

@@ -95,7 +95,7 @@ pub(super) struct Coordinator {
     /// The run's clock, once it is set.
     pub(super) started_clock: watch::Sender<Option<SystemClock>>,
     /// The series that `--observe` has read so far.
-    pub(super) observed: watch::Sender<Vec<record::internal::ObservedTarget>>,
+    pub(super) observed: crate::observer::Observed,
     /// Present if this is one shard of a distributed run.
     pub(super) membership: Option<Membership>,
     /// Whether to stop once the run can no longer pass.
@@ -132,7 +132,7 @@ impl Coordinator {
             metrics: watch::Sender::default(),
             dashboard: watch::Sender::default(),
             started_clock: watch::Sender::default(),
-            observed: watch::Sender::default(),
+            observed: crate::observer::Observed::default(),
             membership: None,
             aborts_on_failure: false,
             interim: ReportSum::default(),
@@ -193,6 +193,7 @@ impl Coordinator {
         self.window = self.window_so_far(ended_at);
         steps.beside(self.end()).await;
         self.end_steps(steps, ended_at + GRACE.into()).await;
+        self.wait_for_last_reads(ended_at).await;
         let mut result = self.result(started_at).await;
         let decision = match &result.shard {
             None => scenario.evaluate(&mut result),

@@ -63,6 +63,8 @@ pub struct Assignment {
     /// For the result. `source` has them filled in.
     #[serde(default)]
     parameters: BTreeMap<String, String>,
+    #[serde(default)]
+    written_load: BTreeMap<String, String>,
     target: Option<PortableTarget>,
     /// The dialect of the embedded portal.
     #[serde(default)]
@@ -141,6 +143,7 @@ pub fn assign_shards(
             overrides: scenario.adjustments(),
             tempo: scenario.tempo_override(),
             parameters: scenario.parameters.clone(),
+            written_load: scenario.written_load.clone(),
             target: target.as_ref().map(|it| it.pack(tokens)),
             dialect: dialect.clone(),
             goal: Goal::Run,
@@ -175,6 +178,7 @@ impl Assignment {
         let mut scenario =
             Scenario::parse_for_target(&self.name, &self.source, self.overrides.clone())?;
         scenario.parameters = self.parameters.clone();
+        scenario.written_load.clone_from(&self.written_load);
         scenario.tags.clone_from(&self.tags);
         scenario.declarations = self.declarations.clone();
         scenario.skips_memory_check = self.skips_memory_check;

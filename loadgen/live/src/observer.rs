@@ -1,11 +1,12 @@
 //! Reads the target's Prometheus metrics during a run, for `--observe`.
 //!
 //! Each URL has a thread of its own, which publishes its series after every read. The run takes the
-//! latest ones when it ends and never waits for a read. The threads are not attached to the run's
+//! latest ones when it ends, and waits only for the last read of a limited counter. The threads are not attached to the run's
 //! `PanicLog`, because they change a verdict only through the reads of a `metric` expectation.
 
 mod expected;
 mod exposition;
+mod increase;
 mod nearest;
 mod process;
 mod recorder;
@@ -125,19 +126,51 @@ pub(crate) struct ObserverLink {
     client: Client,
     /// Has a value from the start of the run, and closes at its end.
     clock: watch::Receiver<Option<SystemClock>>,
+    observed: Observed,
+}
+
+/// What the readers and the coordinator share.
+#[derive(Debug, Clone)]
+pub(crate) struct Observed {
     targets: watch::Sender<Vec<ObservedTarget>>,
+    /// The measurement window of a capacity search.
+    window: watch::Sender<Window>,
+}
+
+impl Default for Observed {
+    fn default() -> Self {
+        Self {
+            targets: watch::Sender::default(),
+            window: watch::Sender::new(Window {
+                from: Micros::ZERO,
+                until: Micros::ZERO,
+            }),
+        }
+    }
+}
+
+impl Observed {
+    /// The series so far.
+    pub(crate) fn borrow(&self) -> watch::Ref<'_, Vec<ObservedTarget>> {
+        self.targets.borrow()
+    }
+
+    /// Replaces the time range of every `metric` expectation.
+    pub(crate) fn set_window(&self, window: Window) {
+        self.window.send_replace(window);
+    }
 }
 
 impl ObserverLink {
     pub(crate) fn new(
         client: Client,
         clock: watch::Receiver<Option<SystemClock>>,
-        targets: watch::Sender<Vec<ObservedTarget>>,
+        observed: Observed,
     ) -> Self {
         Self {
             client,
             clock,
-            targets,
+            observed,
         }
     }
 }
@@ -229,10 +262,12 @@ impl Observer {
             for (selector, reads) in run.running_scenario().expected_metrics() {
                 recorder.follow(selector, reads);
             }
-            link.targets.send_modify(|it| it.push(recorder.target()));
+            link.observed
+                .targets
+                .send_modify(|it| it.push(recorder.target()));
             let mut publisher = Publisher {
                 recorder,
-                targets: link.targets.clone(),
+                targets: link.observed.targets.clone(),
                 index,
                 warn,
             };
@@ -241,6 +276,7 @@ impl Observer {
                 headers: self.headers.clone(),
                 client: link.client.clone(),
                 publisher: publisher.clone(),
+                window: link.observed.window.subscribe(),
             };
             let clock = link.clock.clone();
             let thread = std::thread::Builder::new().name("observer".to_owned());
@@ -320,6 +356,7 @@ struct Reader {
     headers: HeaderMap,
     client: Client,
     publisher: Publisher,
+    window: watch::Receiver<Window>,
 }
 
 impl Reader {
@@ -379,14 +416,30 @@ impl Reader {
         )?)
     }
 
-    /// Reads at multiples of the interval after `start`, one read at a time.
+    /// Reads at multiples of the interval after `start`, and at the edges of the time ranges that
+    /// need it, one read at a time.
     async fn read_repeatedly(&mut self, transport: &Transport, start: Instant) -> Infallible {
         let run_time = |at: Instant| Micros::from(at.duration_since(start));
-        let mut due = start;
+        let mut regular = start;
         let mut paused_until = start;
+        let mut latest_read = Micros::ZERO;
         loop {
-            sleep_until(due).await;
-            if due < paused_until {
+            let edge = self.publisher.recorder.next_edge(latest_read);
+            let edge = edge
+                .map(|it| start + Duration::from(it))
+                .filter(|it| *it <= regular);
+            let due = edge.unwrap_or(regular);
+            tokio::select! {
+                biased;
+                Ok(()) = self.window.changed() => {
+                    self.publisher.recorder.set_range(*self.window.borrow_and_update());
+                    self.publisher.publish();
+                    continue;
+                }
+                () = sleep_until(due) => {}
+            }
+
+            if edge.is_none() && due < paused_until {
                 self.publisher.add_skipped_read(run_time(due));
             } else {
                 let cpu_before_us = thread_cpu_us();
@@ -396,8 +449,11 @@ impl Reader {
                 self.publisher.add_read(Window { from, until }, response);
                 let cpu_time = Duration::from_micros(thread_cpu_us().saturating_sub(cpu_before_us));
                 paused_until = Instant::now().max(due + cpu_time * PAUSE_PER_CPU_TIME);
+                latest_read = from;
             }
-            due += INTERVAL;
+            if due == regular {
+                regular += INTERVAL;
+            }
         }
     }
 

@@ -46,7 +46,7 @@ const PICTURES: [Picture; 5] = [
         snapshot: "during-steady.json",
         keys: "1",
         columns: 100,
-        rows: 33,
+        rows: 35,
     },
     Picture {
         name: "inject.svg",

@@ -3,12 +3,13 @@
 use std::cell::OnceCell;
 use std::fs;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::SeqCst};
 
 use protocol::endpoint::Endpoint;
 use record::capacity::{Capacity, LimitedBy, Purpose};
 use record::{Outcome, Verdict};
 
+use super::observe::Exporter;
 use super::portal::{Message, Portal, Proxy, ProxyAction};
 use super::program::{
     ENROLLED, ProcessOutput, RunningProcess, TestDir, assert_counters_consistent,
@@ -219,4 +220,81 @@ fn step_with_too_few_requests_for_its_percentile_is_named() {
     let note = format!("note: {clause}: ");
     assert!(output.stderr.contains(&note), "{output:#?}");
     assert!(output.stderr.contains(" with 3 agents (confirm)"));
+}
+
+const SYNCS_ARE_FAST: &str = "latency = { endpoint = 'sync', percentile = 50, at_most = '30s' }";
+
+fn expecting_all(expectations: &[&str]) -> TestDir {
+    TestDir::with_scenario(&scenario_expecting(&expectations.join("\n[[expect]]\n")))
+}
+
+/// The verdicts of a search from 3 to 4 agents, whose limit is 3.
+const THREE_OF_FOUR: [(u64, Purpose, Verdict); 5] = [
+    (3, Purpose::Probe, Verdict::Pass),
+    (4, Purpose::Probe, Verdict::Fail),
+    (3, Purpose::Recheck, Verdict::Pass),
+    (4, Purpose::Recheck, Verdict::Fail),
+    (3, Purpose::Confirm, Verdict::Pass),
+];
+
+#[test]
+fn shares_and_counts_decide_each_size_and_no_other() {
+    // The search leaves out the first, so a worker must number the others as the coordinator does.
+    let expected = [
+        "share = { endpoint = 'sync', outcome = 429, at_least = '1%' }",
+        "share = { endpoint = 'sync', outcome = 503, at_most = '1%' }",
+        "count = { outcome = '5xx', at_most = 0 }",
+        "count = { outcome = 'error', at_most = 0 }",
+        "count = { outcome = 'error', at_most_per_agent = 0 }",
+    ];
+    std::thread::scope(|scope| {
+        for limit in &expected[1..] {
+            scope.spawn(move || {
+                let dir = expecting_all(&[expected[0], limit]);
+                let portal = Portal::plain();
+                dir.write("tokens", portal.tokens(4));
+                let url = limiting_proxy(&portal, 3).url;
+                let options = ["--tokens=tokens", "--agents=4", "--start=3", "--shards=2"];
+                let (output, capacity) =
+                    search(&dir, &[&["--portal", &url], &options[..]].concat());
+                let line = output.assert_verdict(0, "PASS");
+                assert_eq!(sizes(&capacity), THREE_OF_FOUR, "{limit}: {output:#?}");
+                assert!(
+                    output.stdout.contains("with 1 qualification"),
+                    "{output:#?}"
+                );
+                let left_out = "not tested in a search: at least 1 % of sync requests";
+                assert!(line.contains(left_out), "{line}");
+            });
+        }
+    });
+}
+
+#[test]
+fn metric_limits_decide_each_size_and_no_other() {
+    let dir = expecting_all(&[
+        SYNCS_ARE_FAST,
+        "metric = { name = 'errors_total', at_most = 0 }",
+    ]);
+    let is_overloaded = Arc::new(AtomicBool::new(false));
+    let exporter = Exporter::with_page({
+        let is_overloaded = Arc::clone(&is_overloaded);
+        let errors = AtomicU32::new(0);
+        move || {
+            errors.fetch_add(u32::from(is_overloaded.load(SeqCst)), SeqCst);
+            format!("errors_total {}\n", errors.load(SeqCst))
+        }
+    });
+    let mut process = start(&dir, &[&exporter.option(), "--agents=4", "--start=3"]);
+    for (agents, ..) in THREE_OF_FOUR {
+        process.wait_for_line(&format!("measuring {agents} agents"));
+        is_overloaded.store(agents == 4, SeqCst);
+    }
+    process.wait_for_line("result: ");
+    let output = process.wait();
+    output.assert_verdict(0, "PASS");
+    assert_eq!(sizes(&dir.result().capacity.unwrap()), THREE_OF_FOUR);
+    assert!(!output.stderr.contains("cannot pass"), "{output:#?}");
+    let passed = "errors_total rises by at most 0 per second: 0 per second";
+    assert!(output.stdout.contains(passed), "{output:#?}");
 }

@@ -2,12 +2,14 @@
 //! `e2e/reference_portal` tests real leaks.
 
 use std::fs;
+use std::sync::OnceLock;
+use std::time::Duration;
 
 use protocol::time::Timestamp;
 use record::Verdict;
 
 use super::observe::Exporter;
-use super::program::{ENROLLED, RunningProcess, TestDir, scenario_expecting};
+use super::program::{ENROLLED, RunningProcess, TestDir, now, scenario_expecting};
 
 const AT_MOST_80: &str = r#"metric = { name = "db_connections", at_most = 80 }"#;
 const OPTIONAL: &str = "optional = [\"observe\"]";
@@ -111,6 +113,8 @@ fn mistakes_in_the_table_are_explained() {
         ("name = 'rate(a[1m])', at_most = 1", "PromQL"),
         ("name = 'a', at_most = '80'", "a size such as"),
         ("name = 'a', at_most = nan", "a size such as"),
+        ("name = 'a', at_most = '512mib'", "in one of KiB, MiB"),
+        ("name = 'a', grows_at_most = '20'", "`%` is missing"),
         ("name = 'a', grows_at_most = 20", "a percentage"),
         ("name = 'a', grows_at_most = '-5%'", "a percentage"),
         ("name = 'a', at_most = 1, population = 'nodes'", "not apply"),
@@ -146,4 +150,23 @@ fn each_run_of_a_suite_judges_its_own_reads() {
     for result in results {
         assert!(read(&dir, &result).contains("db_connections is at most 80: 7 ("));
     }
+}
+
+#[test]
+fn errors_in_the_last_second_of_a_run_do_not_pass() {
+    let first_read = OnceLock::new();
+    let exporter = Exporter::with_page(move || {
+        let elapsed = now() - *first_read.get_or_init(now);
+        let has_failed = elapsed > Duration::from_millis(8_100);
+        format!("errors_total {}\n", if has_failed { 500 } else { 0 })
+    });
+    let dir = directory("", "metric = { name = 'errors_total', at_most = 0 }");
+    let output = dir.run(&[&exporter.option(), "--duration=9s"]);
+    // On a busy machine, the last read can be too late to prove a failure.
+    let has_risen = ["errors_total reached ", "had risen beyond the limit"];
+    assert!(
+        has_risen.iter().any(|it| output.stdout.contains(it)),
+        "{output:#?}"
+    );
+    assert_ne!(dir.result().verdict, Verdict::Pass);
 }

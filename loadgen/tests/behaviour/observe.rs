@@ -23,6 +23,10 @@ impl Exporter {
     /// Sends the same bytes to each request. It never closes a connection, so an incomplete
     /// response hangs.
     fn sending(response: String) -> Self {
+        Self::responding(move || response.clone())
+    }
+
+    fn responding(response: impl Fn() -> String + Send + 'static) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let exporter = Self {
             address: listener.local_addr().unwrap(),
@@ -39,7 +43,7 @@ impl Exporter {
                     .unwrap()
                     .push(head.join("\n").to_lowercase());
                 // The client closes the connection if the response is too large.
-                let _ = stream.write_all(response.as_bytes());
+                let _ = stream.write_all(response().as_bytes());
                 connections.push(stream);
             }
         });
@@ -47,10 +51,16 @@ impl Exporter {
     }
 
     pub(super) fn with_body(body: &str) -> Self {
-        let length = body.len();
-        Self::sending(format!(
-            "HTTP/1.1 200 OK\r\ncontent-length: {length}\r\n\r\n{body}"
-        ))
+        let body = body.to_owned();
+        Self::with_page(move || body.clone())
+    }
+
+    pub(super) fn with_page(page: impl Fn() -> String + Send + 'static) -> Self {
+        Self::responding(move || {
+            let body = page();
+            let length = body.len();
+            format!("HTTP/1.1 200 OK\r\ncontent-length: {length}\r\n\r\n{body}")
+        })
     }
 
     pub(super) fn option(&self) -> String {

@@ -111,7 +111,7 @@ fn three_problems_at_all_endpoints_are_three_rows() {
     let steady = scenario::internal::shipped::find("steady").unwrap().text;
     let dir = TestDir::with_scenario(&format!("{steady}{THREE_PROBLEMS}"));
     let rows = summary(&dir, "s.toml --agents 60", 80);
-    assert!(rows.len() <= 45, "{rows:#?}");
+    assert!(rows.len() <= 47, "{rows:#?}");
     assert_eq!(words(&rows).matches("Afterwards: ").count(), 3, "{rows:#?}");
 
     let report = std::fs::read_to_string(dir.path("out/report.html")).unwrap();

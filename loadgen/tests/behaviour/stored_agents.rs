@@ -11,6 +11,8 @@ const SYNCS: &str = "share = { endpoint = 'sync', outcome = 'ok', at_least = '99
 struct StoredFleet {
     portal: Portal,
     dir: TestDir,
+    /// The top-level keys of the later scenarios.
+    top: &'static str,
 }
 
 impl StoredFleet {
@@ -27,7 +29,11 @@ impl StoredFleet {
             "--duration=3m",
         ])
         .interrupt_once_enrolled(5);
-        Self { portal, dir }
+        Self {
+            portal,
+            dir,
+            top: "optional = ['enrollment']",
+        }
     }
 
     fn run(&self, expectations: &[&str], options: &[&str]) -> ProcessOutput {
@@ -35,7 +41,9 @@ impl StoredFleet {
             .iter()
             .map(|it| format!("[[expect]]\n{it}\n"))
             .collect();
-        self.dir.write("s.toml", small_scenario(&tables.concat()));
+        let scenario = small_scenario(&tables.concat());
+        self.dir
+            .write("s.toml", format!("{}\n{scenario}", self.top));
         self.dir.run_with_identities(&self.portal, options)
     }
 
@@ -83,4 +91,17 @@ fn run_that_tests_only_enrollment_or_its_rejection_does_not_pass() {
         .run(&[SYNCS, is_rejected], &[])
         .assert_verdict(5, "NO_DATA");
     assert_eq!(fleet.verdicts(), [Verdict::Pass, Verdict::NoData]);
+}
+
+#[test]
+fn enrollment_is_required_unless_it_is_optional() {
+    let fleet = StoredFleet {
+        top: "",
+        ..StoredFleet::enroll()
+    };
+    let output = fleet.run(&[SYNCS, ENROLLS], &[]);
+    output.assert_verdict(5, "NO_DATA");
+    let remedy = "add \"enrollment\" to `optional`";
+    assert!(output.stdout.contains(remedy), "{output:#?}");
+    fleet.run(&[SYNCS], &[]).assert_verdict(0, "PASS");
 }

@@ -58,7 +58,7 @@ fn passing_steady_fits_one_screen() {
         [
             "report: out/report.html",
             "result: out/result.json",
-            "PASS 9 expectations passed"
+            "PASS 10 expectations passed"
         ]
     );
     let full = screen(&TestDir::new(), "sim steady --agents 30 --summary full");

@@ -498,3 +498,45 @@ fn run_without_syncs_has_no_numbers_and_interrupts_the_line() {
     assert!(lines(&page).is_empty());
     assert!(!lines(&report(&dir, "html", &["a", "c"])).is_empty());
 }
+
+#[test]
+fn edited_load_gets_a_note_although_a_parameter_differs_too() {
+    let dir = simulated(&[("a", &[])]);
+    let notes = |text: String, assignment: &str| {
+        dir.write("edited.toml", text);
+        dir.call(&["sim", "edited.toml", "--out=b", "--set", assignment]);
+        column(&table(&dir, &["a", "b"]), "notes")
+    };
+    let faster = SCENARIO.replace("count = 10", "count = 10, tempo = 0.5");
+    for assignment in ["limit=9s", "delay=200ms"] {
+        let noted = notes(faster.clone(), assignment);
+        assert_eq!(noted, ["", "scenario: different populations"]);
+        for same_load in [
+            format!("# A comment.\n{SCENARIO}"),
+            SCENARIO.replace("percentile = 50", "percentile = 90"),
+            SCENARIO.replace("\"10m\"", "\"600s\""),
+            SCENARIO.replace("100ms", "150ms"),
+        ] {
+            assert_eq!(notes(same_load, assignment), [""; 0]);
+        }
+    }
+
+    notes(faster, "limit=9s");
+    copy(&dir, "older.json", |result| {
+        let details = result["details"].as_object_mut().unwrap();
+        details.remove("written_load").unwrap();
+    });
+    assert_eq!(column(&table(&dir, &["older.json", "b"]), "notes"), [""; 0]);
+}
+
+#[test]
+fn charts_mark_only_the_run_that_failed() {
+    let dir = TestDir::with_scenario(SCENARIO);
+    let each = ["--each=delay=100ms,2s", "--each=limit=1s,10s"];
+    let output = dir.call(&[&["sim", "s.toml", "--out=out"][..], &each].concat());
+    assert!(output.assert_verdict(1, "FAIL").contains("1 of 4 runs"));
+    let page = fs::read_to_string(dir.path("out/report.html")).unwrap();
+    assert!(!page.contains("band failed"));
+    let halos = page.matches("<path class=\"failed\" d=\"M").count();
+    assert_eq!(halos, page.matches("<figure>").count());
+}

@@ -252,3 +252,14 @@ fn a_version_selector_adds_only_one_cohort_for_each_expectation() {
     cohorts.truncate(1);
     assert!(selected.to_string().len() < 2 * result_with("").to_string().len());
 }
+
+#[test]
+fn steady_fails_on_a_failed_addon() {
+    let steady = scenario::internal::shipped::find("steady").unwrap().text;
+    let dir = TestDir::with_scenario(&steady.replace("\"metrics\"", "\"metrix\""));
+    let output = dir.call(&["sim", "s.toml", "--agents=10"]);
+    assert!(
+        output.assert_verdict(1, "FAIL").contains("converged"),
+        "{output:#?}"
+    );
+}

@@ -136,6 +136,13 @@ pub struct Details {
     /// `--set` or `--each` gave them.
     #[serde(skip_serializing_if = "crate::is_default")]
     pub parameters: BTreeMap<String, String>,
+    /// For a scenario with parameters, a hash of each part of its load as it is written, before
+    /// they are filled in. Results up to version 0.8.0 lack this field.
+    #[serde(skip_serializing_if = "crate::is_default")]
+    pub written_load: BTreeMap<String, String>,
+    /// The parts of the scenario that a capacity search did not test.
+    #[serde(skip_serializing_if = "crate::is_default")]
+    pub left_out_of_search: Vec<String>,
     /// What the run tested, as given with `--tag`.
     #[serde(skip_serializing_if = "crate::is_default")]
     pub tags: BTreeMap<String, String>,
@@ -238,7 +245,11 @@ impl Details {
         self.mutant = self.mutant.take().or(other.mutant);
         self.virtual_time = self.virtual_time.or(other.virtual_time);
         self.parameters.extend(other.parameters);
+        self.written_load.extend(other.written_load);
         self.tags.extend(other.tags);
+        if self.left_out_of_search.is_empty() {
+            self.left_out_of_search = other.left_out_of_search;
+        }
 
         for (name, counts) in other.checks {
             self.checks.entry(name).or_default().add(counts);

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use protocol::internal::Unrepresentable;
-use record::capacity::{Capacity, Measurement, Purpose};
+use record::capacity::Capacity;
 use record::micros::Window;
 use record::offenders::ViolationRule;
 use record::result::RunInfo;
@@ -19,7 +19,6 @@ use super::fault::{Injection, ROUND_TRIP};
 use super::timeline::{Action, TimelineEntry};
 use crate::checks::invariants::{InvariantId, InvariantSet, PortalKind};
 use crate::coverage::skip::Skip;
-use crate::expect::Evidence;
 use crate::fault::periods::FaultPeriod;
 use crate::format::draft::Draft;
 use crate::format::validation::ValidationErrors;
@@ -152,10 +151,13 @@ impl Scenario {
             added_faults: Vec::new(),
             optional: released.optional,
             is_observe_optional: false,
+            is_enrollment_optional: false,
             is_observed: false,
             generator: released.generator,
             text: released.text,
             parameters: Default::default(),
+            written_load: Default::default(),
+            search_scope: None,
             parameter_labels: None,
             overrides: released.overrides,
         }
@@ -297,16 +299,6 @@ impl Scenario {
     /// default all agents must recover within `within`.
     pub fn outage(&self, lasts: Duration, within: Duration) -> Outage {
         self.outline().outage(lasts, within)
-    }
-
-    /// Evaluates one fleet size. `evidence.agents` is the number of running agents.
-    pub fn measure(
-        &self,
-        evidence: &Evidence<'_>,
-        purpose: Purpose,
-        outage: Option<Outage>,
-    ) -> (Measurement, Vec<Evaluation>) {
-        self.outline().measure(evidence, purpose, outage)
     }
 
     /// Writes the search, the last step's `evaluations` and the verdict into `result`.

@@ -13,8 +13,10 @@ mod wording;
 
 use record::Micros;
 use record::internal::{MetricLimit, MetricReads, ObservedMetrics};
+use record::micros::Window;
 
 use self::decide::{Finding, Missing};
+pub use self::decide::{LATEST_READ, LIMIT_RANGE_MIN};
 pub use self::selector::Selector;
 pub use self::wording::MetricOutcome;
 use super::TimeRange;
@@ -63,13 +65,25 @@ impl Scenario {
         now: Micros,
         stage: Stage,
     ) -> Option<MetricOutcome> {
+        self.evaluate_metric_in(self.window(), index, observed, now, stage)
+    }
+
+    /// Like [`Self::evaluate_metric`], for another measurement window than the scenario's.
+    pub(crate) fn evaluate_metric_in(
+        &self,
+        window: Window,
+        index: usize,
+        observed: &ObservedMetrics,
+        now: Micros,
+        stage: Stage,
+    ) -> Option<MetricOutcome> {
         let expectation = self.expect.get(index)?;
         let metric = expectation.metric()?;
-        let range = expectation.expected.window(self.window());
+        let range = expectation.expected.window(window);
         let is_running = stage == Stage::Running;
 
         let is_complete = if is_running {
-            now >= range.until + decide::LATEST_READ
+            now >= range.until + LATEST_READ
         } else {
             now >= range.until
         };
@@ -91,7 +105,10 @@ impl Scenario {
 
     /// Why the expectation cannot pass, if that is known before the run.
     pub(crate) fn metric_obstacle(&self, expectation: &Expectation) -> Option<String> {
-        let metric = expectation.metric()?;
+        // A search has time ranges of its own, and leaves out what it cannot read.
+        let metric = expectation
+            .metric()
+            .filter(|_| self.search_scope.is_none())?;
         let missing = if self.is_observed {
             Missing::in_range(metric.limit, expectation.expected.window(self.window()))?
         } else {

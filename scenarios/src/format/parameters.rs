@@ -10,6 +10,7 @@
 //! - `declarations` and `uses`: read the table, and find the uses.
 //! - `errors`: relates errors in the filled-in text to the parameters.
 //! - `schema`: allows uses in the JSON Schema.
+//! - `written_load`: identifies the load apart from the values.
 
 pub(crate) mod assignment;
 pub(crate) mod declarations;
@@ -17,6 +18,7 @@ pub(crate) mod errors;
 pub(crate) mod schema;
 mod uses;
 mod value;
+mod written_load;
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};

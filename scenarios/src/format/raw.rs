@@ -65,7 +65,8 @@ form! {
         /// The control calls that your own portal or its adapter may lack. The run skips the steps
         /// and expectations that need a missing call, and can still pass. Default none: anything
         /// skipped makes the verdict NO_DATA. With `observe`, a run without `--observe` skips the
-        /// `metric` expectations.
+        /// `metric` expectations. With `enrollment`, a run whose agents all come from
+        /// `--identities` skips the expectations about enroll requests.
         optional: Vec<Located<OptionalPart>>, optional;
         /// Names and defaults of values that `--set NAME=VALUE` can change. Use one as a whole
         /// value, such as `count = "${nodes}"`.

@@ -43,6 +43,7 @@ impl Scenario {
         if !errors.is_empty() {
             return Err(ValidationErrors::new(parameters.file(), "", errors));
         }
+        self.written_load = parameters.written_load(&self.text);
         self.parameter_labels = parameters.label_uses();
         Ok(self)
     }

@@ -34,6 +34,7 @@ use crate::format::parameters::errors::LabelUses;
 use crate::format::parameters::schema::with_parameters;
 use crate::format::raw;
 use crate::format::short_forms::schema::with_short_forms;
+use crate::search::capacity::SearchScope;
 use crate::setup::population::Population;
 use crate::setup::portal::PortalSpec;
 use crate::setup::share::Share;
@@ -76,6 +77,8 @@ pub struct Scenario {
     pub optional: BTreeSet<Capability>,
     /// Whether `optional` lists `observe`, for which the released [`Capability`] has no variant.
     pub(crate) is_observe_optional: bool,
+    /// Whether `optional` lists `enrollment`.
+    pub(crate) is_enrollment_optional: bool,
     /// Whether the run reads the target's metrics. Set from the command line, never from the file.
     pub is_observed: bool,
     /// Limits on the generator's own performance.
@@ -86,6 +89,10 @@ pub struct Scenario {
     /// The value of each parameter, for the result. [`Self::with_parameters`] sets them; `text` has
     /// them filled in.
     pub parameters: BTreeMap<String, String>,
+    /// See [`Details::written_load`](record::internal::Details::written_load).
+    pub written_load: BTreeMap<String, String>,
+    /// Set by [`Self::for_capacity`].
+    pub search_scope: Option<SearchScope>,
     pub(crate) parameter_labels: Option<LabelUses>,
     /// The command-line overrides that were applied.
     pub overrides: Overrides,
@@ -126,8 +133,8 @@ table! {
 /// The named scenario gives a capacity search nothing to evaluate.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "{0}: no expectation applies to every fleet size; add `latency`, `share`, `retries`, `sync_deficit` or `staleness` for syncs, \
-     without `from` and `to`"
+    "{0}: no expectation applies to every fleet size; add `latency`, `share`, `count`, `retries`, `sync_deficit` or \
+     `staleness` for syncs, without `from` and `to`"
 )]
 pub struct NoScalableExpectation(pub(crate) String);
 

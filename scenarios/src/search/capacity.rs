@@ -9,35 +9,37 @@ mod explanation;
 mod history;
 mod median;
 mod sample_size;
+mod scope;
 mod search;
 mod settling;
 
 use std::time::Duration;
 
-use protocol::endpoint::Endpoint;
 use record::capacity::{Capacity, LimitedBy, Measurement, Purpose};
 use record::evaluation::{Bound, Evaluation, Quantity, grouped};
-use record::internal::{Conclusion, CpuPressure, Details, Wording};
+use record::internal::{Caption, Conclusion, CpuPressure, Details, Wording};
 use record::outcome::Outcome;
 use record::series::Gauge;
 use record::statistics::Distribution;
 use record::verdict::{Decision, Exit, Verdict, decide};
 use record::{Histogram, Micros, RunResult, invariant};
+use serde::{Deserialize, Serialize};
 
 use self::ascent::LatencyLimit;
 use self::history::{Condition, History};
 use self::sample_size::SmallSteps;
+pub use self::scope::SearchScope;
 pub use self::search::Search;
 pub use self::settling::Settling;
-use crate::checks::invariants::InvariantSet;
 use crate::evaluation::decide::problem::Problem;
 use crate::evaluation::decide::qualification::Qualification;
 use crate::evaluation::measure::failed_checks::FailedChecks;
 use crate::evaluation::measure::requirements::Requirement;
 use crate::evaluation::{FinishedRun, wording};
+use crate::expect::each_agent::Stage;
 use crate::expect::expectation::{Expectation, Expected};
 use crate::expect::{Evidence, Headcount, Limit, Time};
-use crate::scenario::validated::{NoScalableExpectation, Scenario};
+use crate::scenario::validated::Scenario;
 use crate::setup::share::Share;
 
 /// An outage before each measurement, and the recovery that is expected after it.
@@ -49,6 +51,13 @@ pub struct Outage {
     pub share: Share,
     /// The time in which they must recover.
     pub within: Duration,
+}
+
+/// The expectations at one fleet size.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct SizeEvaluations {
+    pub evaluations: Vec<Evaluation>,
+    pub captions: Vec<Caption>,
 }
 
 impl Scenario {
@@ -68,50 +77,6 @@ impl Scenario {
             share,
             within,
         }
-    }
-
-    /// Removes the parts of the scenario that a capacity search does not use, and returns a warning
-    /// for each.
-    ///
-    /// # Errors
-    /// If no expectation can be evaluated at each fleet size.
-    pub fn for_capacity(
-        mut self,
-        has_outage: bool,
-    ) -> Result<(Self, Vec<String>), NoScalableExpectation> {
-        let mut ignored = Vec::new();
-        if !std::mem::take(&mut self.timeline).is_empty() {
-            ignored.push("ignored in a capacity search: the timeline".to_owned());
-        }
-        self.expect.retain(|expectation| {
-            let is_built_in = match expectation.expected {
-                Expected::Enrolled { .. } | Expected::DuplicateIdentities { .. } => true,
-                Expected::Recovery { .. } => has_outage,
-                _ => false,
-            };
-            let applies = applies_to_any_size(&expectation.expected, has_outage)
-                && !expectation.needs_cohort();
-            if !applies && !is_built_in {
-                ignored.push(format!(
-                    "ignored in a capacity search: {}",
-                    expectation.text()
-                ));
-            }
-            applies
-        });
-        if self.expect.is_empty() && !has_outage {
-            return Err(NoScalableExpectation(self.name));
-        }
-        if self.has_own_invariants() {
-            ignored.push(
-                "ignored in a capacity search: the list `invariants`; violations still count"
-                    .to_owned(),
-            );
-        }
-        self.referees = InvariantSet::Named([].into());
-        // A search derives its times from the tempo.
-        self.slowed_from = None;
-        Ok((self, ignored))
     }
 
     /// Like [`Search::next`], and approaches the scenario's latency limits from below.
@@ -135,13 +100,15 @@ impl Scenario {
         search.next_within(steps, &limits.collect::<Vec<_>>())
     }
 
-    /// Evaluates one fleet size. `evidence.agents` is the number of running agents.
+    /// Evaluates one fleet size. `evidence.agents` is the number of running agents. `details` has the
+    /// cohorts and the target's metrics in the same window.
     pub fn measure(
         &self,
         evidence: &Evidence<'_>,
+        details: &Details,
         purpose: Purpose,
         outage: Option<Outage>,
-    ) -> (Measurement, Vec<Evaluation>) {
+    ) -> (Measurement, SizeEvaluations) {
         let enrolled = Expected::Enrolled {
             limit: Limit::Exactly(Headcount::All),
         };
@@ -156,28 +123,38 @@ impl Scenario {
             .map(Expectation::plain);
 
         let mut evaluations = Vec::new();
+        let mut captions = Vec::new();
         let mut problems = Vec::new();
-        for expectation in self.expect.iter().cloned().chain(built_in) {
-            // A limit applies as written at every size, and the agents that `broke` names may be
-            // from an earlier step.
-            let expectation = Expectation {
-                each: Vec::new(),
-                agents: 0,
-                ..expectation
+        for (index, expectation) in self.expect.iter().cloned().chain(built_in).enumerate() {
+            if expectation.covers_whole_search() {
+                continue;
+            }
+            let window = evidence.window;
+            let observed = &details.observed;
+            let metric =
+                self.evaluate_metric_in(window, index, observed, window.until, Stage::Finished);
+            let (evaluation, value, is_empty) = if let Some(metric) = metric {
+                // Without a value, `place` has the cause and the remedy.
+                let value = metric.caption.value.clone();
+                let value = value.unwrap_or_else(|| metric.evaluation.place.clone());
+                captions.push(Caption {
+                    expectation: evaluations.len(),
+                    ..metric.caption
+                });
+                (metric.evaluation, value, metric.is_absent)
+            } else {
+                let evidence = self.evidence_for(index, evidence, &details.cohorts);
+                let evaluation = expectation.evaluate_at_one_size(&evidence);
+                let value = evaluation.formatted_value();
+                let is_empty = value.is_none();
+                (
+                    evaluation,
+                    value.unwrap_or_else(|| "no data".to_owned()),
+                    is_empty,
+                )
             };
-            let evaluation = Evaluation {
-                broke: None,
-                ..expectation.evaluate(evidence)
-            };
-            let may_be_empty = expectation.allow_empty && evaluation.figure.is_none();
-            if evaluation.verdict != Verdict::Pass && !may_be_empty {
-                let measured = evaluation
-                    .formatted_value()
-                    .unwrap_or_else(|| "no data".to_owned());
-                problems.push((
-                    evaluation.verdict,
-                    format!("{}: {measured}", evaluation.text),
-                ));
+            if evaluation.verdict != Verdict::Pass && !(expectation.allow_empty && is_empty) {
+                problems.push((evaluation.verdict, format!("{}: {value}", evaluation.text)));
             }
             evaluations.push(evaluation);
         }
@@ -223,7 +200,13 @@ impl Scenario {
             response: Distribution::of(&successes),
             lateness_p99: evidence.samples.lateness.quantile(0.99),
         };
-        (measurement, evaluations)
+        (
+            measurement,
+            SizeEvaluations {
+                evaluations,
+                captions,
+            },
+        )
     }
 
     /// Returns the reason if the generator was the bottleneck in this window.
@@ -269,6 +252,12 @@ impl Scenario {
         result
             .referees
             .retain(|it| !invariant::checks_durations(it.number));
+        let whole_search = self.expect.iter().filter(|it| it.covers_whole_search());
+        let whole_search: Vec<Evaluation> = whole_search
+            .map(|it| it.evaluate(&Evidence::from(&*result)))
+            .filter(|it| it.verdict != Verdict::NoData)
+            .collect();
+        evaluations.extend_from_slice(&whole_search);
         let declarations = details.declarations.clone();
         let mut failed_checks = FailedChecks::new(&declarations, details);
         failed_checks.record_invariants(result);
@@ -280,7 +269,11 @@ impl Scenario {
         problems.extend(checks.iter().filter_map(Problem::of_requirement));
         let mut findings = wording::findings(run, &problems);
         let qualifications = Qualification::of_declarations(&failed_checks, details);
-        let clauses = wording::qualification::clauses(run, &qualifications);
+        let mut clauses = wording::qualification::clauses(run, &qualifications);
+        let left_out = details.left_out_of_search.iter();
+        clauses.extend(left_out.map(|part| format!("not tested in a search: {part}")));
+        let failed = whole_search.iter().filter(|it| it.verdict == Verdict::Fail);
+        findings.not_held.extend(failed.map(Evaluation::message));
         let has_failed_check = !findings.not_held.is_empty();
 
         let history = History::new(&capacity.steps);
@@ -397,26 +390,4 @@ fn has_waiting_agents(evidence: &Evidence<'_>) -> bool {
         .into_iter()
         .flat_map(|gauge| evidence.series.shares_during(evidence.window, gauge))
         .any(|share| share > 0.0)
-}
-
-/// Whether an expectation describes the steady state of a fleet of any size. Syncs are necessarily
-/// missing during an outage.
-fn applies_to_any_size(expected: &Expected, has_outage: bool) -> bool {
-    let is_periodic =
-        |endpoint| matches!(endpoint, None | Some(Endpoint::Sync | Endpoint::CheckIn));
-    expected.during().is_unbounded()
-        && match *expected {
-            Expected::Latency {
-                of: Time::Connect, ..
-            } => has_outage,
-            Expected::Latency {
-                of: Time::Lateness, ..
-            } => false,
-            Expected::Latency { endpoint, .. } | Expected::Retries { endpoint, .. } => {
-                is_periodic(endpoint)
-            }
-            Expected::Share { endpoint, .. } => is_periodic(Some(endpoint)),
-            Expected::SyncDeficit { .. } | Expected::Staleness { .. } => !has_outage,
-            _ => false,
-        }
 }

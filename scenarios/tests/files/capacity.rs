@@ -480,9 +480,9 @@ fn window_without_requests_fails_only_if_agents_wait_to_retry() {
             },
             ..Evidence::from(&result)
         };
-        let (step, evaluations) = scenario.measure(&evidence, Purpose::Probe, None);
+        let (step, size) = scenario.measure(&evidence, &Details::default(), Purpose::Probe, None);
         // A result is inconsistent if no expectation has its verdict.
-        assert!(evaluations.iter().any(|it| it.verdict == step.verdict));
+        assert!(size.evaluations.iter().any(|it| it.verdict == step.verdict));
         step
     };
     for state in [Gauge::BackingOff, Gauge::ToldToWait] {

@@ -289,19 +289,19 @@ fn filled_in_text_has_the_size_limit() {
 
 /// The stored text decides the hash, the expectations' texts and so the names in JUnit reports.
 #[test]
-#[expect(clippy::disallowed_methods, reason = "it needs the released text")]
-fn latency_limit_stores_the_text_of_the_release() {
+fn latency_limit_stores_the_text_of_a_file_without_parameters() {
     for (name, default) in [("steady", "\"250ms\""), ("smoke", "\"1s\"")] {
-        let current = shipped::find(name).unwrap().text;
-        let released = scenario::shipped::find(name).unwrap().text;
-        assert!(!released.contains("parameters"));
-        assert_eq!(parse(current, &[]), parse(released, &[]));
+        let text = shipped::find(name).unwrap().text;
+        let (before, table_onwards) = text.split_once("[parameters]").unwrap();
+        let (_, after) = table_onwards.split_once("\n\n").unwrap();
+        let plain = |limit| format!("{before}{after}").replace("\"${latency_limit}\"", limit);
+        assert_eq!(parse(text, &[]), parse(&plain(default), &[]));
 
         // The CI recipe of version 0.7.0 made this change with `sed`.
-        let edited = parse(&released.replace(default, "\"2s\""), &[]);
-        assert_ne!(edited.expect, parse(released, &[]).expect);
-        assert_eq!(parse(&current.replace(default, "\"2s\""), &[]), edited);
-        assert_eq!(parse(current, &["latency_limit=2s"]), edited);
+        let edited = parse(&plain("\"2s\""), &[]);
+        assert_ne!(edited.expect, parse(text, &[]).expect);
+        assert_eq!(parse(&text.replace(default, "\"2s\""), &[]), edited);
+        assert_eq!(parse(text, &["latency_limit=2s"]), edited);
     }
 }
 

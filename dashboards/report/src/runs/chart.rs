@@ -235,6 +235,7 @@ fn paths(line: &Line<'_>, shift: f64, range: &Range<f64>) -> Value {
     let mut path = String::new();
     let mut dots = String::new();
     let mut hollow = String::new();
+    let mut failed = String::new();
     let mut intervals = String::new();
     let mut open_intervals = String::new();
     let mut continues = false;
@@ -254,6 +255,9 @@ fn paths(line: &Line<'_>, shift: f64, range: &Range<f64>) -> Value {
             open_intervals += &interval;
         }
 
+        if point.row.run.verdict == Verdict::Fail {
+            failed += &format!("M{place}h.01");
+        }
         let has_note = !point.row.notes.is_empty();
         if has_note {
             hollow += &format!("M{place}h.01");
@@ -266,6 +270,7 @@ fn paths(line: &Line<'_>, shift: f64, range: &Range<f64>) -> Value {
         "path": path,
         "dots": dots,
         "hollow": hollow,
+        "failed": failed,
         "intervals": intervals,
         "open_intervals": open_intervals,
     })
@@ -316,7 +321,8 @@ fn shorten(text: &str) -> String {
     characters.into_iter().collect()
 }
 
-/// For each position, the area that names its runs and their values, and shows a failure.
+/// For each position, the area that names its runs and their values. It is shaded if all of them
+/// failed, because a failed run may have no point.
 fn bands(table: &RunTable, group: &Group<'_>, lines: &[Line<'_>]) -> Vec<Value> {
     let positions: Vec<_> = group
         .points
@@ -340,7 +346,7 @@ fn bands(table: &RunTable, group: &Group<'_>, lines: &[Line<'_>]) -> Vec<Value> 
         json!({
             "left": percent(position(&points[0]) - half_width),
             "width": percent(2.0 * half_width),
-            "has_failed": points.iter().any(|it| it.row.run.verdict == Verdict::Fail),
+            "has_failed": points.iter().all(|it| it.row.run.verdict == Verdict::Fail),
             "text": text.join("\n"),
         })
     };

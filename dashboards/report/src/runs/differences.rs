@@ -23,6 +23,7 @@ const INDIRECT_OVERRIDES: [&str; 4] = ["--seed", AGENTS_OPTION, DURATION_OPTION,
 const VALUES_SHOWN: usize = 3;
 
 /// The properties of one run, as text.
+#[derive(Clone)]
 pub(super) struct Setup {
     pub(super) agents: String,
     /// `None` if the run did not measure until a planned end.
@@ -178,22 +179,13 @@ impl<'a> Notes<'a> {
         for (run, notes) in self.runs.iter().zip(&mut self.by_run) {
             let Some(own) = &run.stored else { continue };
             // Added faults are part of the text, and have their own note.
-            let peers = Self::stored_peers(self.runs, run, Peers::SameParameters)
-                .filter(|peer| peer.setup.added_steps == own.setup.added_steps);
-            let usual = most_frequent(peers, |peer| peer.info.scenario_sha256);
-            let Some(usual) =
-                usual.filter(|it| it.info.scenario_sha256 != own.info.scenario_sha256)
-            else {
-                continue;
+            let peers = |peers| {
+                Self::stored_peers(self.runs, run, peers)
+                    .filter(|peer| peer.setup.added_steps == own.setup.added_steps)
             };
-            match (parsers.compare_load)(&usual.info, &own.info) {
-                LoadComparison::Differences(parts) if parts.is_empty() => {}
-                LoadComparison::Differences(parts) => {
-                    notes.push(format!("scenario: different {}", parts.join(", ")));
-                }
-                LoadComparison::Unknown(_) => notes
-                    .push("scenario: different text, which this version cannot compare".to_owned()),
-            }
+            let note = load_note(own, peers(Peers::SameParameters), parsers)
+                .or_else(|| edit_note(own, peers(Peers::SameScenario), parsers));
+            notes.extend(note);
         }
     }
 
@@ -209,6 +201,44 @@ impl<'a> Notes<'a> {
             }
         }
     }
+}
+
+/// Compares a run's load with that of `peers` which have the same values of its parameters.
+fn load_note<'a>(
+    own: &Stored,
+    peers: impl Iterator<Item = &'a Stored>,
+    parsers: Parsers,
+) -> Option<String> {
+    let usual = most_frequent(peers, |peer| peer.info.scenario_sha256)
+        .filter(|usual| usual.info.scenario_sha256 != own.info.scenario_sha256)?;
+    match (parsers.compare_load)(&usual.info, &own.info) {
+        LoadComparison::Differences(parts) => describe_parts(&parts),
+        LoadComparison::Unknown(_) => {
+            Some("scenario: different text, which this version cannot compare".to_owned())
+        }
+    }
+}
+
+/// Compares it with `peers` that may have other values. A part counts only if it is also written
+/// differently, because otherwise a parameter has changed it.
+fn edit_note<'a>(
+    own: &Stored,
+    peers: impl Iterator<Item = &'a Stored>,
+    parsers: Parsers,
+) -> Option<String> {
+    let peers = peers.filter(|peer| !peer.written_load.is_empty());
+    let usual = most_frequent(peers, |&peer| &peer.written_load)
+        .filter(|usual| !own.written_load.is_empty() && usual.written_load != own.written_load)?;
+    let LoadComparison::Differences(mut parts) = (parsers.compare_load)(&usual.info, &own.info)
+    else {
+        return None;
+    };
+    parts.retain(|part| usual.written_load.get(*part) != own.written_load.get(*part));
+    describe_parts(&parts)
+}
+
+fn describe_parts(parts: &[&str]) -> Option<String> {
+    (!parts.is_empty()).then(|| format!("scenario: different {}", parts.join(", ")))
 }
 
 /// The first item with the most frequent key.

@@ -11,6 +11,7 @@ use crate::compare::{ComparedRun, Estimate, Statistic, estimate};
 use crate::junit::Cases;
 
 /// One run. That of a suite may have no result.
+#[derive(Clone)]
 pub struct Run {
     /// The path of the result, as the user wrote it. It differs between all runs of a table.
     pub(super) name: String,
@@ -25,9 +26,11 @@ pub struct Run {
 }
 
 /// What is known only from the result.
+#[derive(Clone)]
 pub(super) struct Stored {
     pub(super) info: RunInfo,
     pub(super) is_virtual: bool,
+    pub(super) written_load: BTreeMap<String, String>,
     pub(super) setup: Setup,
     pub(super) cases: Cases,
     /// `None` if no sync or check-in ended after the warm-up.
@@ -35,6 +38,7 @@ pub(super) struct Stored {
     caveats: Vec<String>,
 }
 
+#[derive(Clone)]
 struct Statistics {
     endpoint: Endpoint,
     estimates: Vec<(Statistic, Estimate)>,
@@ -46,6 +50,7 @@ impl Run {
         let stored = Stored {
             info: result.run.clone(),
             is_virtual: result.is_virtual(),
+            written_load: result.details.written_load.clone(),
             setup: Setup::of(result, added_steps),
             cases: Cases::of(result),
             statistics: Statistics::of(result),
@@ -80,6 +85,10 @@ impl Run {
             reason: listed.reason.clone(),
             stored,
         }
+    }
+
+    pub fn verdict(&self) -> Verdict {
+        self.verdict
     }
 
     fn statistics(&self) -> Option<&Statistics> {

@@ -9,13 +9,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use record::capacity::{Measurement, Purpose};
-use record::internal::CompleteResult;
+use record::internal::{CompleteResult, Details};
 use record::label::ByLabel;
 use record::micros::Window;
 use record::series::Gauge;
 use record::shard::ShardId;
-use record::{Decision, Evaluation, Micros, Verdict};
-use scenario::capacity::Settling;
+use record::{Decision, Micros, Verdict};
+use scenario::capacity::{Settling, SizeEvaluations};
 use scenario::internal::{Action, Injection};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -38,6 +38,8 @@ const ATTEMPTS: u64 = 3;
 #[derive(Serialize, Deserialize)]
 struct WindowReport {
     totals: ShardTotals,
+    /// Only the cohorts and the reads of `--observe`.
+    details: Details,
     /// A shard that learned of the window's start or end too late, and so measured another one.
     late_shard: Option<u64>,
 }
@@ -45,6 +47,7 @@ struct WindowReport {
 impl Summable for WindowReport {
     fn add(&mut self, other: Self) {
         self.totals.add(&other.totals);
+        self.details.add(other.details);
         self.late_shard = self.late_shard.or(other.late_shard);
     }
 }
@@ -122,11 +125,21 @@ impl Coordinator {
         capacity.outage = plan.outage.map(|it| it.lasts.into());
         let deciding = scenario::capacity::deciding_step(&capacity)
             .and_then(|it| evaluations.into_iter().nth(it));
-        let evaluations = deciding.unwrap_or_default();
+        let SizeEvaluations {
+            evaluations,
+            captions,
+        } = deciding.unwrap_or_default();
 
         self.end().await;
         let scenario = Arc::clone(&self.scenario);
         let mut result = self.result(started_at).await;
+        result.details.captions = captions;
+        if let Some(scope) = &scenario.search_scope {
+            result
+                .details
+                .left_out_of_search
+                .clone_from(&scope.left_out);
+        }
         let decision = match result.shard {
             None => scenario.evaluate_search(
                 &mut result.released,
@@ -150,7 +163,7 @@ impl Searcher<'_> {
         agents: u64,
         purpose: Purpose,
         after_overload: bool,
-    ) -> Option<(Measurement, Vec<Evaluation>)> {
+    ) -> Option<(Measurement, SizeEvaluations)> {
         // Otherwise the portal's backlog and the agents' backoffs would count against the next
         // size.
         if after_overload {
@@ -165,6 +178,7 @@ impl Searcher<'_> {
             let (until, is_on_time) = self.measure(purpose, lead).await?;
             let report = WindowReport {
                 totals: self.run.totals(until).await,
+                details: self.details().await,
                 late_shard: (!is_on_time).then_some(self.shard.index),
             };
             if self.run.lost_shards > 0 {
@@ -173,9 +187,9 @@ impl Searcher<'_> {
             let evaluate = |searcher: &Self, report: WindowReport| {
                 let run = &*searcher.run;
                 let evidence = run.evidence(&report.totals, until, agents);
-                let step = run
-                    .scenario
-                    .measure(&evidence, purpose, searcher.plan.outage);
+                let step =
+                    run.scenario
+                        .measure(&evidence, &report.details, purpose, searcher.plan.outage);
                 (step, report.late_shard)
             };
             let ((mut step, evaluations), late_shard) = self.meet(report, evaluate).await?;
@@ -195,6 +209,15 @@ impl Searcher<'_> {
             return Some((step, evaluations));
         }
         None
+    }
+
+    async fn details(&mut self) -> Details {
+        let mut details = Details {
+            cohorts: self.run.details(false).await.cohorts,
+            ..Details::default()
+        };
+        details.observed.targets = self.run.observed_for_expectations();
+        details
     }
 
     /// The running agents of this shard.
@@ -332,6 +355,7 @@ impl Searcher<'_> {
         };
         let until = Micros::from_seconds(end);
         self.run.window.until = until;
+        self.run.observed.set_window(self.run.window);
         self.run.send_to_all(CloseWindow(until)).await;
         is_on_time &= end == from + longest || !has_passed(self.run, end);
         self.wait_until(end - 1).await?;
@@ -344,11 +368,13 @@ impl Searcher<'_> {
                 break;
             }
         }
+        self.run.wait_for_last_reads(until).await;
         Some((until, is_on_time || is_alone))
     }
 
     async fn open_window(&mut self, window: Window) {
         self.run.window = window;
+        self.run.observed.set_window(window);
         let open = OpenWindow {
             window,
             after_outage: self.plan.outage.is_some(),

@@ -5,7 +5,8 @@ use std::time::Duration;
 use fleet_base::metrics::GRACE;
 use fleet_base::metrics::report::{STOP_POLL_INTERVAL_MS, no_response_note};
 use record::Micros;
-use record::internal::Panic;
+use record::internal::{MetricReads, Panic};
+use scenario::internal::LATEST_READ;
 
 use super::Coordinator;
 use crate::shard::{Drain, End, Living, Stop};
@@ -43,6 +44,21 @@ impl Coordinator {
             self.wait_poll_interval().await;
         }
         self.send_to_all(Stop).await;
+    }
+
+    /// Waits until `--observe` has read each limited counter whose time range is over at `end`.
+    pub(super) async fn wait_for_last_reads(&self, end: Micros) {
+        let is_awaited = |reads: &MetricReads| {
+            let until = reads.range.until;
+            reads.awaits_last_read && until <= end && self.now() < until + LATEST_READ
+        };
+        let must_wait = || {
+            let targets = self.observed.borrow();
+            targets.iter().flat_map(|it| &it.expected).any(is_awaited)
+        };
+        while must_wait() && !self.is_interrupted() {
+            self.wait_poll_interval().await;
+        }
     }
 
     /// Keeps agents from starting requests, and returns the number in flight.

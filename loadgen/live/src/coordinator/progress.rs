@@ -352,7 +352,7 @@ impl Coordinator {
     }
 
     /// What `--observe` has read so far, if an expectation needs it.
-    fn observed_for_expectations(&self) -> Vec<record::internal::ObservedTarget> {
+    pub(super) fn observed_for_expectations(&self) -> Vec<record::internal::ObservedTarget> {
         let targets = self.observed.borrow();
         let needed = targets.iter().filter(|target| !target.expected.is_empty());
         needed.cloned().collect()

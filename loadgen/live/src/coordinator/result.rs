@@ -93,6 +93,7 @@ impl Coordinator {
         let populations = roster::populations(&scenario, &no_agents);
         let mut result = CompleteResult::new(self.run_info(started_at, ended_at), populations);
         result.details.parameters = scenario.parameters.clone();
+        result.details.written_load = scenario.written_load.clone();
         result.details.virtual_time = Some(false);
         result.interrupted = self.is_interrupted();
         result.stopped = self.stop_reason.take();

@@ -18,13 +18,14 @@ const CREATED: &str = "_created";
 const UNIX_TIME_MIN: f64 = 1e9;
 const EARLIER_PROCESSES_MAX: usize = 256;
 
-/// The values of a page that are constant while its process runs.
-#[derive(Debug, Clone, Copy, Default, PartialEq)]
+/// The values of a page that tell its process from others.
+#[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Identity {
     start: Option<f64>,
     /// Tells apart the workers that started in one clock tick, or that export no start time. Equal
     /// values prove nothing, because a forked worker inherits them.
     first_created: Option<f64>,
+    last_created: Option<f64>,
 }
 
 /// How the selected counters differ from those of the last successful read.
@@ -59,25 +60,36 @@ impl Identity {
     pub(super) fn of(text: &str) -> Self {
         let mut identity = Self::default();
         for (name, line) in named_lines(text) {
-            let (field, is_valid): (_, fn(&f64) -> bool) = if name.ends_with(PROCESS_START) {
-                (&mut identity.start, |it| it.is_finite())
-            } else if name.ends_with(CREATED) {
-                (&mut identity.first_created, |it| {
-                    *it > UNIX_TIME_MIN && it.fract() > 0.0
-                })
-            } else {
-                continue;
-            };
-            if let Some(time) = value_of(name, line).filter(is_valid) {
-                *field = Some(field.map_or(time, |it| it.min(time)));
+            let earliest = |known: Option<f64>, time: f64| known.map_or(time, |it| it.min(time));
+            if name.ends_with(PROCESS_START) {
+                if let Some(time) = value_of(name, line).filter(|it| it.is_finite()) {
+                    identity.start = Some(earliest(identity.start, time));
+                }
+            } else if name.ends_with(CREATED)
+                && let Some(time) = value_of(name, line)
+                && time > UNIX_TIME_MIN
+                && time.fract() > 0.0
+            {
+                identity.first_created = Some(earliest(identity.first_created, time));
+                identity.last_created = Some(identity.last_created.map_or(time, |it| it.max(time)));
             }
         }
         identity
     }
 
-    fn contradicts(self, other: Self) -> bool {
-        let differs = |a: Option<f64>, b: Option<f64>| a.zip(b).is_some_and(|(a, b)| a != b);
-        differs(self.start, other.start) || differs(self.first_created, other.first_created)
+    fn has_same_times(self, other: Self) -> bool {
+        self.start == other.start && self.first_created == other.first_created
+    }
+
+    /// Whether one process cannot have served `previous` and then this page. It can remove its
+    /// oldest counter, but it cannot get an older one.
+    fn contradicts(self, previous: Self) -> bool {
+        let is_before = |a: Option<f64>, b: Option<f64>| a.zip(b).is_some_and(|(a, b)| a < b);
+        let has_restarted = match self.start.zip(previous.start) {
+            Some((start, previous_start)) => start != previous_start,
+            None => is_before(previous.last_created, self.first_created),
+        };
+        has_restarted || is_before(self.first_created, previous.first_created)
     }
 
     /// Clients derive the start time from the boot time, which can move back and forth by a second
@@ -110,15 +122,18 @@ impl Processes {
         at: Micros,
     ) -> Process {
         let previous = std::mem::replace(&mut self.latest, page);
-        if page.contradicts(previous) {
-            if self.earlier.contains(&page) && !page.may_be_clock_adjustment(previous) {
-                self.several
-                    .get_or_insert(SeveralProcesses::StartTimeReturnedAt(at));
-            }
+        let has_returned = self.earlier.iter().any(|it| it.has_same_times(page));
+        if !page.has_same_times(previous) {
             if self.earlier.len() == EARLIER_PROCESSES_MAX {
                 self.earlier.remove(0);
             }
             self.earlier.push(previous);
+        }
+        if page.contradicts(previous) {
+            if has_returned && !page.may_be_clock_adjustment(previous) {
+                self.several
+                    .get_or_insert(SeveralProcesses::StartTimeReturnedAt(at));
+            }
             return Process::Other;
         }
 

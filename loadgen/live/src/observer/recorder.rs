@@ -98,6 +98,17 @@ impl Recorder {
         self.expected.push(ExpectedSeries::new(selector, reads));
     }
 
+    /// Gives every expectation the time range of a capacity search's window.
+    pub(super) fn set_range(&mut self, range: Window) {
+        self.expected.iter_mut().for_each(|it| it.set_range(range));
+    }
+
+    /// The first time after `latest_read` at which an expectation needs a read.
+    pub(super) fn next_edge(&self, latest_read: Micros) -> Option<Micros> {
+        let edges = self.expected.iter().flat_map(ExpectedSeries::edges);
+        edges.filter(|edge| *edge > latest_read).min()
+    }
+
     pub(super) fn record_failure(&mut self, at: Micros, error: String) {
         self.summary.reads += 1;
         Repeated::record(&mut self.summary.failed_reads, at);
@@ -232,6 +243,7 @@ impl Recorder {
             let earlier = known.and_then(|it| it.latest);
             let is_duplicate = earlier.is_some_and(|it| it.read == now.read);
             if is_duplicate {
+                self.expected.iter_mut().for_each(|it| it.offer_again(key));
                 continue;
             }
             let is_finite = sample.value.is_finite();

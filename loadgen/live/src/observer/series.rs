@@ -49,6 +49,10 @@ struct Mean {
 }
 
 impl Reading {
+    pub(super) fn sent_at(self) -> Micros {
+        self.at.since(self.uncertainty)
+    }
+
     /// The increase per second, or `None` if the period is too short for the reads' uncertainty.
     pub(super) fn rate_since(self, baseline: Self) -> Option<f64> {
         let period = self.at.since(baseline.at);

@@ -43,7 +43,12 @@ impl Run {
         for (selector, reads) in self.scenario.expected_metrics() {
             recorder.follow(selector, reads);
         }
-        for second in (0..self.end).step_by(2) {
+        for second in 0..=self.end {
+            let edge = recorder.next_edge(Micros::from_seconds(second.saturating_sub(1)));
+            let is_regular = second % 2 == 0 && second < self.end;
+            if !is_regular && edge != Some(Micros::from_seconds(second)) {
+                continue;
+            }
             let from = Micros::from_seconds(second);
             let until = from + Micros::from_ms(2);
             match page(second).as_str() {
@@ -149,7 +154,10 @@ fn counter_reset_is_neither_a_negative_nor_a_huge_rate() {
     ] {
         let run = Run::new(&format!("name = 'a', {keys}"), 60).reading(|at| match at {
             ..30 => format!("a_total {}\nprocess_start_time_seconds 1", 900 + at),
-            _ => format!("a_total {at}\nprocess_start_time_seconds {start_after}"),
+            _ => format!(
+                "a_total {}\nprocess_start_time_seconds {start_after}",
+                at - 29
+            ),
         });
         run.assert(Verdict::Pass, ": 1 per second");
     }
@@ -197,8 +205,8 @@ fn missing_reads_prevent_a_pass_unless_they_are_few() {
             (106..120, "", Verdict::NoData, "too few reads"),
             (90..120, "b 1", Verdict::NoData, "export the series"),
             (90..120, "a NaN", Verdict::NoData, "export the series"),
-            (0..120, "", Verdict::NoData, "no read of url1 succeeded"),
-            (0..120, "b 1", Verdict::NoData, "no read had such a series"),
+            (0..121, "", Verdict::NoData, "no read of url1 succeeded"),
+            (0..121, "b 1", Verdict::NoData, "no read had such a series"),
         ] {
             let run = Run::new(keys, 120).reading(gauge_with(seconds, page));
             run.assert(verdict, part);
@@ -309,4 +317,117 @@ fn expected_series_is_stored_although_busier_ones_fill_the_limits() {
     let stored = &run.observed.targets[0].series;
     assert_eq!(stored.len(), 8);
     assert!(stored.iter().any(|series| series.labels["id"] == "flat"));
+}
+
+const NO_ERRORS: &str = "name = 'a', at_most = 0, from = '5s'";
+
+#[test]
+fn increase_counts_at_every_second_of_the_range_and_at_no_other() {
+    for (keys, end, range) in [
+        (NO_ERRORS, 16, 6..=16),
+        (NO_ERRORS, 17, 6..=17),
+        (
+            "name = 'a', at_most = 0, from = '4s', to = '13s'",
+            20,
+            5..=13,
+        ),
+    ] {
+        // The errors occur in the second before the first read that has them.
+        for first in 1..=end {
+            let page = |at| format!("a_total {}", 7 + 500 * u64::from(at >= first));
+            let verdict = if range.contains(&first) {
+                Verdict::Fail
+            } else {
+                Verdict::Pass
+            };
+            Run::new(keys, end).reading(page).assert(verdict, "");
+        }
+    }
+}
+
+#[test]
+fn short_period_at_an_edge_is_no_peak() {
+    let page = |at: u64| format!("a_total {}", 10 * at.div_ceil(2));
+    let run = Run::new("name = 'a', at_most = 5, from = '4s'", 15).reading(page);
+    run.assert(Verdict::Pass, ": 5 per second");
+}
+
+#[test]
+fn failed_read_at_an_edge_leaves_a_rise_undecided() {
+    let page = |failing: u64, rise: u64| {
+        move |at| match at {
+            _ if at == failing => String::new(),
+            _ => format!("a_total {}", if at > failing { rise } else { 0 }),
+        }
+    };
+    let outside = "perhaps outside the time range";
+    let run = || Run::new(NO_ERRORS, 16);
+    run().reading(page(5, 0)).assert(Verdict::Pass, "");
+    run().reading(page(5, 9)).assert(Verdict::NoData, outside);
+    run()
+        .reading(page(16, 0))
+        .assert(Verdict::NoData, "none had a value from 14 s to 16 s");
+
+    let whole_run = || Run::new("name = 'a', at_most = 0", 16);
+    whole_run().reading(page(0, 0)).assert(Verdict::Pass, "");
+    whole_run()
+        .reading(page(0, 9))
+        .assert(Verdict::NoData, outside);
+}
+
+#[test]
+fn increase_counts_across_a_restart() {
+    for (before, after, verdict, part) in [
+        (0, 0, Verdict::Pass, ": 0 per second"),
+        (900, 0, Verdict::Pass, ": 0 per second"),
+        (0, 500, Verdict::Fail, ": 166.7 per second"),
+        (900, 500, Verdict::Fail, ": 166.7 per second"),
+        (500, 500, Verdict::NoData, "no lower after a restart at 8 s"),
+    ] {
+        let page = |at| {
+            let (start, count) = if at < 8 { (100, before) } else { (107, after) };
+            format!("process_start_time_seconds {start}\na_total {count}")
+        };
+        Run::new(NO_ERRORS, 16).reading(page).assert(verdict, part);
+    }
+}
+
+#[test]
+fn repeated_or_infinite_series_never_passes() {
+    for keys in [LIMIT, GROWTH, "name = 'a', at_least = 1"] {
+        let run = Run::new(keys, 60).reading(gauge_with(20..21, "a 50\na 99999"));
+        run.assert(Verdict::NoData, "more than once at 20 s");
+        let run = Run::new(keys, 60).reading(gauge_with(20..21, "a 50\nb 1\nb 2"));
+        run.assert(Verdict::Pass, "");
+    }
+    for (keys, usual, page) in [
+        (LIMIT, "a 50", "a -Inf"),
+        (LIMIT, "a_total 50", "a_total +Inf"),
+        (GROWTH, "a 50", "a +Inf"),
+        ("name = 'a', at_least = 1", "a 50", "a +Inf"),
+    ] {
+        let page = |at| if at == 20 { page } else { usual }.to_owned();
+        let run = Run::new(keys, 60).reading(page);
+        run.assert(Verdict::NoData, "infinite at 20 s");
+    }
+}
+
+#[test]
+fn removed_series_is_no_restart() {
+    const START: &str = "process_start_time_seconds 1800000000";
+    for (start, later, verdict) in [
+        (START, "2.25", Verdict::Pass),
+        (START, "9.25", Verdict::Pass),
+        ("b 1", "2.25", Verdict::Pass),
+        // Only a new process has nothing but new counters, or an older one.
+        ("b 1", "9.25", Verdict::NoData),
+        (START, "0.25", Verdict::NoData),
+    ] {
+        let created = |time: &str| format!("c_created{{t=\"{time}\"}} 180000000{time}");
+        let page = |at| match at {
+            ..11 => format!("a 1\n{start}\n{}\n{}", created("1.25"), created("2.25")),
+            _ => format!("a 1\n{start}\n{}", created(later)),
+        };
+        Run::new(GROWTH, 24).reading(page).assert(verdict, "");
+    }
 }

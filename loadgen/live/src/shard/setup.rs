@@ -57,6 +57,12 @@ pub(crate) mod as_text {
         tempo: Option<scenario::internal::Tempo>,
         #[serde(default)]
         declarations: record::internal::Declarations,
+        #[serde(default)]
+        is_observed: bool,
+        /// In a capacity search, whether it has an outage. Expectations are identified by their
+        /// index, so a worker must leave out the same ones.
+        #[serde(default)]
+        search_has_outage: Option<bool>,
     }
 
     pub(crate) fn serialize<S: Serializer>(
@@ -69,6 +75,8 @@ pub(crate) mod as_text {
             overrides: scenario.adjustments(),
             tempo: scenario.tempo_override(),
             declarations: scenario.declarations.clone(),
+            is_observed: scenario.is_observed,
+            search_has_outage: scenario.search_scope.as_ref().map(|it| it.has_outage),
         };
         serialized.serialize(serializer)
     }
@@ -81,6 +89,13 @@ pub(crate) mod as_text {
             Scenario::parse_redacted(&serialized.name, &serialized.text, serialized.overrides)
                 .map_err(D::Error::custom)?;
         scenario.declarations = serialized.declarations;
-        Ok(Arc::new(scenario.with_tempo(serialized.tempo)))
+        scenario.is_observed = serialized.is_observed;
+        scenario = scenario.with_tempo(serialized.tempo);
+        if let Some(has_outage) = serialized.search_has_outage {
+            (scenario, _) = scenario
+                .for_capacity(has_outage)
+                .map_err(D::Error::custom)?;
+        }
+        Ok(Arc::new(scenario))
     }
 }

@@ -49,6 +49,25 @@ pub struct MetricReads {
     pub longest_gap: Option<Window>,
     /// The first read that came from another process than an earlier read in the range.
     pub restart_at: Option<Micros>,
+    /// The first read that keeps the series from passing, although it shows no violation.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub doubt: Option<Doubt>,
+    /// Whether a limit on a counter still needs a read at the end of the range.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub awaits_last_read: bool,
+}
+
+/// Why a read keeps a series from passing, with the time of that read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum Doubt {
+    /// The page had the series more than once.
+    RepeatedAt(Micros),
+    InfiniteAt(Micros),
+    /// A counter rose beyond the limit, but perhaps outside the range.
+    RiseNearEdgeAt(Micros),
+    /// A counter was no lower after a restart. It rose beyond the limit if it began again at zero.
+    RiseAcrossRestartAt(Micros),
 }
 
 /// The reads in a quarter of a time range.
@@ -105,6 +124,8 @@ impl MetricReads {
             last_read_at: None,
             longest_gap: None,
             restart_at: None,
+            doubt: None,
+            awaits_last_read: false,
         }
     }
 

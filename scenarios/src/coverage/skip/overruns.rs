@@ -2,6 +2,7 @@
 //! does not skip them, which depends on its target.
 
 use super::selection::Skips;
+use crate::expect::expectation::Expectation;
 use crate::format::validation::{PendingError, ValidationErrors};
 use crate::scenario::short_duration::DurationAdvice;
 use crate::timeline::entry::Action;
@@ -39,6 +40,14 @@ impl Skips<'_, '_> {
             unavailable: self.unavailable,
         };
         Err(advice.add_to(ValidationErrors::new(&scenario.name, "", errors)))
+    }
+
+    /// Whether the expectation does not fit into `--duration`.
+    pub(super) fn is_overrun(self, expectation: &Expectation) -> bool {
+        let scenario = self.scenario;
+        scenario.overruns.iter().any(|overrun| {
+            matches!(overrun.part, Part::Expectation(index) if scenario.expect.get(index) == Some(expectation))
+        })
     }
 
     /// The errors of the parts that are not skipped and do not fit into `--duration`.

@@ -23,19 +23,21 @@ use crate::timeline::entry::Action;
 pub(crate) enum OptionalPart {
     Capability(Capability),
     Observe,
+    Enrollment,
 }
 
 impl_keyword!(OptionalPart, "capability", {
     let capabilities = labels().into_iter();
     let parts = capabilities.map(|(word, it)| (word, Self::Capability(it)));
-    parts.chain([("observe", Self::Observe)]).collect()
+    let others = [("observe", Self::Observe), ("enrollment", Self::Enrollment)];
+    parts.chain(others).collect()
 });
 
 impl OptionalPart {
     pub(crate) fn capability(self) -> Option<Capability> {
         match self {
             Self::Capability(capability) => Some(capability),
-            Self::Observe => None,
+            Self::Observe | Self::Enrollment => None,
         }
     }
 }
@@ -169,7 +171,9 @@ impl<'a> Skips<'_, 'a> {
             .timeline
             .iter()
             .filter(|step| expectation.depends_on(step));
-        let lacks_first_document = self.scenario.portal.document.is_some() && !has_documents;
+        // The portal's own documents can take its place, but not beyond the end of the run.
+        let lacks_first_document = self.scenario.portal.document.is_some()
+            && (!has_documents || self.is_overrun(expectation));
         let needs = [
             (
                 Capability::Document,

@@ -16,8 +16,10 @@ use crate::setup::population::Population;
 
 const ALREADY_ENROLLED: &str = "the agents from --identities are already enrolled";
 const NOTHING_ELSE: &str = "the agents from --identities are already enrolled, and no expectation about their later requests passed; to test enrollment, use an empty directory";
+const NOT_OPTIONAL: &str = "the agents from --identities are already enrolled; use an empty directory, or add \"enrollment\" to `optional`";
 
-/// The run can pass without these expectations only if it has tested something else.
+/// The run can pass without these expectations only if the scenario allows that, and it has tested
+/// something else.
 pub(super) fn skip_enrollment(
     scenario: &Scenario,
     result: &RunResult,
@@ -25,13 +27,15 @@ pub(super) fn skip_enrollment(
     requirements: &mut [Requirement<'_>],
 ) {
     let has_synced = result.account.endpoint(Endpoint::Sync).ended[Outcome::Ok] > 0;
-    let is_optional = has_synced && requirements.iter().any(has_tested_requests);
+    let has_tested_more = has_synced && requirements.iter().any(has_tested_requests);
+    let is_optional = has_tested_more && scenario.is_enrollment_optional;
+    let reason = match (has_tested_more, is_optional) {
+        (_, true) => ALREADY_ENROLLED,
+        (true, false) => NOT_OPTIONAL,
+        (false, false) => NOTHING_ELSE,
+    };
     let skip = Skip {
-        reason: if is_optional {
-            ALREADY_ENROLLED
-        } else {
-            NOTHING_ELSE
-        },
+        reason,
         is_optional,
     };
 

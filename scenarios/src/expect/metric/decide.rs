@@ -5,13 +5,13 @@
 
 use record::Micros;
 use record::internal::{
-    Growth, MetricLimit, MetricReads, MetricValue, ObservedMetrics, ObservedTarget,
+    Doubt, Growth, MetricLimit, MetricReads, MetricValue, ObservedMetrics, ObservedTarget,
     SeveralProcesses,
 };
 use record::micros::Window;
 
 /// How long after its time a read can arrive.
-pub(super) const LATEST_READ: Micros = Micros::from_seconds(5);
+pub const LATEST_READ: Micros = Micros::from_seconds(5);
 /// A gap up to this length is always allowed. One read that times out leaves a shorter one.
 pub(super) const SHORT_GAP: Micros = Micros::from_seconds(10);
 /// A longer gap may last one part in this many of the range.
@@ -21,7 +21,7 @@ const LIMIT_GAP_MAX: Micros = Micros::from_seconds(60);
 const VALUES_MIN: u64 = 3;
 const VALUES_PER_MINIMUM_MIN: u64 = 2;
 /// The ranges in which a read every 2 s gives those numbers of values.
-const LIMIT_RANGE_MIN: Micros = Micros::from_seconds(6);
+pub const LIMIT_RANGE_MIN: Micros = Micros::from_seconds(6);
 const GROWTH_RANGE_MIN: Micros = Micros::from_seconds(16);
 
 /// The reads of the expected series at one URL.
@@ -59,6 +59,7 @@ pub(super) enum Missing<'a> {
     SeveralUrls(&'a ObservedTarget, &'a ObservedTarget),
     MixedWorkers(SeveralProcesses),
     ErraticCounter,
+    Doubt(Doubt),
     Restart(Micros),
     /// The range has not ended. It has the values so far, if a series matched.
     Incomplete(Option<Source<'a>>),
@@ -101,6 +102,10 @@ impl<'a> Finding<'a> {
         }
         if let (Some(_), Some(extreme)) = (reads.violations, source.extreme()) {
             return Ok(Self::Extreme(source, extreme));
+        }
+
+        if let Some(doubt) = reads.doubt {
+            return Err(Missing::Doubt(doubt));
         }
 
         let is_growth = matches!(limit, MetricLimit::GrowsAtMost(_));
@@ -206,7 +211,13 @@ impl<'a> Source<'a> {
                 .or_else(|| few(period, quarter.reads, planned / 2))
         };
         let in_quarters = (0..reads.quarters.len()).find_map(in_quarter);
-        in_quarters.or_else(|| few(reads.range, reads.values(), VALUES_MIN))
+        let end = Window {
+            from: reads.last_read_at.unwrap_or(reads.range.from),
+            until: reads.range.until,
+        };
+        in_quarters
+            .or_else(|| few(reads.range, reads.values(), VALUES_MIN))
+            .or_else(|| reads.awaits_last_read.then_some(Missing::Gap(self, end)))
     }
 }
 
@@ -242,6 +253,7 @@ impl<'a> Missing<'a> {
             | Self::SeveralUrls(..)
             | Self::MixedWorkers(_)
             | Self::ErraticCounter
+            | Self::Doubt(_)
             | Self::Restart(_)
             | Self::Gap(..)
             | Self::FewReads { .. } => false,

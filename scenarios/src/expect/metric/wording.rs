@@ -5,7 +5,7 @@
 
 use record::evaluation::{Bound, Quantity, ViolationDetails, grouped};
 use record::internal::{
-    Caption, Growth, INFINITE_VALUE, MetricLimit, MetricReads, MetricValue, ObservedTarget,
+    Caption, Doubt, Growth, INFINITE_VALUE, MetricLimit, MetricReads, MetricValue, ObservedTarget,
     pluralize,
 };
 use record::micros::Window;
@@ -357,6 +357,7 @@ pub(super) fn explain(missing: &Missing<'_>) -> String {
         Missing::ErraticCounter => format!(
             "the counter both fell and jumped, so its values may be from several processes; {SUM_WORKERS}"
         ),
+        Missing::Doubt(doubt) => explain_doubt(*doubt),
         Missing::Restart(at) => format!(
             "the process's start time or counters show a restart at {}, which can hide growth; \
              find out why it restarted, or leave that time out with `from` or `to`",
@@ -381,6 +382,33 @@ pub(super) fn explain(missing: &Missing<'_>) -> String {
             span(*period),
             grouped(*needed),
             shortage_remedy(source.target)
+        ),
+    }
+}
+
+fn explain_doubt(doubt: Doubt) -> String {
+    let time = |at| whole_seconds(at).format_elapsed();
+    match doubt {
+        Doubt::RepeatedAt(at) => format!(
+            "the page had the series more than once at {}; export it once, or add a label that \
+             tells its values apart",
+            time(at)
+        ),
+        Doubt::InfiniteAt(at) => format!(
+            "the series was infinite at {}; export a number, or choose another time range",
+            time(at)
+        ),
+        Doubt::RiseNearEdgeAt(at) => format!(
+            "the counter had risen beyond the limit by {}, but perhaps outside the time range, \
+             because no read succeeded at its edge; keep the metrics page responsive, or choose \
+             another time range",
+            time(at)
+        ),
+        Doubt::RiseAcrossRestartAt(at) => format!(
+            "the counter was no lower after a restart at {}, so it exceeded the limit if it began \
+             again at zero; find out why the process restarted, or leave that time out with `from` \
+             or `to`",
+            time(at)
         ),
     }
 }

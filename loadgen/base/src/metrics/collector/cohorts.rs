@@ -40,6 +40,9 @@ pub(super) struct Cohort {
     counts: BTreeMap<usize, u64>,
     /// By agent.
     violations: BTreeMap<usize, AgentViolations>,
+    /// Whether only the requests of the measurement window use the allowance, as in a capacity
+    /// search.
+    counts_only_window: bool,
 }
 
 impl Cohort {
@@ -86,7 +89,20 @@ impl Cohort {
             },
             counts: BTreeMap::new(),
             violations: BTreeMap::new(),
+            counts_only_window: false,
         }
+    }
+
+    /// Discards the statistics of the previous measurement window.
+    pub(super) fn restart_window(&mut self, window: Window) {
+        self.recorder.restart_window(window);
+        self.counts.clear();
+        self.violations.clear();
+        self.counts_only_window = true;
+    }
+
+    pub(super) fn end_window(&mut self, until: Micros) {
+        self.recorder.end_window(until);
     }
 
     fn has(&self, index: usize) -> bool {
@@ -107,7 +123,9 @@ impl Cohort {
         self.recorder.planned(request.endpoint, request.intended);
         self.recorder.started(request.endpoint, request.started);
         record_end(&mut self.recorder, &request);
-        self.check_request(index, &request, window);
+        if !self.counts_only_window || window.contains(request.intended) {
+            self.check_request(index, &request, window);
+        }
     }
 
     fn check_request(&mut self, index: usize, request: &Sample, window: Window) {

@@ -15,6 +15,9 @@ impl MetricsCollector {
     pub fn restart_window(&mut self, window: Window, after_outage: bool) {
         self.window = window;
         self.recorder.restart_window(window);
+        self.cohorts
+            .iter_mut()
+            .for_each(|it| it.restart_window(window));
         self.fleet.syncs = Syncs::default();
         self.fleet.recoveries = if after_outage {
             vec![Recovery::after(window.from)]
@@ -34,6 +37,7 @@ impl MetricsCollector {
     pub fn end_window(&mut self, until: Micros) {
         self.window.until = until;
         self.recorder.end_window(until);
+        self.cohorts.iter_mut().for_each(|it| it.end_window(until));
     }
 
     /// The number of requests that started before the end of the window and are still in flight.
