@@ -8,12 +8,13 @@ mod verdict;
 use std::path::Path;
 
 use console::Usage;
+use console::internal::{OutputArgs, reserve_out};
 use console::options::fleet_options;
 use console::output::{one_line, print_bytes, print_diagnostic};
 use console::read::{LoadedScenario, load_for_live_run};
 use console::run::{
     RESULTS, check_result_directory, create_listener, interrupted_before_start, not_started,
-    prepare, set_result_aside,
+    prepare,
 };
 use fleet::capacity::Plan;
 use fleet::credentials::TokenCommand;
@@ -34,6 +35,18 @@ use crate::version::{COMMIT, VERSION};
 
 /// The size of Linux's default range of ephemeral ports.
 const SOURCE_PORTS: u64 = 28_000;
+
+impl Options {
+    /// `None` unless the command starts a run.
+    pub(crate) fn output_of_run(&self) -> Option<&OutputArgs> {
+        let options = match &self.command {
+            Command::Run(options) => &options.common,
+            Command::Capacity(options) => &options.common,
+            Command::Collect(_) => return None,
+        };
+        (!options.print).then_some(&options.live.output)
+    }
+}
 
 pub(crate) fn command(options: Options, program: Program) -> Result<Exit, Usage> {
     match options.command {
@@ -157,8 +170,7 @@ fn run(mut options: RunOptions, goal: Goal, program: Program) -> Result<Exit, Us
 /// Checks before the run that its result can be written.
 fn prepare_output(out: Option<&Path>) -> Result<(), String> {
     check_result_directory(out.unwrap_or(Path::new(RESULTS)))?;
-    out.into_iter().for_each(set_result_aside);
-    Ok(())
+    reserve_out(out).map_err(|error| error.to_string())
 }
 
 fn collect(options: CollectOptions) -> Exit {

@@ -19,6 +19,7 @@ mod masked_options;
 mod merge;
 mod metrics;
 mod observe;
+mod out;
 mod output_file;
 mod probe;
 mod repetition;
@@ -55,7 +56,12 @@ fn main() -> ExitCode {
     let cli: Cli<AnyCommand> =
         match command_line::parse_with_tips(Exit::Preflight.code(), tips::TIPS) {
             Ok(cli) => cli,
-            Err(exit) => return exit,
+            Err(exit) => {
+                if exit == ExitCode::from(Exit::Usage.code()) {
+                    out::set_aside_after_usage_error();
+                }
+                return exit;
+            }
         };
     // Errors, and the commands that repeat a run, name the user's files.
     for argument in std::env::args_os().map(std::path::PathBuf::from) {
@@ -64,6 +70,11 @@ fn main() -> ExitCode {
         }
     }
     cli.summary.apply();
+    if let AnyCommand::User(command) = &cli.command
+        && let Some(exit) = out::reserve(command)
+    {
+        return console::exit_code(Ok(exit));
+    }
     let colors = cli.terminal.has_colors();
     let result = init_logging(&cli.log, cli.log_format, colors).and_then(|()| match cli.command {
         AnyCommand::User(command) => {

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 use console::Usage;
-use console::internal::parse_tags;
+use console::internal::{parse_tags, reserve_out};
 use console::options::yes_or_no;
 use console::run::{SavedResult, conclude_run, create_result_directory, not_started};
 use fleet::internal::redacted_tags;
@@ -42,21 +42,19 @@ pub(crate) struct Options {
 }
 
 pub(crate) fn merge(options: Options) -> Result<Exit, Usage> {
-    let out = options
-        .out
-        .as_ref()
-        .and_then(|it| fs::canonicalize(it.join(console::run::RESULT)).ok());
+    reject_out_among_inputs(&options)?;
+    if let Err(error) = reserve_out(options.out.as_deref()) {
+        return Ok(not_started(vec![error.to_string()], options.json));
+    }
     let read = |path: &PathBuf| {
         let result = crate::result_file::read(path)?;
-        let is_out = [path.clone(), path.join(console::run::RESULT)]
-            .iter()
-            .any(|it| out.is_some() && fs::canonicalize(it).ok() == out);
-        let problem = match result.shard {
-            None => "it is not the result of a shard; see `loadgen run --shard`",
-            Some(_) if is_out => "--out would replace it; choose another directory",
-            Some(_) => return Ok(result),
-        };
-        Err(Usage(format!("{}: {problem}", path.display())))
+        match result.shard {
+            Some(_) => Ok(result),
+            None => Err(Usage(format!(
+                "{}: it is not the result of a shard; see `loadgen run --shard`",
+                path.display()
+            ))),
+        }
     };
     let shards = options.results.iter().map(read).collect::<Result<_, _>>()?;
     let (mut result, decision) =
@@ -69,6 +67,25 @@ pub(crate) fn merge(options: Options) -> Result<Exit, Usage> {
     };
     let saved = SavedResult::save(&result, &out);
     Ok(conclude_run(&result, Some(saved), decision, options.json))
+}
+
+fn reject_out_among_inputs(options: &Options) -> Result<(), Usage> {
+    let file = |path: &PathBuf| fs::canonicalize(crate::result_file::file_of(path)).ok();
+    let directory = options.out.as_ref().filter(|out| out.is_dir());
+    let Some(replaced) = directory.and_then(file) else {
+        return Ok(());
+    };
+    match options
+        .results
+        .iter()
+        .find(|it| file(it).as_ref() == Some(&replaced))
+    {
+        None => Ok(()),
+        Some(path) => Err(Usage(format!(
+            "{}: --out would replace it; choose another directory",
+            path.display()
+        ))),
+    }
 }
 
 /// A result can come from anywhere, so its name must not choose a path.

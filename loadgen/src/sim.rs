@@ -19,7 +19,7 @@ use console::read::ScenarioLoader;
 use console::run::{
     Interrupts, RESULTS, SavedResult, check_result_directory, create_listener,
     create_result_directory, decision_json, not_started, print_steps, print_summary,
-    report_write_failure, set_result_aside, summary_json,
+    report_write_failure, summary_json,
 };
 use fleet::internal::SimulationOutcome;
 use fleet::run::NotStarted;
@@ -176,7 +176,6 @@ fn run_single(
         Ok(out) => out,
         Err(problem) => return Ok(abort(options, scenario.seed, vec![problem])),
     };
-    set_result_aside(&out);
     let trace = match options.trace.as_deref().map(open_trace).transpose() {
         Ok(trace) => trace,
         Err(error) => {

@@ -9,8 +9,8 @@ use agent_drive::files::{Durability, replace};
 use agent_drive::secrets::{add_own_path, scrub};
 use console::Usage;
 use console::reports::{HTML, JUNIT};
-use record::Exit;
 use record::internal::{SUITE_FILE, Suite, SuiteRun};
+use record::{Exit, Verdict};
 use report::runs::{Parsers, Run, RunTable};
 use scenario::internal::Scenario;
 
@@ -79,13 +79,24 @@ fn check_arguments(paths: &[PathBuf]) -> Result<(), Usage> {
     Ok(())
 }
 
+/// The runs of a suite that have been read, by their directory.
+pub(crate) type KnownRuns = BTreeMap<String, Run>;
+
 /// Writes `report.html` and `junit.xml` of the suite in `directory`, and returns the page's path.
+/// It reads the results that are not `known`, and adds them.
 ///
 /// # Errors
 /// If a file cannot be written, or a listed result cannot be read. In the second case, both files
 /// are written and show that run as aborted.
-pub(crate) fn write_suite_reports(directory: &Path, suite: &Suite) -> io::Result<PathBuf> {
-    let mut reader = Reader::default();
+pub(crate) fn write_suite_reports(
+    directory: &Path,
+    suite: &Suite,
+    known: &mut KnownRuns,
+) -> io::Result<PathBuf> {
+    let mut reader = Reader {
+        known: Some(known),
+        ..Reader::default()
+    };
     let suite = reader.add_suite(directory, Path::new(""), suite.clone());
     let table = RunTable::new(reader.runs, Some(suite.decision()), PARSERS);
 
@@ -107,14 +118,15 @@ pub(crate) fn write_suite_reports(directory: &Path, suite: &Suite) -> io::Result
 }
 
 #[derive(Default)]
-struct Reader {
+struct Reader<'a> {
+    known: Option<&'a mut KnownRuns>,
     runs: Vec<Run>,
     errors: Vec<String>,
     /// The name under which each file was read, by its canonical path.
     files: BTreeMap<PathBuf, PathBuf>,
 }
 
-impl Reader {
+impl Reader<'_> {
     fn add_result(&mut self, path: &Path) {
         match self.read_run(path, path) {
             Ok(run) => self.runs.push(run),
@@ -156,7 +168,21 @@ impl Reader {
             Some(name) if Path::new(name).file_name() != Some(OsStr::new(name)) => {
                 Err(list_error("its directory is not inside the suite's"))
             }
-            Some(name) => self.read_run(&directory.join(name), shown).map(Some),
+            Some(name) => {
+                if let Some(run) = self.known.as_ref().and_then(|known| known.get(name)) {
+                    return Ok(Some(run.clone()));
+                }
+                let run = self.read_run(&directory.join(name), shown)?;
+                if listed.exit == Exit::Held && run.verdict() != Verdict::Pass {
+                    return Err(list_error(
+                        "it passed, but another run has replaced its result",
+                    ));
+                }
+                if let Some(known) = &mut self.known {
+                    known.insert(name.clone(), run.clone());
+                }
+                Ok(Some(run))
+            }
         }
     }
 

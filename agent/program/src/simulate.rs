@@ -8,7 +8,7 @@ use command_line::LogFormat;
 use console::internal::{ConnectionArgs, ControlArgs, DeclarationsArgs, DialectArgs, LiveArgs};
 use console::mode::Mode;
 use console::options::WorkerOptions;
-use console::run::{Frontend, load_and_run};
+use console::run::{Frontend, load_and_run, not_started};
 use console::{exit_code, worker};
 
 const NAME: &str = env!("CARGO_PKG_NAME");
@@ -51,6 +51,10 @@ impl ArrangeHeadings for Command {
 
 pub(crate) fn simulate(options: Options, log: &str, format: LogFormat) -> ExitCode {
     options.summary.apply();
+    let output = &options.live.output;
+    if let Err(error) = console::internal::reserve_out(output.out.as_deref()) {
+        return exit_code(Ok(not_started(vec![error.to_string()], output.json)));
+    }
     let args = ["--log", log, "--log-format", format.as_str(), "worker"];
     let frontend = Frontend {
         version: (

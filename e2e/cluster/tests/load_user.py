@@ -76,9 +76,9 @@ class User(ExitStack):
         self.callback(process.kill)
         return process
 
-    def start(self, *options, duration="10m", more="", image=IMAGE, command="run", scenario=SCENARIO):
+    def start(self, *options, duration="10m", more="", image=IMAGE, command="run", scenario=SCENARIO, out="out"):
         (self.directory / "s.toml").write_text(scenario.format(duration) + more)
-        return self.loadgen("kubernetes", command, "s.toml", *self.job_options, f"--image={image}", "--out=out", *options)
+        return self.loadgen("kubernetes", command, "s.toml", *self.job_options, f"--image={image}", f"--out={out}", *options)
 
     def create(self, *options, change=lambda job: None, **scenario):
         """Creates the objects of `--print` for a run named `own`, after `change` has edited the Job."""

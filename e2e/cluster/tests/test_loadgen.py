@@ -158,7 +158,7 @@ def test_a_target_that_pods_cannot_reach_is_explained(user):
 def test_an_existing_job_is_left_alone(user):
     first = user.start("--name=same", image="other")
     wait_for(first, "ImagePullBackOff")
-    assert "already exists" in verdict(user.start("--name=same"), 4)
+    assert "already exists" in verdict(user.start("--name=same", out="second"), 4)
     assert "job.batch/same" in user.objects()
     first.send_signal(signal.SIGINT)
     assert verdict(first, 130) == "ABORTED interrupted before any shard had a result"
@@ -229,6 +229,7 @@ def test_a_reused_name_shows_no_events_of_the_earlier_run(user):
     earlier = user.collect("own")
     wait_for(earlier, "exceeded quota: one")
     earlier.kill()
+    earlier.wait()
     kube.delete(f"{CORE}/resourcequotas/one")
     user.kubectl("delete", KINDS, "--selector=app.kubernetes.io/instance=own")
     user.create("--start-timeout=2s", change=lambda job: job["spec"].update(suspend=True))

@@ -6,4 +6,5 @@ pub use crate::options::output::OutputArgs;
 pub use crate::options::processes::{PreflightArgs, ProcessArgs};
 pub use crate::options::scenario::{DeclarationsArgs, PaceArgs, ScenarioArgs};
 pub use crate::options::target::{ControlArgs, DialectArgs, TargetArgs};
+pub use crate::result_directory::{DirectoryError, reserve_out};
 pub use crate::tags::parse_tags;

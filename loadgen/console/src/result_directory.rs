@@ -1,9 +1,12 @@
-//! Checks and creates the directory for a run's results, and moves an earlier run's files aside.
+//! Checks, creates and reserves the directory for a run's results, and moves an earlier run's files
+//! aside.
 
+use std::fs::{File, TryLockError};
 use std::path::{Component, Path, PathBuf};
+use std::sync::OnceLock;
 use std::{fs, io};
 
-use agent_drive::files::set_aside;
+use agent_drive::files::{Durability, replace, set_aside};
 use agent_drive::secrets::add_own_path;
 use record::internal::{ERRORS_FILE, FailedCheck, REQUESTS_FILE, SUITE_FILE, Suite};
 
@@ -13,12 +16,17 @@ use crate::{input_file, reports};
 
 /// The name to which a previous run's result file is moved.
 const PREVIOUS_RESULT: &str = "result-before.json";
+const PREVIOUS_HTML: &str = "report-before.html";
 /// The same for the list of a previous suite's runs.
 const PREVIOUS_SUITE: &str = "suite-before.json";
 
+/// The `--out` of this process, and once that exists, the lock that keeps other runs out of it.
+static RESERVED: OnceLock<PathBuf> = OnceLock::new();
+static LOCK: OnceLock<File> = OnceLock::new();
+
 /// Why a result cannot be stored in a directory.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum DirectoryError {
+pub enum DirectoryError {
     #[error("--out {}: cannot create the directory: {error}", directory.display())]
     Create {
         directory: PathBuf,
@@ -28,6 +36,43 @@ pub(crate) enum DirectoryError {
     CreateDefault { error: io::Error },
     #[error("{}: cannot write: {error}", file.display())]
     Write { file: PathBuf, error: io::Error },
+    #[error("--out {}: another run is using this directory; wait for its end, or choose another directory", .0.display())]
+    InUse(PathBuf),
+}
+
+/// Reserves `out` until the process ends, and renames an earlier run's files. A command calls this
+/// first, so that none of its errors leaves an earlier verdict in place.
+///
+/// # Errors
+/// If another run is using the directory, which then stays as it is.
+pub fn reserve_out(out: Option<&Path>) -> Result<(), DirectoryError> {
+    let Some(out) = out else { return Ok(()) };
+    RESERVED.get_or_init(|| out.to_owned());
+    if out.is_dir() {
+        lock_if_reserved(out)?;
+        // Otherwise the run's own check reports the problem.
+        if check_writable(out).is_ok() {
+            set_result_aside(out);
+        }
+    }
+    Ok(())
+}
+
+fn lock_if_reserved(directory: &Path) -> Result<(), DirectoryError> {
+    if LOCK.get().is_some() || RESERVED.get().is_none_or(|it| it != directory) {
+        return Ok(());
+    }
+    let opened = File::open(directory).map_err(TryLockError::Error);
+    match opened.and_then(|file| file.try_lock().map(|()| file)) {
+        Ok(file) => _ = LOCK.set(file),
+        Err(TryLockError::WouldBlock) => return Err(DirectoryError::InUse(directory.to_owned())),
+        // Some file systems have no locks.
+        Err(TryLockError::Error(error)) => print_diagnostic(&format!(
+            "warning: --out {}: cannot lock the directory, so give no other run the same one: {error}",
+            directory.display()
+        )),
+    }
+    Ok(())
 }
 
 /// Creates `out`, or else a new directory for the scenario `name`.
@@ -41,6 +86,7 @@ pub(crate) fn create(out: Option<PathBuf>, name: &str) -> Result<PathBuf, Direct
             .map_err(|error| DirectoryError::CreateDefault { error })?,
     };
     add_own_path(&directory);
+    lock_if_reserved(&directory)?;
     check_writable(&directory)?;
     Ok(directory)
 }
@@ -104,7 +150,7 @@ pub(crate) fn set_reports_aside(out: &Path) {
     // The JUnit file loses its extension, because CI systems collect `*.xml`.
     let fixed = [
         (RESULT, PREVIOUS_RESULT),
-        (reports::HTML, "report-before.html"),
+        (reports::HTML, PREVIOUS_HTML),
         (reports::JUNIT, "junit.xml.before"),
     ];
     let har_files = fs::read_dir(out)
@@ -118,11 +164,46 @@ pub(crate) fn set_reports_aside(out: &Path) {
         .collect();
     renames.extend(fixed.map(|(name, aside)| (name.to_owned(), aside.to_owned())));
     // Another program's file can have this name.
-    if read_suite(&out.join(SUITE_FILE)).is_some() {
+    let suite = read_suite(&out.join(SUITE_FILE));
+    if suite.is_some() {
         renames.push((SUITE_FILE.to_owned(), PREVIOUS_SUITE.to_owned()));
     }
-    for (name, aside) in renames {
-        rename(out, &name, &aside);
+    let has_page = out.join(reports::HTML).is_file();
+    for (name, aside) in &renames {
+        rename(out, name, aside);
+    }
+    if has_page {
+        redirect_links(&out.join(PREVIOUS_HTML), &renames);
+    }
+    let runs = suite.into_iter().flat_map(|suite| suite.runs);
+    set_runs_aside(out, runs.filter_map(|run| run.directory));
+}
+
+/// Points the links of a renamed page at the renamed files, because a later run takes their names.
+fn redirect_links(page: &Path, renames: &[(String, String)]) {
+    let redirect = || {
+        let original = fs::read_to_string(page)?;
+        // A suite's page links to the pages of its runs. Text has no unescaped quotes.
+        let link_end = |name| format!("/{name}\">");
+        let mut text = original.replace(&link_end(reports::HTML), &link_end(PREVIOUS_HTML));
+        for (name, aside) in renames {
+            text = text.replace(&format!("href=\"{name}\""), &format!("href=\"{aside}\""));
+        }
+        if text == original {
+            return Ok(());
+        }
+        replace(
+            page,
+            reports::FILE_MODE,
+            text.as_bytes(),
+            Durability::ProgramEnd,
+        )
+    };
+    if let Err(error) = redirect() {
+        print_diagnostic(&format!(
+            "{}: cannot update its links, which now lead to later results: {error}",
+            page.display()
+        ));
     }
 }
 
@@ -131,9 +212,15 @@ pub(crate) fn set_reports_aside(out: &Path) {
 /// `out/*` would match.
 pub fn set_suite_aside<'a>(out: &Path, directories: impl IntoIterator<Item = &'a str>) {
     let previous = read_suite(&out.join(PREVIOUS_SUITE)).unwrap_or_default();
-    let mut directories: Vec<String> = directories.into_iter().map(str::to_owned).collect();
-    directories.extend(previous.runs.into_iter().filter_map(|run| run.directory));
+    set_runs_aside(out, directories.into_iter().map(str::to_owned));
+    set_runs_aside(
+        out,
+        previous.runs.into_iter().filter_map(|run| run.directory),
+    );
+    rename(out, SUITE_FILE, PREVIOUS_SUITE);
+}
 
+fn set_runs_aside(out: &Path, directories: impl Iterator<Item = String>) {
     for directory in directories {
         let components: Vec<_> = Path::new(&directory).components().collect();
         let path = out.join(&directory);
@@ -141,7 +228,6 @@ pub fn set_suite_aside<'a>(out: &Path, directories: impl IntoIterator<Item = &'a
             set_result_aside(&path);
         }
     }
-    rename(out, SUITE_FILE, PREVIOUS_SUITE);
 }
 
 fn read_suite(file: &Path) -> Option<Suite> {

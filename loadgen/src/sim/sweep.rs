@@ -7,9 +7,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use console::output::{self, one_line, print_diagnostic, print_line};
-use console::run::{
-    Interrupts, SavedResult, create_result_directory, decision_json, set_result_aside,
-};
+use console::run::{Interrupts, SavedResult, create_result_directory, decision_json};
 use console::summary::print_conclusion;
 use fleet::internal::SimulationOutcome;
 use fleet::run::NotStarted;
@@ -46,9 +44,6 @@ pub(super) fn run_sweep(
     mut interrupts: Interrupts,
     runtime: Runtime,
 ) -> Exit {
-    if let Some(out) = &options.output.out {
-        set_result_aside(out);
-    }
     let name = scenario.name.clone();
     let fleet_options = Options {
         processors: Processors::default(),

@@ -10,7 +10,7 @@ use console::internal::ScenarioArgs;
 use console::options::{SCENARIO, heading};
 use scenario::internal::{Assignment, InvalidAssignment, shipped};
 
-use super::sources::{EXTENSION, is_directory};
+use super::sources::{has_extension, is_directory};
 use crate::cli::{AnyCommand, Cli};
 
 /// The scenarios after the first.
@@ -76,7 +76,7 @@ fn reject_split_secret(arguments: &[String]) -> Result<(), Usage> {
 /// Another existing file may be the credentials of `--tokens cmd:cat FILE`.
 fn looks_like_scenario(word: &str) -> bool {
     let path = Path::new(word);
-    shipped::find(word).is_ok() || path.is_dir() || word.ends_with(EXTENSION) && path.exists()
+    shipped::find(word).is_ok() || path.is_dir() || has_extension(word) && path.exists()
 }
 
 /// For `run` and `sim`.

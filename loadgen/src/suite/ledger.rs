@@ -19,7 +19,7 @@ use serde_json::{Value, json};
 
 use super::outcome::Outcome;
 use super::plan::PlannedRun;
-use crate::table::write_suite_reports;
+use crate::table::{KnownRuns, write_suite_reports};
 
 /// Names the default directory, as a scenario's name does for a single run.
 const DIRECTORY_STEM: &str = "suite";
@@ -40,6 +40,8 @@ pub(super) struct Ledger<'a> {
     json: bool,
     /// The number of runs whose rows have been printed.
     printed: usize,
+    /// Spares each checkpoint the reading of all earlier results.
+    known: KnownRuns,
 }
 
 impl<'a> Ledger<'a> {
@@ -51,6 +53,7 @@ impl<'a> Ledger<'a> {
             out: PathBuf::new(),
             json,
             printed: 0,
+            known: KnownRuns::new(),
         }
     }
 
@@ -84,8 +87,8 @@ impl<'a> Ledger<'a> {
     }
 
     /// Stores the outcomes so far. An error is reported when [`Self::finish`] meets it again.
-    pub(super) fn checkpoint(&self) {
-        let _ = self.write_list(&self.suite());
+    pub(super) fn checkpoint(&mut self) {
+        let _ = self.write_files();
     }
 
     pub(super) fn progress(&self) -> String {
@@ -137,6 +140,7 @@ impl<'a> Ledger<'a> {
             outcome.get_or_insert_with(|| Outcome::interrupted(NOT_RUN));
         }
         // Write first, because a stalled terminal may block the output forever.
+        self.known.clear();
         let written = self.write_files();
         self.print_rows();
         self.print_remarks();
@@ -204,10 +208,10 @@ impl<'a> Ledger<'a> {
         }
     }
 
-    fn write_files(&self) -> io::Result<()> {
+    fn write_files(&mut self) -> io::Result<()> {
         let suite = self.suite();
         let listed = self.write_list(&suite);
-        let report = write_suite_reports(&self.out, &suite)?;
+        let report = write_suite_reports(&self.out, &suite, &mut self.known)?;
         add_own_path(&report);
         listed
     }

@@ -15,9 +15,7 @@ use console::mode::Mode;
 use console::options::in_process_options;
 use console::output::print_diagnostic;
 use console::read::load_source_for_live_run;
-use console::run::{
-    Frontend, Interrupts, LiveRun, NoResult, SavedResult, create_listener, set_result_aside,
-};
+use console::run::{Frontend, Interrupts, LiveRun, NoResult, SavedResult, create_listener};
 use fleet::credentials::{TokenCommand, TokenSource};
 use fleet::internal::{check_populations, check_target_options};
 use fleet::run::{NotStarted, Run};
@@ -47,8 +45,6 @@ pub(crate) fn run(
     program: &Program,
 ) -> Result<Exit, Usage> {
     let output = &options.live.output;
-    // Even after a usage error, CI must not find the reports of an earlier suite.
-    output.out.iter().for_each(|it| set_result_aside(it));
     enforce(restrictions(options).into_iter().chain(pipes(options)))?;
     options.observe.observer(&options.live.target)?;
     let load = |arguments: &ScenarioArgs, text: &str| load(options, arguments, text);

@@ -6,10 +6,11 @@ use std::{fs, io};
 
 use agent_drive::secrets::add_own_path;
 use console::internal::ScenarioArgs;
+use console::output::print_diagnostic;
 use console::read::{LoadError, ScenarioLoader};
 use scenario::internal::{Assignment, Parameters, shipped};
 
-pub(super) const EXTENSION: &str = ".toml";
+const EXTENSION: &str = ".toml";
 
 /// A scenario whose parameters have no values yet.
 pub(crate) struct Source {
@@ -96,15 +97,38 @@ enum DirectoryError {
     FileName(String),
 }
 
-/// The files that the shell's `*.toml` matches, without directories. A broken link is among them,
-/// so that a missing scenario is an error.
+/// Whether the name ends in `.toml`, in any case.
+pub(super) fn has_extension(name: &str) -> bool {
+    name.to_ascii_lowercase().ends_with(EXTENSION)
+}
+
+/// Why an entry of a directory is no run of the suite, if it looks like a scenario or has any.
+fn reason_to_skip(name: &str, path: &Path) -> Option<&'static str> {
+    if path.is_dir() {
+        let mut entries = fs::read_dir(path).ok()?.flatten();
+        let has_scenario = entries.any(|it| has_extension(&it.file_name().to_string_lossy()));
+        has_scenario.then_some("subdirectories are not searched; to run it, name it too")
+    } else if has_extension(name) {
+        Some("it is hidden")
+    } else {
+        let is_misnamed = name.to_ascii_lowercase().contains(EXTENSION);
+        is_misnamed.then_some("its name does not end in .toml")
+    }
+}
+
+/// The `*.toml` files that are not hidden. A broken link is among them, so that a missing scenario
+/// is an error.
 fn files_in(directory: &Path) -> Result<Vec<String>, DirectoryError> {
     let mut files = Vec::new();
     for entry in fs::read_dir(directory)? {
         let entry = entry?;
         let path = entry.path();
         let name = entry.file_name().to_string_lossy().into_owned();
-        if name.starts_with('.') || !name.ends_with(EXTENSION) || path.is_dir() {
+        if name.starts_with('.') || !has_extension(&name) || path.is_dir() {
+            if let Some(reason) = reason_to_skip(&name, &path) {
+                add_own_path(&path);
+                print_diagnostic(&format!("note: {} is skipped: {reason}", path.display()));
+            }
             continue;
         }
         add_own_path(&path);

@@ -9,9 +9,7 @@ use std::thread;
 use console::Usage;
 use console::internal::ScenarioArgs;
 use console::output::{self, print_diagnostic};
-use console::run::{
-    Interrupts, SavedResult, create_listener, create_result_directory, set_result_aside,
-};
+use console::run::{Interrupts, SavedResult, create_listener, create_result_directory};
 use fleet::usage::runtime_threads;
 use fleet::virtual_time::{Options, Processors, Progress, simulate_scenario};
 use record::Exit;
@@ -25,12 +23,6 @@ use crate::cli::SimOptions;
 use crate::sim;
 
 pub(crate) fn run(names: &[String], options: &SimOptions) -> Result<Exit, Usage> {
-    // Even after a usage error, CI must not find the reports of an earlier suite.
-    options
-        .output
-        .out
-        .iter()
-        .for_each(|it| set_result_aside(it));
     enforce(restrictions(options))?;
     let alone = |arguments: &ScenarioArgs| SimOptions {
         scenario: arguments.clone(),

@@ -235,7 +235,15 @@ fn directory_means_its_visible_toml_files() {
     dir.write("tests/nested.toml/b.toml", "not a scenario");
     dir.write("elsewhere.toml", scenario("linked", ENROLLED));
     symlink("../elsewhere.toml", dir.path("tests/z.toml")).unwrap();
-    assert_rows(&call(&dir, "sim tests"), &["PASS a ", "PASS linked "]);
+    dir.write("tests/b.TOML", scenario("b", FAILS));
+    dir.write("tests/c.toml.txt", scenario("c", FAILS));
+    let output = call(&dir, "sim tests");
+    assert_rows(&output, &["PASS a ", "FAIL b ", "PASS linked "]);
+    for name in [".hidden.toml", "nested.toml", "c.toml.txt"] {
+        let note = format!("note: tests/{name} is skipped: ");
+        assert!(output.stderr.contains(&note), "{output:#?}");
+    }
+    assert!(!output.stderr.contains("README"), "{output:#?}");
 
     fs::create_dir(dir.path("smoke")).unwrap();
     assert!(call(&dir, "check smoke").stdout.starts_with("smoke: valid"));
@@ -424,4 +432,86 @@ fn signal_ends_the_virtual_runs_in_progress() {
     output.assert_verdict(130, "ABORTED");
     assert_rows(&output, &["PASS a ", "ABORTED b "]);
     assert!(result(&dir, "out/b").interrupted);
+}
+
+#[test]
+fn no_typo_leaves_an_earlier_verdict_or_loses_its_result() {
+    let dir = suite_of(&[("a", ENROLLED)]);
+    for typo in [
+        "sim smoek --out out",
+        "run tests/a.toml --set missing=1 --out out",
+        "capacity smoek --out=out",
+        "sim tests/a.toml --agnets 3 --out out",
+        "run tests/a.toml --agents three --out=out",
+        "merge gone --out out",
+    ] {
+        call(&dir, "sim tests/a.toml --out out").assert_verdict(0, "PASS");
+        let passed = read(&dir, "out/result.json");
+        for reading in ["sim smoke --out out --help", "view out --out out"] {
+            call(&dir, reading);
+            assert!(dir.path("out/junit.xml").exists(), "{reading}");
+        }
+        for _ in 0..2 {
+            assert_eq!(call(&dir, typo).status.code(), Some(2), "{typo}");
+            for file in ["out/result.json", "out/junit.xml", "out/report.html"] {
+                assert!(!dir.path(file).exists(), "{typo}: {file}");
+            }
+            assert_eq!(read(&dir, "out/result-before.json"), passed);
+        }
+    }
+}
+
+#[test]
+fn running_suite_keeps_its_directory_and_a_kill_keeps_its_failures() {
+    let dir = suite_of(&[("a", FAILS)]);
+    dir.write("tests/b.toml", long_scenario("b", "10m"));
+    let mut suite = RunningProcess::start(&mut dir.loadgen(&["run", "tests", "--out", "out"]));
+    suite.wait_for_line("run 2 of 2");
+
+    for other in ["sim tests --out out", "sim smoek --out ./out/"] {
+        let output = call(&dir, other);
+        let line = output.assert_verdict(4, "ABORTED");
+        assert!(
+            line.contains("another run is using this directory"),
+            "{line}"
+        );
+    }
+    call(&dir, "sim --typo --out out");
+    suite.signal("-KILL");
+    suite.wait();
+
+    assert_eq!(exits(&dir), [Exit::NotHeld, Exit::Interrupted]);
+    assert!(read(&dir, "out/junit.xml").contains("<failure"));
+    assert!(read(&dir, "out/report.html").contains("href=\"a/report.html\""));
+    // The lock ends with its process.
+    call(&dir, "sim tests/a.toml --out out").assert_verdict(1, "FAIL");
+}
+
+#[test]
+fn earlier_table_links_to_its_own_runs() {
+    let dir = suite_of(&[("a", FAILS)]);
+    call(&dir, "sim tests --out out").assert_verdict(1, "FAIL");
+    call(&dir, "sim tests --set typo=1 --out out");
+    dir.write("tests/a.toml", scenario("a", ENROLLED));
+    call(&dir, "sim tests --out out").assert_verdict(0, "PASS");
+
+    let table = read(&dir, "out/report-before.html");
+    assert!(table.contains("href=\"a/report-before.html\""));
+    assert!(read(&dir, "out/a/report-before.html").contains("<span>FAIL</span>"));
+    assert!(read(&dir, "out/a/report.html").contains("<span>PASS</span>"));
+}
+
+#[test]
+fn replaced_result_does_not_get_the_pass_of_its_suite() {
+    let dir = suite_of(&[("a", ENROLLED)]);
+    call(&dir, "sim tests --out out").assert_verdict(0, "PASS");
+    dir.write("other.toml", scenario("a", FAILS));
+    call(&dir, "sim other.toml --out out/a").assert_verdict(1, "FAIL");
+    let output = call(&dir, "view out");
+    assert_eq!(output.status.code(), Some(2), "{output:#?}");
+    assert!(
+        output
+            .stderr
+            .contains("another run has replaced its result")
+    );
 }
