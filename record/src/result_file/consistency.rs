@@ -323,9 +323,10 @@ fn findings(result: &RunResult) -> Vec<(Exit, String)> {
         }
     };
     add_finding(Exit::Interrupted, result.interrupted, "it was interrupted");
+    // The faults of a timeline can withhold every response, which does not abort the run.
     add_finding(
         Exit::Preflight,
-        has_no_responses(&result.account.total()),
+        has_no_responses(&result.account.total()) && result.timeline.is_empty(),
         "no request was answered",
     );
     add_finding(
