@@ -20,7 +20,7 @@
 //! - `credentials`: the node's keys and sealed secrets.
 //! - `task`: the errors and logs of tasks; `problems`: the problems to report.
 //! - [`systemd`]: units; [`download`]: servers other than the portal.
-//! - `support`: randomness, time, locks, JSON, PEM and files; `scratch`: temporary files.
+//! - `support`: randomness, time, locks, JSON and files; `scratch`: temporary files.
 
 mod backups;
 mod boot;

@@ -19,6 +19,7 @@ mod environment_file;
 pub mod host;
 #[doc(hidden)]
 pub mod login_path;
+mod pem;
 #[doc(hidden)]
 pub mod portal_errors;
 mod process_file;

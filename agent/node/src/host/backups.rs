@@ -24,9 +24,10 @@ use super::download::Downloads;
 use super::k3s::datastore::{Datastore, DatastoreError};
 use super::k3s::log::{JOURNAL_DELAY, K3sLog};
 use super::k3s::{K3sFiles, retention};
-use super::support::{certificate_pem, now};
+use super::support::now;
 use super::task::{LogSink, TaskError};
 use crate::config::Config;
+use crate::pem::certificate_pem;
 use crate::trust::CaFile;
 
 pub(super) const SECRET: &str = "pbx-etcd-s3";

@@ -1,4 +1,4 @@
-//! Randomness, time, locks, JSON lists, PEM encoding, and reading of files and directories.
+//! Randomness, time, locks, JSON lists, and reading of files and directories.
 
 use std::fs::{self, DirEntry, File};
 use std::io::{self, Read as _};
@@ -7,8 +7,6 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use agent_core::port::Clock as _;
 use agent_drive::NodeClock;
-use base64::Engine as _;
-use base64::prelude::BASE64_STANDARD;
 use protocol::hash::Sha256Hex;
 use rand::rngs::{StdRng, SysError, SysRng};
 use rand::{SeedableRng as _, TryRng as _};
@@ -17,8 +15,6 @@ use sha2::{Digest as _, Sha256};
 
 /// How much of a large file is in memory at a time.
 const CHUNK_BYTES: usize = 64 * 1024;
-/// These encode to the 64 characters of a line in a PEM file.
-const PEM_LINE_BYTES: usize = 48;
 
 /// Random bytes from the operating system's secure generator.
 pub fn random_bytes<const N: usize>() -> Result<[u8; N], SysError> {
@@ -85,13 +81,4 @@ pub(super) fn hash_file(file: &Path) -> io::Result<Sha256Hex> {
             count => hash.update(&buffer[..count]),
         }
     }
-}
-
-pub(super) fn certificate_pem(der: &[u8]) -> String {
-    let mut pem = "-----BEGIN CERTIFICATE-----\n".to_owned();
-    for line in der.chunks(PEM_LINE_BYTES) {
-        BASE64_STANDARD.encode_string(line, &mut pem);
-        pem.push('\n');
-    }
-    pem + "-----END CERTIFICATE-----\n"
 }

@@ -4,15 +4,11 @@ use std::io;
 
 use agent_core::internal::checkin::{CaFile, CaFileError};
 use agent_drive::files::Root;
-use base64::Engine as _;
-use base64::prelude::BASE64_STANDARD;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 
 use super::read_regular_file;
-
-/// RFC 7468 has 64 characters in a line, which encode this many bytes.
-const BYTES_PER_LINE: usize = 48;
+use crate::pem::certificate_pem;
 
 #[derive(Debug, thiserror::Error)]
 enum Defect {
@@ -45,12 +41,7 @@ fn certificates(content: &[u8]) -> Result<String, Defect> {
             .ok()
             .filter(|it| webpki::anchor_from_trusted_cert(it).is_ok())
             .ok_or(Defect::Damaged(number))?;
-        pem.push_str("-----BEGIN CERTIFICATE-----\n");
-        for line in certificate.chunks(BYTES_PER_LINE) {
-            BASE64_STANDARD.encode_string(line, &mut pem);
-            pem.push('\n');
-        }
-        pem.push_str("-----END CERTIFICATE-----\n");
+        pem.push_str(&certificate_pem(&certificate));
     }
     if pem.is_empty() {
         return Err(Defect::NoCertificate);

@@ -452,7 +452,7 @@ mod tests {
     // rule OP-6
     #[test]
     fn hook_restores_local_cas_but_not_those_of_the_image() {
-        let pem = |name: &str| crate::host::support::certificate_pem(name.as_bytes());
+        let pem = |name: &str| crate::pem::certificate_pem(name.as_bytes());
         let broken = "-----BEGIN CERTIFICATE-----\n*\n-----END CERTIFICATE-----\n";
         let bundle = [
             pem("public"),

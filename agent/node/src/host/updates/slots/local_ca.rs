@@ -16,7 +16,7 @@ use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 
 use super::{SlotError, io_error};
-use crate::host::support::certificate_pem;
+use crate::pem::certificate_pem;
 
 /// Relative to `/etc`.
 pub(super) const STORE: &str = "ssl/certs";
