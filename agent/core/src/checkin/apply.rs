@@ -183,7 +183,7 @@ pub(super) enum Progress {
     /// removed, but only after the outcome is persisted: a rollback with some backups missing would
     /// restore only part of the old files.
     Finished {
-        outcome: ApplyOutcome,
+        outcome: Box<ApplyOutcome>,
         needs_cleanup: bool,
     },
 }
@@ -752,7 +752,7 @@ impl Apply {
         };
         let outcome = std::mem::replace(self, cleanup).into_outcome(rollback_incomplete);
         Progress::Finished {
-            outcome,
+            outcome: Box::new(outcome),
             needs_cleanup,
         }
     }

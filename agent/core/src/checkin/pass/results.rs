@@ -128,7 +128,7 @@ impl Agent {
                 {
                     jobs.push_front(Job::Service(ManagedService::of(service)));
                 }
-                self.record_service_outcome(service, outcome);
+                self.record_service_outcome(service, *outcome);
                 if needs_cleanup {
                     jobs.push_front(Job::Apply(apply));
                 }
