@@ -270,8 +270,8 @@ impl Server {
     }
 }
 
-/// Makes sure that the control API has a token, unless it can tell its own user from others. Returns
-/// the file of a generated token.
+/// Makes sure that the control API has a token, unless it can tell its own user from others.
+/// Returns the file of a generated token.
 fn protect_control_api(config: &mut Config) -> Result<Option<TempPath>, StartError> {
     if config.lab_token.is_some() {
         return Ok(None);

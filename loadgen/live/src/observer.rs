@@ -1,8 +1,9 @@
 //! Reads the target's Prometheus metrics during a run, for `--observe`.
 //!
 //! Each URL has a thread of its own, which publishes its series after every read. The run takes the
-//! latest ones when it ends, and waits only for the last read of a limited counter. The threads are not attached to the run's
-//! `PanicLog`, because they change a verdict only through the reads of a `metric` expectation.
+//! latest ones when it ends, and waits only for the last read of a limited counter. The threads are
+//! not attached to the run's `PanicLog`, because they change a verdict only through the reads of a
+//! `metric` expectation.
 
 mod expected;
 mod exposition;

@@ -310,7 +310,8 @@ fn classify_events(
     (stored, discarded)
 }
 
-/// An agent that resends an event may change its time, message and log, and omit its details (OPS-8).
+/// An agent that resends an event may change its time, message and log, and omit its details
+/// (OPS-8).
 fn contradicts(first: &OperationEvent, repeat: &OperationEvent) -> bool {
     fn differ<T: PartialEq>(first: Option<&T>, repeat: Option<&T>) -> bool {
         first

@@ -181,7 +181,8 @@ pub(super) struct Proxy {
     /// Seed for the random choices of fault rules.
     #[arg(long, value_name = "N", default_value_t = 1, env = "MOCK_PORTAL_SEED")]
     pub seed: u64,
-    /// Header to add to requests on the agents' routes, or @FILE with one header per line. Repeatable.
+    /// Header to add to requests on the agents' routes, or @FILE with one header per line.
+    /// Repeatable.
     #[arg(
         long,
         value_name = "NAME: VALUE",

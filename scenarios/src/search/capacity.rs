@@ -100,8 +100,8 @@ impl Scenario {
         search.next_within(steps, &limits.collect::<Vec<_>>())
     }
 
-    /// Evaluates one fleet size. `evidence.agents` is the number of running agents. `details` has the
-    /// cohorts and the target's metrics in the same window.
+    /// Evaluates one fleet size. `evidence.agents` is the number of running agents. `details` has
+    /// the cohorts and the target's metrics in the same window.
     pub fn measure(
         &self,
         evidence: &Evidence<'_>,

@@ -1,9 +1,10 @@
 //! Learns the idle timeout of a server that does not announce it.
 //!
 //! A real agent syncs long after a timeout of a few seconds has closed its connection. An
-//! accelerated one can sync at that very moment, and lose its request. So once the server is seen to
-//! close idle connections, accelerated agents reconnect instead of using one that is about to close.
-//! A server that closes connections only during requests teaches nothing, and its failures count.
+//! accelerated one can sync at that very moment, and lose its request. So once the server is seen
+//! to close idle connections, accelerated agents reconnect instead of using one that is about to
+//! close. A server that closes connections only during requests teaches nothing, and its failures
+//! count.
 
 use std::ops::Range;
 use std::sync::{Mutex, PoisonError};

@@ -132,7 +132,8 @@ fn unchanged_portal_passes_19_of_20_short_runs() {
     for portal in [HEALTHY, with_errors(0.005), with_errors(0.2)] {
         assert!(verdicts(SHORT, portal, portal).0 >= 95.0);
     }
-    // Two errors in a run are the worst case: none in the baseline and three later look like a rise.
+    // Two errors in a run are the worst case: none in the baseline and three later look like a
+    // rise.
     let portal = with_errors(0.04);
     let (passed, failed) = verdicts(SHORT, portal, portal);
     assert!(passed >= 92.0 && failed <= 5.0);

@@ -132,7 +132,8 @@ fn write_all(
 ) -> Result<(), WriteError> {
     let mut length = HEADER.len() as u64;
     for text in texts {
-        // A credential can also be part of a node's name. Workers do not know which secrets those are.
+        // A credential can also be part of a node's name. Workers do not know which secrets those
+        // are.
         let scrubbed = scrub(&text);
         let bytes = scrubbed.len() as u64;
         let written = file.check_room(length, bytes).and_then(|()| {

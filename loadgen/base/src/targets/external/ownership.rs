@@ -17,8 +17,8 @@ use crate::targets::control::Publish;
 /// The start of each name that the conformance check generates.
 pub const TAG_PREFIX: &str = "zq7";
 
-/// The provider's server IDs are far below this. All but one in 2,000 of the lab's generated ones are
-/// above it.
+/// The provider's server IDs are far below this. All but one in 2,000 of the lab's generated ones
+/// are above it.
 const GENERATED_SERVER_ID_MIN: u64 = 1 << 29;
 
 /// What a run may write to its clusters.
