@@ -30,6 +30,10 @@ pub(crate) fn reserve(command: &Command) -> Option<Exit> {
 }
 
 /// For a command line that was rejected.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the parser has stopped before it read the variable"
+)]
 pub(crate) fn set_aside_after_usage_error() {
     let program = Cli::<AnyCommand>::command().ignore_errors(true);
     let matches = program.try_get_matches().unwrap_or_default();

@@ -26,6 +26,10 @@ pub(crate) fn can_identify_clients() -> bool {
 }
 
 /// Whether `user` is root, runs this process, or started it with `sudo`.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "sudo sets the variable; it is no setting"
+)]
 pub(super) fn is_trusted(user: u32) -> bool {
     let sudo_user = std::env::var("SUDO_UID")
         .ok()
