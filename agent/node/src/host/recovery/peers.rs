@@ -190,7 +190,11 @@ impl Peers<'_> {
             }
             // These cannot serve while etcd is down.
             None if self.service.is_k3s_ready().await? => {
-                self.cluster.servers_without_etcd(self.name).await?.pop()
+                match self.cluster.servers_without_etcd(self.name).await {
+                    // k3s has stopped since the check above.
+                    Err(_) if !self.service.is_k3s_ready().await? => None,
+                    servers => servers?.pop(),
+                }
             }
             None => None,
         })
