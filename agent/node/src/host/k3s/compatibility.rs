@@ -78,7 +78,7 @@ const SERVICE_RANGES: DefaultRange = DefaultRange {
 };
 
 /// Describes each critical setting that differs from the response of `/v1-k3s/config`. Fields that
-/// the other server's release lacks are left out, as are settings that may be in an unreadable file.
+/// the other server's release lacks are left out, as are those that an unreadable file may set.
 pub(in crate::host) fn differences(own: &Settings, cluster: &Map<String, Value>) -> Vec<String> {
     let mut found = Vec::new();
     let mut compare = |key: &str, set: Option<String>, default: String, theirs: Option<String>| {

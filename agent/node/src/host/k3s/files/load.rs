@@ -63,7 +63,7 @@ impl K3sFiles {
         unreadable.map_or(Ok(()), |file| Err(K3sFileError::Unreadable(file)))
     }
 
-    /// Fails if k3s would reject one of its files. It can read files that are hidden from the agent.
+    /// Fails if k3s would reject one of its files. It can read those that the agent cannot see.
     pub(in crate::host::k3s) fn check_syntax(&self) -> Result<(), K3sFileError> {
         let mut errors = self
             .files()
