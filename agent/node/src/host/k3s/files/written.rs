@@ -24,7 +24,7 @@ use super::{
     read_document, remove, write_if_changed,
 };
 
-const RECORD: &str = "/etc/rancher/k3s/pbx-agent-keys.json";
+const RECORD: &str = "/etc/rancher/k3s/pbx-written-keys.json";
 const SERVER: &str = "server";
 
 #[derive(Serialize, Deserialize)]

@@ -13,7 +13,7 @@ const EARLY: &str = "/etc/rancher/k3s/config.yaml.d/10-own.yaml";
 const LATE: &str = "/etc/rancher/k3s/config.yaml.d/70-own.yaml";
 const MEMBERSHIP: &str = "/etc/rancher/k3s/config.yaml.d/60-pbx-join.yaml";
 const SNAPSHOTS: &str = "/etc/rancher/k3s/config.yaml.d/50-pbx-snapshots.yaml";
-const RECORD: &str = "/etc/rancher/k3s/pbx-agent-keys.json";
+const RECORD: &str = "/etc/rancher/k3s/pbx-written-keys.json";
 const PENDING_TOKENS: &str = "/var/lib/pbx-agent/portal-tokens.json";
 const SECRET: &str = "canary-secret";
 
