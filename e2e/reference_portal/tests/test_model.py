@@ -169,7 +169,7 @@ def test_only_an_unused_token_expires(lab, condition, exits):
     expiry = f"""if {condition} and time.time() > int(token["token"].split("_")[0]):
             raise Problem(401, "token_expired", "too late")
         used_with = json"""
-    edits = {"secrets.token_urlsafe(24)": token, '"revoke", "report"]': '"revoke", "report", "expiry"]'}
+    edits = {"secrets.token_urlsafe(24)": token, '"revoke", "report"': '"revoke", "report", "expiry"'}
     target = edited_portal(lab, "used_with = json", expiry, edits).controlled
     output = check(lab, *target, "--case=model-enrollment", "--steps=expire.a1.0,sync.a5.0", exits=exits).stdout
     assert ("token_expired" in output) == bool(exits)
