@@ -3,7 +3,7 @@
 //! `significance` tests whether a difference is more than the sampling error within the runs. Only
 //! several baselines show the variation of the machine between runs.
 //!
-//! The 95 % confidence interval of an [`Estimate`] is for charts and outliers. It uses order
+//! The 95 % confidence interval of an `Estimate` is for charts and outliers. It uses order
 //! statistics for percentiles, the Poisson distribution for throughput and the Wilson interval for
 //! error rates.
 

@@ -310,8 +310,8 @@ fn classify_events(
     (stored, discarded)
 }
 
-/// An agent that resends an event may change its time, message and log, and omit its details
-/// (OPS-8).
+/// An agent that resends a final event may change its time, message and log, and omit its details
+/// (OPS-8). A step event that differs shows that the step has run again.
 fn contradicts(first: &OperationEvent, repeat: &OperationEvent) -> bool {
     fn differ<T: PartialEq>(first: Option<&T>, repeat: Option<&T>) -> bool {
         first
@@ -319,7 +319,8 @@ fn contradicts(first: &OperationEvent, repeat: &OperationEvent) -> bool {
             .is_some_and(|(first, repeat)| first != repeat)
     }
 
-    first.step != repeat.step
+    !first.is_final()
+        || first.step != repeat.step
         || first.state != repeat.state
         || differ(first.reason.as_ref(), repeat.reason.as_ref())
         || differ(first.result.as_ref(), repeat.result.as_ref())

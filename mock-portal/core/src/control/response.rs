@@ -251,7 +251,7 @@ pub struct OperationView {
     pub repeats: u64,
     /// Duplicate events with different content; the first version was kept (OPS-8).
     pub different_repeats: u64,
-    /// Those of the different duplicates that have another step, state, reason or result.
+    /// The different duplicates, except those of a final event that have the same outcome.
     pub conflicting_repeats: u64,
     /// Events dropped because earlier ones were missing (OPS-8).
     pub beyond_a_gap: u64,

@@ -197,11 +197,7 @@ fn ops_8_acknowledges_highest_contiguous_event() {
     assert_eq!(send_events(&mut lab, &agent, &id, vec![other]), 7);
     let view = lab.portal.control(lab.now).operation(&id).unwrap();
     assert_eq!(view.events[1], step_events([2])[0]);
-    assert_eq!((view.different_repeats, view.conflicting_repeats), (1, 0));
-    let failed = event(2, Some(Step::Save), EventState::Failed);
-    send_events(&mut lab, &agent, &id, vec![failed]);
-    let view = lab.portal.control(lab.now).operation(&id).unwrap();
-    assert_eq!((view.different_repeats, view.conflicting_repeats), (2, 1));
+    assert_eq!((view.different_repeats, view.conflicting_repeats), (1, 1));
 }
 
 // rule OPS-8: a result repeated after the end is acknowledged, and the first result is kept.
@@ -224,6 +220,12 @@ fn ops_8_keeps_first_result() {
     assert_eq!(view.result.unwrap().get(), r#"{"n":1}"#);
     assert_eq!((view.repeats, view.different_repeats), (1, 1));
     assert_eq!(view.conflicting_repeats, 1);
+
+    let mut resent = final_event(1, json!({"n": 1}));
+    resent.message = Some("sent again".to_owned());
+    send_events(&mut lab, &agent, &id, vec![resent]);
+    let view = lab.portal.control(lab.now).operation(&id).unwrap();
+    assert_eq!((view.different_repeats, view.conflicting_repeats), (2, 1));
 }
 
 // rule SIGN-6, rule OPS-10: events get 404 unless the operation was delivered to their sender.
