@@ -59,7 +59,6 @@ pub fn emit() -> Result<()> {
 }
 
 /// Lists the sources of `package` and its workspace dependencies, relative to `root`.
-#[doc(hidden)]
 pub fn sources(root: &Path, package: &Path) -> Result<BTreeSet<PathBuf>> {
     let manifest = |directory: &Path| -> Result<Table> {
         Ok(fs::read_to_string(directory.join("Cargo.toml"))?.parse()?)

@@ -1,7 +1,6 @@
 //! Command-line support shared by the binaries: argument parsing, log options, shell completions
 //! and manual pages.
 
-mod deprecated;
 mod split_secret;
 mod tips;
 
@@ -10,6 +9,8 @@ use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
+pub use crate::split_secret::{follows_header_name, words_after_secrets};
+pub use crate::tips::Tip;
 use clap::builder::{Resettable, StyledStr};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Arg, Command, Parser, ValueEnum};
@@ -18,12 +19,6 @@ use clap_mangen::Man;
 use protocol::text::{mask_url, mask_urls};
 use roff::{Roff, roman};
 use tracing_subscriber::EnvFilter;
-
-pub use crate::deprecated::in_root::*;
-#[doc(hidden)]
-pub use crate::split_secret::{follows_header_name, words_after_secrets};
-#[doc(hidden)]
-pub use crate::tips::Tip;
 
 /// The exit code that `clap` uses for usage errors.
 const USAGE: u8 = 2;
@@ -38,7 +33,6 @@ pub fn parse<P: Parser>(write_failure_code: u8) -> Result<P, ExitCode> {
 }
 
 /// Like [`parse`], and shows the matching tip for an unknown option or command.
-#[doc(hidden)]
 pub fn parse_with_tips<P: Parser>(write_failure_code: u8, tips: &[Tip]) -> Result<P, ExitCode> {
     P::try_parse().map_err(|mut error| {
         tips::add_tip(tips, &mut error);

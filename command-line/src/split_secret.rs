@@ -54,7 +54,6 @@ fn secret_options(command: &Command) -> Vec<String> {
 /// The words of the process's arguments that may continue the unquoted value of an option that
 /// takes a secret, each after that option. clap accepts them if a command takes any number of
 /// positional arguments.
-#[doc(hidden)]
 pub fn words_after_secrets(program: &Command) -> Vec<(String, String)> {
     let arguments = process_arguments();
     let mut words = Vec::new();
@@ -92,7 +91,6 @@ fn words_after_values<'a>(
 /// Whether `word` follows a bare header name among the process's arguments, as in
 /// `--header X-Api-Key: SECRET`. clap accepts such a word if the command still lacks a positional
 /// argument.
-#[doc(hidden)]
 pub fn follows_header_name(word: &str) -> bool {
     has_after_header_name(&process_arguments(), word)
 }

@@ -6,7 +6,7 @@ use std::fs;
 use agent_core::checkin::facts::BootFacts;
 use agent_core::checkin::mail::MailSettings;
 use agent_core::checkin::volumes::resolve_directory;
-use agent_core::internal::checkin::{HostState, MANAGED};
+use agent_core::checkin::{HostState, MANAGED};
 use agent_drive::files::Root;
 use agent_node::checkin;
 use agent_node::config::{Config, without_token};
@@ -112,9 +112,10 @@ fn config(text: &[u8]) {
     let Ok(text) = std::str::from_utf8(text) else {
         return;
     };
-    if Config::parse(text).is_ok_and(|config| config.agent.token.is_some()) {
+    if Config::parse(text, &Dialect::default()).is_ok_and(|config| config.agent.token.is_some()) {
         let without = without_token(text).expect("the text was just parsed");
-        let config = Config::parse(&without).expect("the text still parses without its token");
+        let config = Config::parse(&without, &Dialect::default())
+            .expect("the text still parses without its token");
         assert_eq!(config.agent.token, None);
     }
 }

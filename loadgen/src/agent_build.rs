@@ -4,7 +4,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use fleet::internal::BuildOptions;
+use fleet::process::command::BuildOptions;
 use protocol::id::{AgentVersion, InvalidId};
 
 pub(crate) const HEADING: &str = "Agent process";

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use clap::{Arg, Args};
 use console::Usage;
-use console::internal::{LiveArgs, ScenarioArgs};
 use console::mode::Mode;
+use console::options::{LiveArgs, ScenarioArgs};
 use console::read::load_for_live_run;
 use console::run::{Frontend, run_loaded};
-use fleet::capacity::Settings;
+use fleet::live::capacity::Settings;
 use fleet::worker::Program;
 use record::Exit;
 use scenario::read_duration;
@@ -108,12 +108,12 @@ pub(crate) fn search(options: Options, program: Program) -> Result<Exit, Usage> 
         commit: COMMIT,
         program,
         keeps_results: true,
-        show: |run: &fleet::run::Run, _: &_| {
+        show: |run: &fleet::live::run::Run, _: &_| {
             observer.start(run, console::output::print_diagnostic);
             None
         },
     };
-    let preparer = Box::new(fleet::run::prepare_run);
+    let preparer = Box::new(fleet::live::run::prepare_run);
     let mode = Mode::Capacity(settings);
     let save_more = |_: &_, _: &_| Vec::new();
     run_loaded(scenario, preparer, mode, *options.live, frontend, save_more)

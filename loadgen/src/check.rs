@@ -3,14 +3,13 @@
 use console::Usage;
 use console::output::{print_diagnostic, print_line};
 use console::read::{LoadError, LoadedScenario};
-use record::Exit;
-use scenario::internal::Scenario;
+use record::{Exit, pluralize};
+use scenario::Scenario;
 use serde_json::Value;
 
 use crate::cli::{CheckCommand, CheckOptions};
 use crate::explain::obstacles;
 use crate::suite::sources::{self, Source, Unusable};
-use crate::text::pluralize;
 
 pub(crate) fn check(command: &CheckCommand) -> Result<Exit, Usage> {
     let options = &command.check;

@@ -6,12 +6,14 @@ use std::str::FromStr;
 use clap::{Arg, Args, Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
 use command_line::LogFormat;
-use console::internal::{ClientArgs, LiveArgs, OutputArgs, PaceArgs, ScenarioArgs};
 use console::options::heading::{self, EndHeading as _};
-use console::options::{EXIT_CODES, LOG, WorkerOptions, yes_or_no};
+use console::options::{
+    ClientArgs, EXIT_CODES, LOG, LiveArgs, OutputArgs, PaceArgs, ScenarioArgs, WorkerOptions,
+    yes_or_no,
+};
 use console::read::{LoadError, ScenarioLoader};
 use fleet::virtual_time::DIFFERENCES_FROM_LIVE;
-use scenario::internal::Scenario;
+use scenario::Scenario;
 
 use crate::help::ArrangeHelp as _;
 use crate::observe::{ObserveArgs, ObserveCommand as _};
@@ -315,7 +317,7 @@ pub(crate) struct LiveRunOptions {
         env = "LOADGEN_SHARD",
         help_heading = heading::PROCESSES
     )]
-    pub shard: Option<record::shard::ShardId>,
+    pub shard: Option<record::ShardId>,
     /// Start time of all shards, such as 2027-01-15T10:00:00Z.
     #[arg(
         long,

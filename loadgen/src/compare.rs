@@ -8,13 +8,11 @@ use console::Usage;
 use console::options::yes_or_no;
 use console::output::{one_line, print_diagnostic, print_line};
 use console::run::print_verdict;
-use record::result::RunInfo;
-use record::{Decision, Exit, Verdict};
+use record::{Decision, Exit, RunInfo, Verdict};
 use report::compare::{
     BaselineComparison, ComparedRun, Difference, Limits, LoadComparison, Statistic,
 };
-use scenario::internal::load_differences;
-use scenario::read_duration;
+use scenario::{load_differences, read_duration};
 use serde_json::json;
 
 use crate::result_file::read;

@@ -11,10 +11,11 @@ use console::Usage;
 use console::options::{heading, yes_or_no};
 use console::output::print_diagnostic;
 use console::run::{SignalEffect, create_listener, interrupted, not_started, prepare};
-use fleet::conformance::{Basis, Case, NOT_COVERED, Session, aliases, cases};
-use fleet::credentials::TokenCommand;
-use fleet::internal::{MAX_LAG, ModelOptions, Steps};
-use fleet::run::NotStarted;
+use fleet::plan::NotStarted;
+use fleet::plan::credentials::TokenCommand;
+use fleet_conformance::{
+    Basis, Case, MAX_LAG, ModelOptions, NOT_COVERED, Session, Steps, aliases, cases,
+};
 use record::Exit;
 
 use self::table::{OutputArgs, Row, Table};

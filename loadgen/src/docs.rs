@@ -8,7 +8,7 @@ use console::Usage;
 use console::options::SCENARIO;
 use console::output::{print_bytes, print_line};
 use record::Exit;
-use scenario::internal::shipped::shipped;
+use scenario::shipped::shipped;
 
 use crate::cli::{self, Cli, CompletionsOptions, ManOptions, SchemaKind, SchemaOptions};
 
@@ -20,7 +20,7 @@ pub(crate) fn reference() -> Exit {
 pub(crate) fn schema(options: &SchemaOptions) -> Exit {
     let schema = match options.file {
         SchemaKind::Scenario => scenario::schema(),
-        SchemaKind::Result => record::internal::CompleteResult::schema().to_value(),
+        SchemaKind::Result => record::RunResult::schema().to_value(),
         SchemaKind::Dialect => protocol::dialect::Dialect::schema(),
     };
     print_bytes(format!("{schema:#}\n").as_bytes());

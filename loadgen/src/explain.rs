@@ -8,19 +8,16 @@ use std::collections::BTreeMap;
 
 use console::Usage;
 use console::output::{print_diagnostic, print_line};
-use fleet::forecast::Forecast;
-use fleet::internal::measure_resources;
-use fleet::preflight::{Requirements, ResourcePlan, Split};
-use record::evaluation::{Quantity, grouped};
-use record::internal::{Definition, Invariant};
-use record::timeline::Unavailable;
-use record::{Exit, Micros};
-use scenario::internal::Scenario;
-use scenario::{InvariantSet, PortalKind};
+use fleet::live::measure_resources;
+use fleet::plan::forecast::Forecast;
+use fleet::plan::preflight::{Requirements, ResourcePlan, Split};
+use record::invariant::{Definition, Invariant};
+use record::run::Unavailable;
+use record::{Exit, Micros, Quantity, grouped, pluralize};
+use scenario::{InvariantSet, PortalKind, Scenario};
 use serde_json::{Value, json};
 
 use crate::cli::ExplainOptions;
-use crate::text::pluralize;
 
 /// A step with more repetitions than this gets only [`FIRST_SHOWN`] lines.
 const ALL_SHOWN_MAX: usize = 10;

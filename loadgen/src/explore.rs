@@ -8,8 +8,7 @@ use std::time::Duration;
 
 use clap::Args;
 use console::Usage;
-use console::internal::ScenarioArgs;
-use console::options::yes_or_no;
+use console::options::{ScenarioArgs, yes_or_no};
 use console::output::{self, one_line, print_diagnostic, print_line};
 use console::read::{LoadError, LoadedScenario, ScenarioLoader};
 use console::run::{
@@ -17,18 +16,17 @@ use console::run::{
     not_started, print_verdict,
 };
 use fleet::explore::{Explorer, Search};
-use record::{Exit, Findings, Micros, decide};
+use record::{Exit, Findings, Micros, decide, pluralize};
 use scenario::draft::Draft;
 use scenario::finding::Check;
-use scenario::internal::{Assignment, Parameters, Scenario};
 use scenario::shrink::Case;
-use scenario::{Overrides, read_duration};
+use scenario::{Assignment, Overrides, Parameters, Scenario, read_duration};
 use serde_json::{Value, json};
 use tokio::time::{Instant, interval_at, sleep_until};
 
 use crate::cli::SEED_MAX;
 use crate::output_file::write_scenario;
-use crate::text::{pluralize, quoted};
+use fleet::process::command::quoted;
 
 pub(crate) const EXPLORE_EXAMPLES: &str = "\
 Examples:

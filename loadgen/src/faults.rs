@@ -5,10 +5,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use fleet::outlook;
-use record::timeline::{Step, StepStatus};
+use record::run::{Step, StepStatus};
 use record::{Micros, RunResult};
-use scenario::FaultPeriod;
-use scenario::internal::{Action, Injection, Scenario};
+use scenario::Scenario;
+use scenario::fault::{FaultPeriod, Injection};
+use scenario::timeline::Action;
 
 /// The faults of a finished run of `scenario`.
 pub(crate) fn of_result(scenario: Scenario, result: &RunResult) -> Vec<top::Fault> {
@@ -140,7 +141,7 @@ impl FaultTracker {
 
 #[cfg(test)]
 mod tests {
-    use record::timeline::StepOutcome;
+    use record::run::StepOutcome;
 
     use super::*;
 
@@ -172,7 +173,7 @@ mod tests {
         let scenario = Arc::new(Scenario::parse("s.toml", SCENARIO).unwrap());
         let timeline = |done: usize| -> Arc<[Step]> {
             let steps = scenario.timeline.iter().enumerate();
-            let step = |(index, entry): (usize, &scenario::internal::TimelineEntry)| Step {
+            let step = |(index, entry): (usize, &scenario::timeline::TimelineEntry)| Step {
                 due: entry.at.into(),
                 what: entry.text(),
                 became: if index < done {

@@ -7,22 +7,22 @@ mod verdict;
 
 use std::path::Path;
 
-use console::Usage;
-use console::internal::{OutputArgs, reserve_out};
-use console::options::fleet_options;
+use console::options::{OutputArgs, fleet_options};
 use console::output::{one_line, print_bytes, print_diagnostic};
 use console::read::{LoadedScenario, load_for_live_run};
 use console::run::{
     RESULTS, check_result_directory, create_listener, interrupted_before_start, not_started,
     prepare,
 };
-use fleet::capacity::Plan;
-use fleet::credentials::TokenCommand;
-use fleet::distributed::{Goal, assign_shards, run_id};
-use fleet::run::{Interrupt, NotStarted};
+use console::{Usage, reserve_out};
+use fleet::live::capacity::Plan;
+use fleet::live::distributed::{Goal, assign_shards};
+use fleet::live::run::Interrupt;
+use fleet::plan::NotStarted;
+use fleet::plan::credentials::TokenCommand;
+use fleet::setup::external::run_id;
 use fleet::worker::Program;
-use fleet_kubernetes::internal::{Outcome, manifests};
-use fleet_kubernetes::{Cluster, run_name, run_shard, yaml};
+use fleet_kubernetes::{Cluster, Outcome, manifests, run_name, run_shard, yaml};
 use record::Exit;
 use tokio::sync::watch;
 

@@ -4,10 +4,8 @@ use std::io::{self, IsTerminal as _};
 
 use console::Usage;
 use console::output::{print_bytes, print_line};
-use record::evaluation::grouped;
-use record::{Exit, Micros};
-use scenario::internal::Scenario;
-use scenario::internal::shipped;
+use record::{Exit, Micros, grouped};
+use scenario::Scenario;
 use serde::Serialize;
 
 use crate::cli::{ListOptions, ShowOptions};
@@ -113,7 +111,8 @@ struct ScenarioSummary {
 
 impl ScenarioSummary {
     fn of(name: &str) -> Self {
-        let shipped = shipped::find(name).expect("a test finds every scenario of a group");
+        let shipped =
+            scenario::shipped::find(name).expect("a test finds every scenario of a group");
         let scenario = Scenario::parse(shipped.name, shipped.text)
             .expect("a test parses every shipped scenario");
         let group = GROUPS
@@ -142,7 +141,7 @@ enum Layout {
 
 pub(crate) fn list(options: &ListOptions) -> Exit {
     if options.json {
-        let summaries: Vec<ScenarioSummary> = shipped::shipped()
+        let summaries: Vec<ScenarioSummary> = scenario::shipped::shipped()
             .iter()
             .map(|shipped| ScenarioSummary::of(shipped.name))
             .collect();
@@ -161,7 +160,7 @@ pub(crate) fn list(options: &ListOptions) -> Exit {
 }
 
 fn lines(layout: Layout) -> Vec<String> {
-    let name_lengths = shipped::shipped().iter().map(|it| it.name.len());
+    let name_lengths = scenario::shipped::shipped().iter().map(|it| it.name.len());
     let name_width = name_lengths.max().unwrap_or(0);
     let group_width = GROUPS.iter().map(|it| it.name.len()).max().unwrap_or(0);
     let mut lines = Vec::new();
@@ -190,7 +189,7 @@ fn lines(layout: Layout) -> Vec<String> {
 }
 
 pub(crate) fn show(options: &ShowOptions) -> Result<Exit, Usage> {
-    let shipped = shipped::find(&options.scenario).map_err(Usage)?;
+    let shipped = scenario::shipped::find(&options.scenario).map_err(Usage)?;
     // The schema path is relative to the repository. Point it to a file next to the user's copy.
     let text = shipped.text.replace("../docs/schema/", "./");
     print_bytes(text.as_bytes());
@@ -204,7 +203,10 @@ mod tests {
     #[test]
     fn every_shipped_scenario_is_in_exactly_one_group() {
         let mut grouped: Vec<_> = GROUPS.iter().flat_map(|it| it.scenarios).copied().collect();
-        let mut shipped: Vec<_> = shipped::shipped().iter().map(|it| it.name).collect();
+        let mut shipped: Vec<_> = scenario::shipped::shipped()
+            .iter()
+            .map(|it| it.name)
+            .collect();
         grouped.sort_unstable();
         shipped.sort_unstable();
         assert_eq!(grouped, shipped, "add a new scenario to `GROUPS`");

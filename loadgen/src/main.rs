@@ -52,7 +52,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
     #[cfg(feature = "fast-signing")]
-    fleet::internal::accelerate_cryptography();
+    fleet::acceleration::accelerate_cryptography();
     let cli: Cli<AnyCommand> =
         match command_line::parse_with_tips(Exit::Preflight.code(), tips::TIPS) {
             Ok(cli) => cli,

@@ -4,11 +4,10 @@ use std::fs;
 use std::path::PathBuf;
 
 use clap::Args;
-use console::Usage;
-use console::internal::{parse_tags, reserve_out};
 use console::options::yes_or_no;
 use console::run::{SavedResult, conclude_run, create_result_directory, not_started};
-use fleet::internal::redacted_tags;
+use console::{Usage, parse_tags, reserve_out};
+use fleet::metrics::report::redacted_tags;
 use record::Exit;
 
 pub(crate) const EXAMPLES: &str = "\
@@ -58,7 +57,7 @@ pub(crate) fn merge(options: Options) -> Result<Exit, Usage> {
     };
     let shards = options.results.iter().map(read).collect::<Result<_, _>>()?;
     let (mut result, decision) =
-        fleet::distributed::merge_shards(shards).map_err(|it| Usage(it.to_string()))?;
+        fleet::live::distributed::merge_shards(shards).map_err(|it| Usage(it.to_string()))?;
     let tags = parse_tags(&options.tags, &result.details.parameters)?;
     result.details.tags.extend(redacted_tags(&tags));
     let out = match create_result_directory(options.out, &directory_name(&result.run.scenario)) {

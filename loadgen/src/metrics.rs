@@ -3,7 +3,7 @@
 use std::io;
 use std::net::SocketAddr;
 
-use fleet::run::Run;
+use fleet::live::run::Run;
 use http::header::CONTENT_TYPE;
 use http::{Request, Response, StatusCode};
 use hyper::body::Incoming;

@@ -3,9 +3,9 @@
 use clap::builder::Resettable;
 use clap::{Arg, ArgGroup, Args, Command};
 use console::Usage;
-use console::internal::TargetArgs;
-use fleet::internal::{ObserveOptions, Observer};
-use scenario::internal::Scenario;
+use console::options::TargetArgs;
+use fleet::live::{ObserveOptions, Observer};
+use scenario::Scenario;
 
 const HEADING: &str = "The target's metrics";
 /// The options that can name another machine.

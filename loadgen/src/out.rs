@@ -7,7 +7,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::PathBuf;
 
 use clap::CommandFactory as _;
-use console::internal::reserve_out;
+use console::reserve_out;
 use console::run::not_started;
 use record::Exit;
 

@@ -12,9 +12,9 @@ use console::run::{
     create_listener, decision_json, interrupted, not_started, prepare, print_verdict,
     unless_interrupted,
 };
-use fleet::conformance::probe::{Probe, Report, Status};
-use fleet::credentials::TokenCommand;
-use fleet::run::NotStarted;
+use fleet::plan::NotStarted;
+use fleet::plan::credentials::TokenCommand;
+use fleet_conformance::probe::{Probe, Report, Status};
 use record::Exit;
 use serde_json::json;
 
@@ -95,7 +95,7 @@ pub(crate) fn probe(options: Options) -> Result<Exit, Usage> {
         Some(Ok(())) => {
             decision.reason += &format!(
                 "; use --dialect {}",
-                crate::text::quoted(&path.to_string_lossy())
+                fleet::process::command::quoted(&path.to_string_lossy())
             );
         }
         Some(Err(error)) => {

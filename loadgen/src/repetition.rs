@@ -9,15 +9,15 @@ use clap::CommandFactory as _;
 use clap::parser::ValueSource;
 use console::placeholders;
 use protocol::text::mask_urls;
-use record::Micros;
-use record::result::RunInfo;
+use record::{Micros, RunInfo};
 use scenario::draft::duration_value;
-use scenario::internal::{InvalidChange, Repetition, Scenario};
+use scenario::{InvalidChange, Repetition, Scenario};
 
 use crate::cli::{AnyCommand, Cli};
 use crate::masked_options;
 use crate::output_file::write_scenario;
-use crate::text::{quoted, quoted_file};
+use crate::text::quoted_file;
+use fleet::process::command::quoted;
 
 #[derive(Debug, thiserror::Error)]
 enum WriteError {

@@ -6,12 +6,12 @@ use std::path::{Path, PathBuf};
 use console::Usage;
 use console::read::{open, unreadable};
 use console::run::RESULT;
-use record::internal::{CompleteResult, SUITE_FILE, Suite};
+use record::{RunResult, SUITE_FILE, Suite};
 
 const FILE_BYTES_MAX: u64 = 256 << 20;
 
 /// Reads a result file, or the `result.json` in a directory.
-pub(crate) fn read(path: &Path) -> Result<CompleteResult, Usage> {
+pub(crate) fn read(path: &Path) -> Result<RunResult, Usage> {
     if suite_directory(path).is_some() {
         return Err(Usage(format!(
             "{}: this is a suite; name the subdirectory of one of its runs, or see them all \
@@ -21,7 +21,7 @@ pub(crate) fn read(path: &Path) -> Result<CompleteResult, Usage> {
     }
     let file = file_of(path);
     let text = read_bytes(&file, "a result file")?;
-    CompleteResult::read(&text).map_err(|error| Usage(format!("{}: {error}", file.display())))
+    RunResult::read(&text).map_err(|error| Usage(format!("{}: {error}", file.display())))
 }
 
 /// The result file that an argument names.

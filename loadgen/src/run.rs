@@ -9,11 +9,11 @@ use console::Usage;
 use console::mode::{Mode, Preparer};
 use console::read::load_for_live_run;
 use console::run::{Frontend, not_started, run_loaded};
-use fleet::internal::prepare_processes;
-use fleet::run::{ExternalOptions, NotStarted};
+use fleet::plan::NotStarted;
+use fleet::setup::options::ExternalOptions;
 use fleet::worker::Program;
-use record::Exit;
-use record::result::RunInfo;
+use fleet_conformance::prepare_processes;
+use record::{Exit, RunInfo};
 
 use crate::agent_build::BuildArgs;
 use crate::cli::{LiveRunOptions, TerminalOptions};
@@ -55,7 +55,7 @@ pub(crate) fn run(
         commit: COMMIT,
         program,
         keeps_results: true,
-        show: |run: &fleet::run::Run, out: &_| {
+        show: |run: &fleet::live::run::Run, out: &_| {
             observer.start(run, console::output::print_diagnostic);
             metrics.iter_mut().for_each(|server| server.start(run));
             screen::spawn_live(screen_config, run, out, panic_at)
@@ -94,7 +94,7 @@ pub(crate) fn run(
 /// Prepares simulated agents, or with `--command` the user's own.
 pub(crate) fn preparer(build: BuildArgs, populations: Vec<String>) -> Preparer {
     if !build.has_command() {
-        return Box::new(fleet::run::prepare_run);
+        return Box::new(fleet::live::run::prepare_run);
     }
     let build = build.into();
     Box::new(move |scenario, options, external: &ExternalOptions| {

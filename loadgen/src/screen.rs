@@ -17,15 +17,14 @@ use std::time::Duration;
 
 use agent_drive::files::{Durability, replace};
 use console::output::{self, print_diagnostic};
-use fleet::internal::FaultControl;
-use fleet::run::{DashboardRequest, Interrupt, Run};
-use record::internal::{CompleteResult, Dashboard};
-use record::{Snapshot, replay};
-use scenario::internal::Scenario;
+use fleet::live::FaultControl;
+use fleet::live::run::{DashboardRequest, Interrupt, Run};
+use record::snapshot::Snapshot;
+use record::{Dashboard, RunResult, replay};
+use scenario::Scenario;
 use tokio::sync::watch;
 use tokio::time::Instant;
-use top::key::Input;
-use top::{FaultRequest, InjectionError, Replay, Screen, Terminal, Theme, UserCommand};
+use top::{FaultRequest, InjectionError, Input, Replay, Screen, Terminal, Theme, UserCommand};
 
 use crate::cli::{ScreenChoice, ScreenOptions, TerminalOptions};
 use crate::faults::{self, FaultTracker};
@@ -137,7 +136,7 @@ pub(crate) fn spawn_live(
 /// disabled or unavailable.
 pub(crate) fn replay_result(
     config: ScreenConfig,
-    result: &CompleteResult,
+    result: &RunResult,
     log: &[String],
     stop: &Arc<AtomicBool>,
 ) -> bool {
@@ -158,7 +157,7 @@ pub(crate) fn replay_result(
 }
 
 /// A screen with a finished run's faults, and the replay that supplies its snapshots.
-fn load_replay(style: Theme, result: &CompleteResult) -> (Screen, Replay) {
+fn load_replay(style: Theme, result: &RunResult) -> (Screen, Replay) {
     let mut screen = Screen::for_replay(style);
     // A result whose scenario this version cannot parse is shown without faults and titles.
     if let Ok(scenario) = Scenario::of_run(&result.run) {

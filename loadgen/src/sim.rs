@@ -18,16 +18,18 @@ use console::output::{self, print_diagnostic, print_line};
 use console::read::ScenarioLoader;
 use console::run::{
     Interrupts, RESULTS, SavedResult, check_result_directory, create_listener,
-    create_result_directory, decision_json, not_started, print_steps, print_summary,
-    report_write_failure, summary_json,
+    create_result_directory, decision_json, not_started, print_steps, report_write_failure,
+    summary_json,
 };
-use fleet::internal::SimulationOutcome;
-use fleet::run::NotStarted;
-use fleet::virtual_time::{Options, Processors, Progress, Trace, Wire, simulate_scenario};
-use record::timeline::Unavailable;
+use console::summary::print_summary;
+use fleet::plan::NotStarted;
+use fleet::virtual_time::outcome::SimulationOutcome;
+use fleet::virtual_time::trace::Trace;
+use fleet::virtual_time::{Options, Processors, Progress, simulate_scenario};
+use fleet_sim::simulation::Wire;
+use record::run::Unavailable;
 use record::{Decision, Exit, Findings, Micros, decide};
-use scenario::PortalKind;
-use scenario::internal::Scenario;
+use scenario::{PortalKind, Scenario};
 use tokio::runtime::Runtime;
 use tokio::time::{Instant, Interval, interval_at};
 
@@ -35,8 +37,9 @@ use self::sweep::run_sweep;
 use crate::cli::{SimOptions, WireChoice};
 use crate::output_file::WriteError;
 use crate::suite;
-use crate::text::{quoted, quoted_file};
+use crate::text::quoted_file;
 use crate::version::{COMMIT, NAME, VERSION_WITH_BUILD};
+use fleet::process::command::quoted;
 
 /// The delay before the first progress line, and the interval between later ones.
 const PROGRESS_DELAY: Duration = Duration::from_secs(2);

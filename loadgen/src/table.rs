@@ -9,10 +9,9 @@ use agent_drive::files::{Durability, replace};
 use agent_drive::secrets::{add_own_path, scrub};
 use console::Usage;
 use console::reports::{HTML, JUNIT};
-use record::internal::{SUITE_FILE, Suite, SuiteRun};
-use record::{Exit, Verdict};
+use record::{Exit, SUITE_FILE, Suite, SuiteRun, Verdict};
 use report::runs::{Parsers, Run, RunTable};
-use scenario::internal::Scenario;
+use scenario::Scenario;
 
 use crate::compare::compare_load;
 use crate::result_file::{self, suite_directory};

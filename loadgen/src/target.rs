@@ -3,13 +3,13 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use console::internal::{
-    ConnectionArgs, ControlArgs, DeclarationsArgs, DialectArgs, PreflightArgs,
-};
 use console::options::heading::{self, EndHeading as _};
-use console::options::{in_process_options, yes_or_no};
-use fleet::credentials::{TokenCommand, TokenSource};
-use fleet::run::{ExternalOptions, ExternalPortal, Options};
+use console::options::{
+    ConnectionArgs, ControlArgs, DeclarationsArgs, DialectArgs, PreflightArgs, in_process_options,
+    yes_or_no,
+};
+use fleet::plan::credentials::{TokenCommand, TokenSource};
+use fleet::setup::options::{ExternalOptions, ExternalPortal, Options};
 
 use crate::version::VERSION;
 

@@ -1,7 +1,6 @@
 //! Formatting that several commands share.
 
-pub(crate) use fleet::internal::quoted;
-pub(crate) use record::internal::pluralize;
+pub(crate) use fleet::process::command::quoted;
 
 /// Quotes a path for the shell, so that `loadgen` does not take it for an option either.
 pub(crate) fn quoted_file(file: &str) -> String {

@@ -12,10 +12,7 @@ use console::Usage;
 use console::output::{print_diagnostic, print_line};
 use console::run::{Interrupts, check_lines};
 use fleet::usage::check_thread_capacity;
-use record::evaluation::grouped;
-use record::internal::CompleteResult;
-use record::statistics::Distribution;
-use record::{Exit, replay};
+use record::{Distribution, Exit, RunResult, grouped, replay};
 use tokio::runtime::{Builder, Runtime};
 use top::{Screen, Theme};
 
@@ -49,7 +46,7 @@ pub(crate) fn view(options: ViewOptions, terminal: &TerminalOptions) -> Result<E
 
 /// Shows the dashboard until the user quits. Returns `None` if the dashboard is disabled or
 /// unavailable.
-fn show_dashboard(config: ScreenConfig, result: &Arc<CompleteResult>) -> io::Result<Option<Exit>> {
+fn show_dashboard(config: ScreenConfig, result: &Arc<RunResult>) -> io::Result<Option<Exit>> {
     check_thread_capacity(1)?;
     let runtime: Runtime = Builder::new_current_thread().enable_all().build()?;
     let mut interrupts = Interrupts::listen(&runtime)?;
@@ -82,7 +79,7 @@ fn show_dashboard(config: ScreenConfig, result: &Arc<CompleteResult>) -> io::Res
 }
 
 /// Formats the whole result, except the verdict, as plain text.
-fn to_lines(result: &CompleteResult, style: Theme) -> Vec<String> {
+fn to_lines(result: &RunResult, style: Theme) -> Vec<String> {
     let mut screen = Screen::for_replay(style);
     for snapshot in replay::snapshots(result) {
         screen.update(snapshot);
@@ -100,7 +97,7 @@ fn to_lines(result: &CompleteResult, style: Theme) -> Vec<String> {
 }
 
 /// Response times by endpoint, in the measurement window and, after a warm-up, in the whole run.
-fn latencies(result: &CompleteResult) -> Vec<String> {
+fn latencies(result: &RunResult) -> Vec<String> {
     let row = |[name, count, p50, p95, p99, max]: [&str; 6]| {
         format!(" {name:<18}{count:>10}{p50:>10}{p95:>10}{p99:>10}{max:>10}")
     };
@@ -142,7 +139,7 @@ fn latencies(result: &CompleteResult) -> Vec<String> {
 }
 
 /// Describes the run's scenario, target and times, and the generator's resource usage.
-fn overview(result: &CompleteResult) -> Vec<String> {
+fn overview(result: &RunResult) -> Vec<String> {
     let run = &result.run;
     let portal = run.portal.as_deref().unwrap_or("mock portal");
     let overrides = run
@@ -178,7 +175,7 @@ fn overview(result: &CompleteResult) -> Vec<String> {
 }
 
 /// Formats the verdict as the run printed it.
-fn verdict(result: &CompleteResult) -> Vec<String> {
+fn verdict(result: &RunResult) -> Vec<String> {
     match &result.details.conclusion {
         Some(conclusion) => conclusion.lines(result.verdict),
         None => vec![format!("{} {}", result.verdict.capitals(), result.reason)],

@@ -17,10 +17,11 @@ use http::request::Parts;
 use http::{Request, Response, StatusCode};
 use http_body_util::{BodyExt as _, Full};
 use hyper::body::Body as HttpBody;
-use portal_core::manager::{CheckInResponse, ManagerRequest, ManagerRoute};
+use portal_core::fault::RequestFaults;
+use portal_core::manager::{CheckInResponse, Manager, ManagerRequest, ManagerRoute};
 use portal_core::{
-    Body, Changes, Content, EncodedResponse, Explanation, Manager, Portal, PortalResponse,
-    RawRequest, Rejection, RequestFaults,
+    Body, Changes, Content, EncodedResponse, Explanation, Portal, PortalResponse, RawRequest,
+    Rejection,
 };
 use protocol::checkin;
 use protocol::dialect::Dialect;
@@ -36,7 +37,7 @@ use crate::journal::{Journal, Node};
 use crate::latency::Latencies;
 use crate::store::{PersistError, Store};
 use crate::strictness;
-pub use scenario::Profile;
+use scenario::fault::profile::Profile;
 
 /// Reading stops when a body exceeds this size (WIRE-2).
 const BODY_BYTES_MAX: u64 = limits::BODY_BYTES_MAX as u64;

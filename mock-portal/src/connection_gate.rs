@@ -5,12 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use portal_core::Portal;
-use scenario::internal::{Fault, fault_family};
+use scenario::fault::Fault;
+use scenario::fault_family;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::clock::Clock;
-use crate::serve::{ClosedInterval, ClosedTimes};
+use crate::serve::ClosedInterval;
+use crate::serve::listener::ClosedTimes;
 use crate::tls::{Certificate, TlsFaults};
 
 /// Applies a portal's connection-level fault rules to the agent listener.

@@ -9,12 +9,12 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
-use portal_core::{Portal, RequestFaults};
+use portal_core::Portal;
+use portal_core::fault::RequestFaults;
 use protocol::endpoint::Endpoint;
 use protocol::id::AgentId;
 use rustix::time::{ClockId, clock_gettime};
-use scenario::fault::rules::FaultId;
-use scenario::internal::Fault;
+use scenario::fault::{Fault, FaultId};
 
 use crate::clock::Clock;
 

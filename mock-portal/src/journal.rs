@@ -15,16 +15,15 @@
 
 mod body;
 pub(crate) mod check_in;
-pub mod export;
-pub mod flag;
+pub(crate) mod export;
+mod flag;
 pub(crate) mod flight;
-pub mod matching;
-pub mod verify;
-pub mod wait;
+mod matching;
+pub(crate) mod verify;
+mod wait;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::ops::Range;
-use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use http::Method;
@@ -38,19 +37,17 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-pub use body::StoredBody;
-pub use flag::Flag;
-pub use matching::{CodeFilter, Match};
+pub use self::check_in::CheckInReport;
+use body::StoredBody;
+use flag::{AnomalyDetector, Flag, RequestTiming};
+pub use matching::Match;
 
-use flag::{AnomalyDetector, RequestTiming};
 use flight::OpenEntry;
 use verify::EvictedEntries;
 use wait::Waiters;
 
 use crate::fault_log::FaultLog;
 use crate::reset_gate::ResetGate;
-
-pub use crate::deprecated::in_journal::*;
 
 const DEFAULT_ENTRIES: usize = 10_000;
 const TYPICAL_BODY_BYTES: usize = 2048;
@@ -182,9 +179,7 @@ pub struct Journal {
     secrets: Arc<KnownSecrets>,
     detector: Mutex<AnomalyDetector>,
     pub(crate) fault_log: FaultLog,
-    /// The gate guards no data, so a panic cannot leave it inconsistent. The wrapper keeps
-    /// `Journal` unwind safe, as released.
-    pub(crate) gate: AssertUnwindSafe<ResetGate>,
+    pub(crate) gate: ResetGate,
 }
 
 #[derive(Debug)]
@@ -312,7 +307,7 @@ impl Journal {
             secrets: Arc::default(),
             detector: Mutex::new(AnomalyDetector::with_time_scale(1.0)),
             fault_log: FaultLog::default(),
-            gate: AssertUnwindSafe::default(),
+            gate: ResetGate::default(),
         }
     }
 

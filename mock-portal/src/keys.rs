@@ -6,13 +6,11 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use portal_core::Settings;
-use protocol::internal::{KeyFormatError, MOCK_KEY_HEADING, PemKey, key_file_text};
+use protocol::key_file::{KeyFormatError, MOCK_KEY_HEADING, PemKey, key_file_text};
 use protocol::sign::SigningKey;
 use rand::TryRng as _;
 use rand::rngs::SysRng;
 use zeroize::Zeroizing;
-
-pub use crate::deprecated::in_keys::*;
 
 /// The text is not a valid key file. The message does not include the text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -56,7 +54,6 @@ pub fn read(text: &str) -> Result<SigningKey, KeyFileError> {
 }
 
 /// The text is a private key in neither format.
-#[doc(hidden)]
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum AnyKeyError {
@@ -67,7 +64,6 @@ pub enum AnyKeyError {
 }
 
 /// Like [`read`], and also accepts the PEM and DER files of `pbx-release` and OpenSSL.
-#[doc(hidden)]
 pub fn read_any(content: impl AsRef<[u8]>) -> Result<SigningKey, AnyKeyError> {
     let text = &key_file_text(content.as_ref())?;
     if PemKey::recognizes(text) {

@@ -25,27 +25,22 @@ pub mod agent_api;
 pub mod clock;
 pub mod connection_gate;
 pub mod control_api;
-mod deprecated;
-mod fault_log;
-#[doc(hidden)]
-pub mod internal;
+pub mod fault_log;
 pub mod journal;
 pub mod keys;
-mod kubernetes;
+pub mod kubernetes;
 pub mod latency;
-mod node_services;
+pub mod node_services;
 pub mod openapi;
 mod proxy;
 mod reset_gate;
 pub mod serve;
-pub mod server;
+mod server;
 pub mod store;
 pub mod strictness;
-mod tap;
+pub mod tap;
 pub mod tls;
 pub mod wire;
 
 pub use proxy::Upstream;
 pub use server::{Config, RunningServer, Server, StartError};
-
-pub use crate::deprecated::in_root::*;

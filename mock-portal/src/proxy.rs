@@ -7,7 +7,7 @@
 use std::str::FromStr;
 use std::sync::Arc;
 
-use agent_drive::{Connection, Exchange, TimeoutMode, Transport};
+use agent_drive::transport::{Connection, Exchange, TimeoutMode, Transport};
 use bytes::Bytes;
 use http::header::ORIGIN;
 use http::request::Parts;

@@ -4,7 +4,7 @@
 //! It replaces axum's loop because a load test needs a deep backlog, a server that survives running
 //! out of file descriptors, and control over individual connections.
 
-mod listener;
+pub(crate) mod listener;
 
 use std::io;
 use std::net::IpAddr;
@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-use agent_drive::internal::error_chain;
+use agent_drive::error_chain;
 use http::{Request, Response};
 use hyper::body::{Body, Incoming};
 use hyper::server::conn::http1;
@@ -30,12 +30,11 @@ use tokio::time::{Instant, timeout_at};
 use tokio_rustls::{LazyConfigAcceptor, TlsAcceptor};
 
 use crate::tls::{TlsFaultAction, TlsFaults};
-use crate::wire::{ConnectionTimeouts, MonitoredStream, Progress, Reset};
-use listener::Listener;
+use crate::wire::player::Reset;
+use crate::wire::{ConnectionTimeouts, MonitoredStream, Progress};
 pub(crate) use listener::listen_again;
-pub use listener::{BindError, ClosedInterval, ClosedTimes, listen};
-
-pub use crate::deprecated::in_serve::*;
+pub use listener::{BindError, ClosedInterval, listen};
+use listener::{ClosedTimes, Listener};
 
 /// The size limit of a request head and of its read buffer. hyper responds with 431 to a longer
 /// head.

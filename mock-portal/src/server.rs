@@ -11,12 +11,13 @@ use axum::Extension;
 use http::{Request, Response};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
-use portal_core::control::ReleaseKeyView;
-use portal_core::manager::ManagerSettings;
-use portal_core::{Changes, Control, Manager, Portal, Settings};
+use portal_core::control::{Control, ReleaseKeyView};
+use portal_core::manager::{Manager, ManagerSettings};
+use portal_core::{Changes, Portal, Settings};
 use protocol::dialect::Dialect;
 use protocol::endpoint::Endpoint;
-use record::{Outcome, PortalCounters};
+use record::Outcome;
+use record::traffic::PortalCounters;
 use rustls::ServerConfig;
 use serde::Serialize;
 use tempfile::TempPath;
@@ -25,7 +26,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tower::ServiceExt as _;
 
-use crate::agent_api::{AgentApi, CheckIns, Peer, Profile, Wiring};
+use crate::agent_api::{AgentApi, CheckIns, Peer, Wiring};
 use crate::clock::Clock;
 use crate::connection_gate::ConnectionGate;
 use crate::control_api::calls::connection::ConnectionView;
@@ -39,8 +40,7 @@ use crate::store::{self, Data, DataError, PersistError, Store};
 use crate::tap::Tap;
 use crate::tls::{Certificate, TlsError};
 use crate::wire::{ConnectionTimeouts, Progress};
-
-pub use crate::deprecated::in_server::*;
+use scenario::fault::profile::Profile;
 
 /// The default keep-alive timeout of a Node.js server.
 const NODEJS_IDLE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -155,12 +155,7 @@ impl Server {
         let agents_address = address(&agents, config.agents);
         let lab_address = address(&lab, config.lab);
 
-        #[expect(
-            clippy::disallowed_methods,
-            reason = "the settings have released rules"
-        )]
-        let faults = config.profile.rules(config.chance);
-        config.settings.faults = faults;
+        config.settings.faults = config.profile.initial_rules(config.chance);
         config.settings.takes_nul = !config.profile.is_strict();
         if config.profile == Profile::Faithful {
             config.patience.idle = NODEJS_IDLE_TIMEOUT;
@@ -375,13 +370,11 @@ impl RunningServer {
     }
 
     /// Starts to log which fault rules act on which requests.
-    #[doc(hidden)]
     pub fn start_fault_log(&self) {
         self.journal.fault_log.start();
     }
 
     /// Returns and removes the entries of that log.
-    #[doc(hidden)]
     pub fn take_fault_log(&self) -> crate::fault_log::LoggedFaults {
         let log = &self.journal.fault_log;
         log.record_connection_rules(&self.portal, self.clock);
@@ -472,7 +465,6 @@ impl RunningServer {
     }
 
     /// Opens another listener of the agent API, and returns its address.
-    #[doc(hidden)]
     pub fn open_tap(&mut self, requested: SocketAddr, tap: Tap) -> Result<SocketAddr, BindError> {
         let listener = serve::listen(requested)?;
         let tap = Arc::new(tap);
@@ -483,7 +475,6 @@ impl RunningServer {
     }
 
     /// The open connections of all agents.
-    #[doc(hidden)]
     pub fn open_connections(&self) -> u64 {
         self.agent_service
             .connections
@@ -492,7 +483,6 @@ impl RunningServer {
     }
 
     /// Serves `router` on a free port for as long as the portal runs, and returns its URL.
-    #[doc(hidden)]
     pub fn serve_router(
         &mut self,
         ip: IpAddr,
@@ -513,7 +503,6 @@ impl RunningServer {
     }
 
     /// Serves `router` without TLS on a port that is already open, for as long as the portal runs.
-    #[doc(hidden)]
     pub fn serve_router_on(&mut self, listener: TcpListener, router: axum::Router) {
         self.routers.push(start_router(
             listener,

@@ -12,9 +12,7 @@ use http::header::{
 use http::request::Parts;
 use http::{Method, Version};
 use portal_core::Explanation;
-use scenario::Profile;
-
-pub use crate::deprecated::in_strictness::*;
+use scenario::fault::profile::Profile;
 
 /// A requirement on HTTP, with the RFC section that motivates it.
 struct Requirement {

@@ -10,11 +10,11 @@ use http::HeaderMap;
 use portal_core::EncodedResponse;
 use protocol::endpoint::Endpoint;
 use protocol::pbx::call::ResponseBody;
-use scenario::internal::Fault;
+use scenario::fault::Fault;
 use tokio::sync::mpsc::Sender;
 use tokio::time::Instant;
 
-pub use self::service::{ServiceFault, ServiceRequests, ServiceTap};
+pub use self::service::{ServiceFault, ServiceTap};
 use crate::journal::Entry;
 
 pub struct Tap {

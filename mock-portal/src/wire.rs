@@ -9,7 +9,7 @@
 //! the bytes to send, their timing and how the connection ends. For all other responses, the
 //! overhead is one atomic load.
 
-mod player;
+pub(crate) mod player;
 
 use std::io;
 use std::net::SocketAddr;
@@ -23,11 +23,8 @@ use http::Response;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep};
 
-pub use player::Reset;
-use player::ScriptPlayer;
-pub use portal_core::fault::script::Script;
-
-pub use crate::deprecated::in_wire::*;
+use player::{Reset, ScriptPlayer};
+use portal_core::fault::script::Script;
 
 /// The timeouts of a connection. After a slow response, the idle timeout can start late by the
 /// shorter of `head` and `idle`.

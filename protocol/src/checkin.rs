@@ -9,8 +9,8 @@
 //! - [`snapshot`]: a site's desired configuration.
 //! - [`reply`]: response parsing.
 
-pub mod reply;
-pub(crate) mod report;
+mod reply;
+pub mod report;
 pub mod snapshot;
 
 use core::net::Ipv4Addr;
@@ -22,14 +22,12 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 pub use reply::{CheckInErrorResponse, Reply, read_reply};
-pub use snapshot::{MailStatus, RawSnapshot, Snapshot, SnapshotPartError};
+use snapshot::Snapshot;
 
 use crate::hash::Sha256Hex;
-pub use crate::pbx::sync::UnitState;
+use crate::pbx::sync::UnitState;
 use crate::string_enum::serde_as_string;
 use crate::time::UnixSeconds;
-
-pub use crate::deprecated::in_checkin::*;
 
 /// The check-in path, relative to the Manager's root URL. The portal's base path does not apply
 /// (CHK-2).
@@ -154,13 +152,6 @@ pub struct Report {
     pub volumes: BTreeMap<VolumeId, VolumeResult>,
 }
 
-impl Report {
-    /// Serializes the report as compact, deterministic JSON.
-    pub fn to_json(&self) -> Vec<u8> {
-        serde_json::to_vec(self).expect("a report's map keys are strings or integers")
-    }
-}
-
 /// A Unix timestamp in seconds, serialized as a number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
@@ -189,7 +180,7 @@ pub struct ServiceReport {
 mod state_or_unknown {
     use serde::{Deserialize, Deserializer, Serializer};
 
-    use super::UnitState;
+    use crate::pbx::sync::UnitState;
 
     const UNKNOWN: &str = "unknown";
 
@@ -297,7 +288,7 @@ mod tests {
     fn chk_2_report_field_order_matches_original_agent() {
         let mut report = report();
         assert_eq!(
-            String::from_utf8(report.to_json()).unwrap(),
+            String::from_utf8(report.to_json(&[])).unwrap(),
             r#"{"siteId":1,"hostname":"agent-a","currentTime":1771234560,"ipv4Address":"10.254.1.5","services":{"nginx":{"state":"active","lastApply":"success"},"dnsmasq":{"state":"unknown","lastApply":"unknown"}},"enabledServices":["nginx","dnsmasq"],"missingBinaries":[]}"#
         );
         let failed = VolumeResult {
@@ -309,7 +300,7 @@ mod tests {
             message: None,
         };
         report.volumes = BTreeMap::from([(VolumeId(43), failed), (VolumeId(42), applied)]);
-        let text = String::from_utf8(report.to_json()).unwrap();
+        let text = String::from_utf8(report.to_json(&[])).unwrap();
         let volumes =
             r#""volumes":{"42":{"applied":true},"43":{"applied":false,"message":"no room"}}}"#;
         assert!(text.ends_with(volumes), "{text}");
@@ -329,7 +320,8 @@ mod tests {
             (Service::Postfix, status.clone()),
         ]
         .into();
-        let text = String::from_utf8(report.to_json_with_postsrsd(&status)).unwrap();
+        let text =
+            String::from_utf8(report.to_json(&[(report::Daemon::Postsrsd, status)])).unwrap();
         let expected =
             r#"\"postfix\":{"},"postsrsd":{"state":"active","lastApply":"success"},"postfix":{"#;
         assert!(text.contains(expected), "{text}");

@@ -40,13 +40,17 @@ use std::sync::{Arc, LazyLock};
 
 use serde::{Deserialize, Serialize};
 
-pub use self::file::{DialectError, DialectFile};
+use self::file::DialectError;
+pub use self::file::DialectFile;
 use self::format::{Encoding, TimeFormat};
-use self::headers::{HeaderField, HeaderTemplate, SignatureExtras};
-use self::invalid_part::InvalidParts;
+use self::headers::HeaderTemplate;
+pub use self::headers::{HeaderField, HeaderValues, SignatureExtras};
+pub use self::invalid_part::InvalidParts;
 pub use self::messages::Message;
+pub use self::requests::{LabelError, RequestMismatch};
 pub use self::signed::SignedRequest;
 use self::signed::SignedString;
+pub use self::template::RequestValues;
 use self::translate::{Mode, translate};
 use crate::endpoint::Endpoint;
 use crate::hash::Sha256Hex;
@@ -54,8 +58,6 @@ use crate::json::{self, JsonError};
 use crate::limits::BODY_BYTES_MAX;
 use crate::sign::{Signature, SigningPublicKey};
 use crate::time::{Timestamp, UnixSeconds};
-
-pub use crate::deprecated::in_dialect::*;
 
 /// The length of a nonce, which has 128 bits.
 const NONCE_HEX_DIGITS: usize = 32;
@@ -173,8 +175,6 @@ impl Dialect {
     pub fn signed_bytes(&self, request: &SignedRequest<'_>) -> Vec<u8> {
         self.signed_bytes_with(request, &SignatureExtras::default())
     }
-
-    #[doc(hidden)]
     pub fn signed_bytes_with(
         &self,
         request: &SignedRequest<'_>,
@@ -186,7 +186,6 @@ impl Dialect {
     }
 
     /// The dialect for a portal whose base URL has this path, which `{full_path}` includes.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_url_prefix(&self, prefix: &str) -> Self {
         if !self.needs_url_prefix(prefix) {
@@ -196,13 +195,11 @@ impl Dialect {
     }
 
     /// Whether [`Self::with_url_prefix`] would change signatures.
-    #[doc(hidden)]
     pub fn needs_url_prefix(&self, prefix: &str) -> bool {
         self.0.url_prefix != prefix && self.0.signed_string.has_full_path()
     }
 
     /// The extra values with which an agent signs a request.
-    #[doc(hidden)]
     pub fn signature_extras(
         &self,
         request: &SignedRequest<'_>,
@@ -226,19 +223,14 @@ impl Dialect {
         }
         extras
     }
-
-    #[doc(hidden)]
     pub fn signature_headers(&self) -> &[HeaderTemplate] {
         &self.0.headers
     }
-
-    #[doc(hidden)]
     pub fn header_with(&self, field: HeaderField) -> Option<&HeaderTemplate> {
         self.0.headers.iter().find(|it| it.has(field))
     }
 
     /// Extracts a field from the header that `line` finds by its name.
-    #[doc(hidden)]
     pub fn header_field<'a>(
         &self,
         field: HeaderField,
@@ -363,7 +355,6 @@ impl Dialect {
     ///
     /// # Errors
     /// As [`Self::to_canonical`], for the rest of the response.
-    #[doc(hidden)]
     pub fn sync_response_to_canonical<'a>(
         &self,
         wire: &'a [u8],

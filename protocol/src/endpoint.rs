@@ -8,8 +8,6 @@ use std::str::FromStr;
 use crate::dialect::Dialect;
 use crate::id::{OperationId, ReleaseVersion};
 
-pub use crate::deprecated::in_endpoint::*;
-
 crate::string_enum! {
     /// An endpoint of either protocol. Its string form is the label used in metrics, matchers and
     /// results.

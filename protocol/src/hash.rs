@@ -8,8 +8,6 @@ use sha2::{Digest, Sha256};
 
 use crate::string_enum::{schema, serde_as_string};
 
-pub use crate::deprecated::in_hash::*;
-
 /// A SHA-256 hash that serializes as 64 lower-case hex digits.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Sha256Hex([u8; 32]);
@@ -26,7 +24,6 @@ static REPLACEMENT: OnceLock<HashFunction> = OnceLock::new();
 
 /// Makes this process compute [`Sha256Hex::of`] with another library. Only the first call has an
 /// effect.
-#[doc(hidden)]
 pub fn replace_sha256(function: HashFunction) {
     REPLACEMENT.get_or_init(|| function);
 }

@@ -17,8 +17,6 @@ use zeroize::Zeroizing;
 
 use crate::string_enum::{schema, serde_as_string};
 
-pub use crate::deprecated::in_id::*;
-
 /// An invalid ID or name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{what} {value:?} is invalid: it must be {alphabet}")]

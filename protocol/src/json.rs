@@ -18,9 +18,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
-pub use scan::{Json, Syntax, SyntaxFault, scan};
-
-pub use crate::deprecated::in_json::*;
+pub use scan::{Json, scan};
+use scan::{Syntax, SyntaxFault};
 
 /// A JSON syntax or shape error.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, thiserror::Error)]

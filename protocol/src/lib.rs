@@ -23,17 +23,12 @@
 //! ```
 
 pub mod checkin;
-#[expect(clippy::disallowed_types, reason = "defines the facades")]
-mod deprecated;
 pub mod dialect;
 pub mod endpoint;
-mod facade;
 pub mod hash;
 pub mod id;
-#[doc(hidden)]
-pub mod internal;
 pub mod json;
-mod key_file;
+pub mod key_file;
 pub mod limits;
 pub mod mutant;
 pub mod pbx;
@@ -44,3 +39,5 @@ mod string_enum;
 pub mod text;
 pub mod time;
 pub mod verified;
+
+pub use crate::string_enum::{StrVisitor, StringEnum, UnknownValue, deserialize_string};

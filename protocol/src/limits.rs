@@ -46,10 +46,8 @@ pub const KEY_OVERLAP_SECONDS_MAX: u64 = 24 * 60 * 60;
 
 /// The time between the renewal deadline of a Lease and its end, in which the leader finishes a
 /// change (SYNC-6).
-#[doc(hidden)]
 pub const LEASE_MARGIN_MS: u64 = 30_000;
 /// The smallest time scale that is applied to the Lease timeouts.
-#[doc(hidden)]
 pub const LEASE_TIME_SCALE_MIN: f64 = 0.01;
 
 /// Maximum number of release keys compiled into an agent (UPD-4).

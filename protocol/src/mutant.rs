@@ -29,14 +29,12 @@ static CHOSEN: std::sync::OnceLock<String> = std::sync::OnceLock::new();
 
 /// Activates a mutant for the rest of the process. Only the first call has an effect.
 #[cfg(any(debug_assertions, mutants))]
-#[doc(hidden)]
 pub fn choose(name: String) {
     CHOSEN.get_or_init(|| name);
 }
 
 /// Whether the named mutant is active.
 #[cfg(any(debug_assertions, mutants))]
-#[doc(hidden)]
 // Inlined comparisons would remove the names by which `xtask` finds mutants in a binary.
 #[inline(never)]
 pub fn is(name: &str) -> bool {
@@ -44,7 +42,6 @@ pub fn is(name: &str) -> bool {
 }
 
 /// The name of the active mutant.
-#[doc(hidden)]
 pub fn chosen() -> Option<&'static str> {
     #[cfg(any(debug_assertions, mutants))]
     return CHOSEN.get().map(String::as_str);

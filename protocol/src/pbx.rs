@@ -23,8 +23,6 @@ pub mod sync;
 
 use serde::{Deserialize, Serialize};
 
-pub use crate::deprecated::in_pbx::*;
-
 /// A supported protocol version. A version that is too low is detected before the shape step by
 /// [`crate::json::Json::protocol_below`]. A version that is too high is a shape error (SIGN-6).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

@@ -20,8 +20,6 @@ use crate::id::KeyId;
 use crate::string_enum::serde_as_string;
 use crate::time::UnixSeconds;
 
-pub use crate::deprecated::in_sign::*;
-
 /// The bytes that a request's signature covers (SIGN-2): the dialect's prefix, then `METHOD "\n"
 /// PATH "\n" TIMESTAMP "\n" HEX(SHA256(BODY))` without a trailing newline.
 ///

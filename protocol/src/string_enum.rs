@@ -39,7 +39,7 @@ pub struct UnknownValue {
 }
 
 /// Passes a string to `read`, and rejects all other types with `expecting` as the expected type.
-pub(crate) struct StrVisitor<T, F: FnOnce(&str) -> Result<T, E>, E: fmt::Display> {
+pub struct StrVisitor<T, F: FnOnce(&str) -> Result<T, E>, E: fmt::Display> {
     pub(crate) expecting: &'static str,
     pub(crate) read: F,
 }
@@ -70,7 +70,7 @@ macro_rules! serde_as_string {
 
         impl<'de> serde::Deserialize<'de> for $Name {
             fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-                deserializer.deserialize_str($crate::string_enum::StrVisitor {
+                deserializer.deserialize_str($crate::StrVisitor {
                     expecting: $expecting,
                     read: |text: &str| text.parse::<Self>(),
                 })
@@ -118,7 +118,6 @@ pub fn deserialize_string<'de, T: FromStr<Err: fmt::Display>, D: Deserializer<'d
 ///
 /// It rejects other strings. If its variants are followed by `..`, it stores them in `Unknown`
 /// instead (WIRE-5).
-#[doc(hidden)]
 #[macro_export]
 macro_rules! string_enum {
     (
@@ -139,7 +138,7 @@ macro_rules! string_enum {
             }
         }
 
-        impl $crate::internal::StringEnum for $Name {
+        impl $crate::StringEnum for $Name {
             const WHAT: &'static str = $what;
             // Each line of a comment starts with a space, so the lines join into one paragraph.
             const ABOUT: &'static str = concat!($($about),*).trim_ascii();
@@ -153,12 +152,12 @@ macro_rules! string_enum {
         }
 
         impl std::str::FromStr for $Name {
-            type Err = $crate::internal::UnknownValue;
+            type Err = $crate::UnknownValue;
 
             fn from_str(word: &str) -> Result<Self, Self::Err> {
                 match word {
                     $($word => Ok(Self::$Variant),)+
-                    _ => Err($crate::internal::UnknownValue {
+                    _ => Err($crate::UnknownValue {
                         what: $what,
                         word: word.to_owned(),
                         known: [$($word,)+].join(", "),
@@ -227,7 +226,7 @@ macro_rules! string_enum {
 
         impl<'de> serde::Deserialize<'de> for $Name {
             fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-                $crate::internal::deserialize_string(deserializer, $what)
+                $crate::deserialize_string(deserializer, $what)
             }
         }
 

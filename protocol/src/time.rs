@@ -12,8 +12,6 @@ use jiff::civil::{Date, DateTime, date};
 use crate::hash::ascii;
 use crate::string_enum::{schema, serde_as_string};
 
-pub use crate::deprecated::in_time::*;
-
 /// Civil time is used because `jiff::Timestamp` ends a day before [`Timestamp::MAX`].
 const EPOCH: Date = date(1970, 1, 1);
 
@@ -83,7 +81,6 @@ impl Timestamp {
     }
 
     /// The date and time in UTC.
-    #[doc(hidden)]
     pub fn civil(self) -> DateTime {
         DateTime::from(EPOCH).saturating_add(SignedDuration::from_millis(self.0))
     }

@@ -166,7 +166,6 @@ impl ReleaseKeys {
     }
 
     /// The IDs of the release keys with a valid signature on the envelope.
-    #[doc(hidden)]
     pub fn signer_ids(&self, signed: &SignedManifest) -> Vec<KeyId> {
         let bytes = pae(&signed.payload_type, &signed.payload);
         let has_signed = |key: &&VerifyingKey| {

@@ -3,9 +3,9 @@
 //!
 //! These modules use no other folder.
 
-pub mod histogram;
+pub(crate) mod histogram;
 pub(crate) mod invisible;
-pub mod label;
-pub mod micros;
-pub mod outcome;
+pub(crate) mod label;
+pub(crate) mod micros;
+pub(crate) mod outcome;
 pub(crate) mod text;

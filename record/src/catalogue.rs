@@ -5,7 +5,7 @@
 //! conventions: a suffix for the base unit, and `_total` for counters. Label values come from
 //! closed sets and are never IDs.
 
-use protocol::internal::string_enum;
+use protocol::string_enum;
 
 use crate::base::label::Label;
 
@@ -78,7 +78,7 @@ string_enum! {
         State = "state",
         /// [`protocol::pbx::sync::DocumentResult`].
         Result = "result",
-        /// [`crate::fleet::Kind`].
+        /// [`crate::recording::population::fleet::Kind`].
         Kind = "kind",
         /// [`protocol::pbx::operation::Step`].
         Step = "step",

@@ -20,7 +20,7 @@ mod server_timing;
 use std::collections::BTreeMap;
 
 use protocol::endpoint::Endpoint;
-use protocol::internal::string_enum;
+use protocol::string_enum;
 use protocol::time::Timestamp;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

@@ -9,6 +9,6 @@
 //!
 //! These modules may use `base`.
 
-pub(crate) mod population;
-pub(crate) mod run;
-pub(crate) mod traffic;
+pub mod population;
+pub mod run;
+pub mod traffic;

@@ -1,12 +1,11 @@
 //! `result.json`: its content, and how it is read, validated and merged across shards.
 //!
-//! `result` has the released fields, `details` has the later ones, and `result::complete` joins
-//! them. `suite` lists the results of a suite.
+//! `result` defines the file, and `details` the object of that name in it. `suite` lists the results of a suite.
 //!
 //! These modules may use `base`, `recording`, `judging` and `diagnosis`.
 
-pub mod consistency;
+mod consistency;
 pub(crate) mod details;
-pub mod result;
-pub mod shard;
+pub(crate) mod result;
+pub(crate) mod shard;
 pub(crate) mod suite;

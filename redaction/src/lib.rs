@@ -3,7 +3,6 @@
 //! Each program decides for itself which values are secret, and puts them into a [`SecretSet`].
 //!
 //! Not offered to other programs: anything here may change in any release.
-#![doc(hidden)]
 
 mod decode;
 mod patterns;

@@ -5,7 +5,7 @@ use std::io::{BufRead as _, BufReader, Read as _};
 use std::ops::Range;
 use std::path::Path;
 
-use agent_core::internal::release::UKI_HEADER_BYTES_MAX;
+use agent_core::pbx::release::UKI_HEADER_BYTES_MAX;
 use anyhow::{Context as _, Result, ensure};
 use protocol::hash::Sha256Hex;
 use protocol::id::Arch;

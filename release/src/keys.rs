@@ -9,7 +9,7 @@ use pem::{EncodeConfig, LineEnding, Pem};
 use pkcs8::PrivateKeyInfoRef;
 use pkcs8::der::Encode as _;
 use pkcs8::der::asn1::OctetStringRef;
-use protocol::internal::{KeyFormatError, PemKey, key_file_text};
+use protocol::key_file::{KeyFormatError, PemKey, key_file_text};
 use protocol::sign::{SigningKey, SigningPublicKey, VerifyingKey};
 use zeroize::Zeroizing;
 

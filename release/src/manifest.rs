@@ -5,7 +5,7 @@ use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use agent_core::internal::release::{UkiDefect, boot_entry, check_uki};
+use agent_core::pbx::release::{UkiDefect, boot_entry, check_uki};
 use anyhow::{Context as _, Result, bail, ensure};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use protocol::dialect::Message;

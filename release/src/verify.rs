@@ -3,9 +3,8 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use agent_core::internal::release::{
-    Finding, PROGRAM_BYTES_MAX, Rollout, accepts_binary, check_uki, review,
-};
+use agent_core::pbx::release::{PROGRAM_BYTES_MAX, check_uki};
+use agent_core::pbx::release_review::{Finding, Rollout, accepts_binary, review};
 use anyhow::{Context as _, Result, ensure};
 use percent_encoding::percent_decode_str;
 use protocol::dialect::{Dialect, Message};

@@ -9,5 +9,5 @@
 //! `search`.
 
 pub(crate) mod declarations;
-pub mod invariants;
+pub(crate) mod invariants;
 pub(crate) mod response_checks;

@@ -9,5 +9,5 @@
 
 pub(crate) mod clock_jumps;
 pub(crate) mod obstacles;
-pub mod skip;
+pub(crate) mod skip;
 pub(crate) mod unused_settings;

@@ -22,8 +22,7 @@ pub(crate) mod measure;
 mod rejection;
 pub(crate) mod wording;
 
-use record::internal::{CompleteResult, Details};
-use record::{Decision, RunResult};
+use record::{Decision, Details, RunResult};
 
 use self::decide::Assessment;
 use self::measure::Measurements;
@@ -34,14 +33,14 @@ use crate::scenario::validated::Scenario;
 impl Scenario {
     /// Evaluates a run of this scenario, writes each expectation's evaluation and the verdict into
     /// `result`, and returns the verdict. Any earlier evaluation is replaced.
-    pub fn evaluate(&self, result: &mut CompleteResult) -> Decision {
+    pub fn evaluate(&self, result: &mut RunResult) -> Decision {
         let (decision, _) = evaluate(self, result, Clock::Real);
         decision
     }
 
     /// Like [`Self::evaluate`], without the trends and the real pace of a live run. Also returns
     /// the clauses that qualify the verdict.
-    pub fn evaluate_with_caveats(&self, result: &mut CompleteResult) -> (Decision, Vec<String>) {
+    pub fn evaluate_with_caveats(&self, result: &mut RunResult) -> (Decision, Vec<String>) {
         evaluate(self, result, Clock::Virtual)
     }
 }
@@ -53,11 +52,7 @@ enum Clock {
     Virtual,
 }
 
-fn evaluate(
-    scenario: &Scenario,
-    result: &mut CompleteResult,
-    clock: Clock,
-) -> (Decision, Vec<String>) {
+fn evaluate(scenario: &Scenario, result: &mut RunResult, clock: Clock) -> (Decision, Vec<String>) {
     let declarations = result.details.declarations.clone();
     let measurements = Measurements::take(scenario, &declarations, result, clock);
 

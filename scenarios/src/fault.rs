@@ -35,34 +35,17 @@ pub(crate) mod properties;
 pub(crate) mod rule;
 mod validation;
 
-pub use self::active::{FaultContext, FaultId};
+pub use self::active::{
+    ActiveRule, AgentIdentifiers, ClearedFlag, FaultContext, FaultId, FaultRules, TooManyRules,
+    TriggeredFault,
+};
+pub use self::arguments::RuleArguments;
 pub(crate) use self::audit::Audit;
-pub use self::pattern::NamePatterns;
-pub use self::profile::Profile;
-pub use self::properties::FaultSite;
-pub use self::rule::{RuleDuration, name};
-#[expect(clippy::disallowed_types, reason = "released path")]
-pub use crate::deprecated::fault::{Fault, FaultRule, Injection, When};
-pub use crate::deprecated::in_fault::*;
-#[expect(clippy::disallowed_types, reason = "released path")]
-pub use crate::deprecated::rules::{ActiveRule, FaultRules, TriggeredFault};
-
-/// The kinds of fault.
-pub mod kind {
-    pub use super::catalog::{
-        Bit, Clock, Cut, DateForm, Disk, Document, Fetch, Framing, Http, Json, Manifest, Operation,
-        Problem, Redirect, ResponsePart, RetryAfter, Slow, Snapshot, Task, TaskPhase, Tls,
-    };
-    #[expect(clippy::disallowed_types, reason = "released path")]
-    pub use crate::deprecated::fault::Fault;
-    pub use crate::deprecated::in_fault_kind::*;
-}
-
-/// The active rules, and the decision whether one triggers.
-pub mod rules {
-    pub use super::active::{
-        AgentIdentifiers, ClearedFlag, FaultContext, FaultId, RULES_MAX, TooManyRules,
-    };
-    #[expect(clippy::disallowed_types, reason = "released path")]
-    pub use crate::deprecated::rules::{ActiveRule, FaultRules, TriggeredFault};
-}
+pub use self::catalog::{
+    Bit, Cut, DateForm, Disk, Document, Fault, Fetch, Framing, Http, Json, K3s, Manifest, Nginx,
+    Operation, Problem, Redirect, ResponsePart, RetryAfter, Slow, Snapshot, Task, TaskPhase, Tls,
+};
+pub use self::drops::Drops;
+pub use self::periods::FaultPeriod;
+pub use self::properties::{FaultSite, ResponseChange};
+pub use self::rule::{FaultRule, Injection, RuleDuration, name};

@@ -18,4 +18,4 @@ pub(crate) mod parameters;
 pub(crate) mod raw;
 pub mod reference;
 pub(crate) mod short_forms;
-pub mod validation;
+pub(crate) mod validation;

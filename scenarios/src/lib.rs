@@ -15,47 +15,48 @@
 // - `evaluation` uses them to give a finished run its verdict.
 // - `search` uses all of these.
 //
-// `deprecated` has the facades of released types, and `internal` exports their successors. Any
-// module may re-export a facade at its released path. Code in this crate imports an item from its
-// directory, not from the re-exports below.
+// Code in this crate imports an item from its directory, not from the re-exports below.
 
 mod checks;
 mod coverage;
-#[expect(clippy::disallowed_types, reason = "defines the facades")]
-mod deprecated;
-pub mod evaluation;
+mod evaluation;
 pub mod expect;
 pub mod fault;
 mod format;
-#[doc(hidden)]
-pub mod internal;
-pub mod scenario;
+mod scenario;
 mod search;
 mod setup;
 pub mod shipped;
 pub mod timeline;
 
-pub use checks::invariants;
-pub use coverage::skip;
-pub use format::{draft, reference, validation};
+pub use crate::checks::declarations::parse_declarations;
+pub use crate::checks::response_checks::{CheckedResponse, CompiledChecks};
+pub use crate::coverage::obstacles::Obstacles;
+pub use crate::coverage::skip::processes::{NodeUse, TEST_BUILDS};
+pub use crate::coverage::skip::selection::Skips;
+pub use crate::format::form::syntax::BYTES_MAX;
+pub use crate::format::parameters::Parameters;
+pub use crate::format::parameters::assignment::{Assignment, InvalidAssignment};
+pub use crate::scenario::added_faults::InvalidChange;
+pub use crate::scenario::changes::{FaultChange, Repetition};
+pub use crate::scenario::load::load_differences;
+pub use crate::scenario::ramp::Ramp;
+pub use crate::scenario::secret_labels::is_hidden_label;
+pub use crate::scenario::short_duration::DurationAdvice;
+pub use crate::scenario::tempo::Tempo;
+pub use crate::scenario::validated::overrides::Adjustments;
+pub use crate::scenario::validated::{NoScalableExpectation, Scenario};
+pub use crate::setup::version::VersionRange;
+pub use format::{draft, reference};
 pub use search::{capacity, finding, shrink};
-pub use setup::{node, population, portal, share};
 
-#[expect(clippy::disallowed_types, reason = "released path")]
-pub use expect::{Evidence, Expectation};
-pub use fault::periods::FaultPeriod;
-#[expect(clippy::disallowed_types, reason = "released path")]
-pub use fault::{Fault, FaultRule, Profile};
+pub use crate::checks::invariants::{InvariantId, InvariantSet, PortalKind};
+pub use crate::format::validation::{
+    SourceLocation, ValidationError, ValidationErrors, describe_invisible,
+};
+pub use crate::setup::node::{Cost, NodeModel};
+pub use crate::setup::population::{AGENTS_MAX, Arrival, Population, Stage};
+pub use crate::setup::portal::{ClearText, DocumentSpec, PortalSpec, SiteSpec};
+pub use crate::setup::share::Share;
 pub use format::form::leaf::read_duration;
-pub use invariants::{InvariantId, InvariantSet, PortalKind};
-pub use node::{Cost, NodeModel, Spread};
-pub use population::{Arrival, Population, Stage};
-pub use portal::{DocumentSpec, PortalSpec, SiteSpec};
-#[expect(clippy::disallowed_types, reason = "released path")]
-pub use scenario::{GeneratorLimits, Overrides, Scenario, schema};
-pub use share::Share;
-#[expect(clippy::disallowed_types, reason = "released path")]
-pub use timeline::{Action, Condition, OperationSpec, ReleaseSpec, ServerSelector, TimelineEntry};
-pub use validation::{ValidationError, ValidationErrors};
-
-pub use crate::deprecated::in_root::*;
+pub use scenario::{Overrides, schema};

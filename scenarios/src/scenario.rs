@@ -26,7 +26,4 @@ pub(crate) mod tempo;
 pub(crate) mod validated;
 pub(crate) mod written_times;
 
-pub use self::validated::{GeneratorLimits, Overrides, schema};
-#[expect(clippy::disallowed_types, reason = "released path")]
-pub use crate::deprecated::scenario::Scenario;
-pub use crate::format::form::syntax::BYTES_MAX;
+pub use self::validated::{Overrides, schema};

@@ -9,8 +9,8 @@
 //! Changes during the run belong in `timeline`. This directory uses only `format`, and `fault` for
 //! the portal's profile.
 
-pub mod node;
-pub mod population;
-pub mod portal;
-pub mod share;
+pub(crate) mod node;
+pub(crate) mod population;
+pub(crate) mod portal;
+pub(crate) mod share;
 pub(crate) mod version;

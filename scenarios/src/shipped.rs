@@ -1,5 +1,5 @@
 //! The scenarios that are embedded in the binary, in the form that
-//! [`Scenario::parse`](crate::Scenario::parse) accepts.
+//! [`Scenario::parse`](crate::scenario::validated::Scenario::parse) accepts.
 //!
 //! Where a scenario has gained keys that those types cannot express, this module has its last
 //! version without them. `failed-restores` and `damaged-servers` never had one. The `load-test`
@@ -7,7 +7,7 @@
 
 pub(crate) mod current;
 
-pub use crate::deprecated::shipped::{SHIPPED, find, shipped};
+pub use self::current::{SHIPPED, find, shipped};
 
 /// A scenario that is embedded in the binary.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

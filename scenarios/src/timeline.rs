@@ -18,11 +18,5 @@ pub(crate) mod inject;
 pub(crate) mod schedule;
 pub(crate) mod scope;
 
-pub use self::entry::{
-    AgentsCondition, ConsentSpec, Defect, OperationSpec, ReleaseSpec, ServerSelector,
-};
-#[expect(clippy::disallowed_types, reason = "released path")]
-pub use crate::deprecated::condition::{Condition, RequestsCondition};
-pub use crate::deprecated::in_timeline::*;
-#[expect(clippy::disallowed_types, reason = "released path")]
-pub use crate::deprecated::timeline::{Action, TimelineEntry};
+pub use self::entry::condition::Condition;
+pub use self::entry::{Action, Defect, OperationSpec, ReleaseSpec, ServerSelector, TimelineEntry};

@@ -36,7 +36,7 @@ pub(crate) mod duties;
 pub mod facts;
 mod field;
 pub(crate) mod host_task;
-pub mod installed;
+mod installed;
 pub mod last_use;
 pub(crate) mod leases;
 pub(crate) mod local_settings;
@@ -50,15 +50,26 @@ pub(crate) mod pass;
 pub mod probe;
 mod render;
 pub(crate) mod reporting;
-pub mod services;
+mod services;
 mod site;
 pub mod task;
 pub(crate) mod unit;
-pub mod values;
+mod values;
 pub mod volumes;
 
+pub use self::apply::{Findings, MANAGED_HEADER};
+pub use self::backoff::next_attempt;
+pub use self::ca_file::{CA_FILE_VARIABLE, CaFile, CaFileError};
+pub use self::duties::{Duty, DutyFailures, DutyResults};
+pub use self::host_task::{
+    CertificateDetails, HostState, InspectRequest, OwnerAliases, Task, TaskOutput,
+};
+pub use self::leases::{LEASES, RESERVATIONS, corrected_leases};
+pub use self::local_settings::LocalSettings;
+pub use self::managed::{MANAGED, ManagedService};
+pub use self::pass::Agent;
+pub use self::render::{DesiredFiles, RenderError};
+pub use self::reporting::{add_failure, fits_into_request};
+pub use self::unit::{Activity, Enablement, Suspension, UnitStatus};
 pub use reporting::report;
-pub use site::{UNKNOWN_SITE, rejection_reason};
-
-pub use crate::deprecated::checkin::Agent;
-pub use crate::deprecated::in_checkin::*;
+pub use site::rejection_reason;

@@ -14,8 +14,6 @@ use protocol::mutant;
 use crate::effect::{Evidence, StoreFailure, Ticket};
 pub use crate::work::Work;
 
-pub use crate::deprecated::in_journal::*;
-
 /// The record that is persisted before a task is issued. Each machine has its own work type; the
 /// default is the portal protocol's.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -44,18 +42,6 @@ pub struct Recorded<T, W = Work> {
 impl<T, W> Recorded<T, W> {
     pub fn record(&self) -> &StepRecord<W> {
         &self.record
-    }
-
-    /// The same task in its released or internal type.
-    #[doc(hidden)]
-    pub fn converted<U>(&self, task: U) -> Recorded<U, W>
-    where
-        W: Clone,
-    {
-        Recorded {
-            task,
-            record: self.record.clone(),
-        }
     }
 }
 

@@ -35,14 +35,10 @@
 //! assert_eq!(requests.len(), 1);
 //! ```
 
-pub mod backoff;
+mod backoff;
 pub mod checkin;
-#[expect(clippy::disallowed_types, reason = "defines the facades")]
-mod deprecated;
 mod duties;
 mod effect;
-#[doc(hidden)]
-pub mod internal;
 pub mod journal;
 pub mod limits;
 pub mod log_event;
@@ -52,8 +48,7 @@ pub mod port;
 mod reason;
 pub mod seed;
 mod severity;
-mod successor;
 pub mod time;
 mod work;
 
-pub use crate::deprecated::in_root::*;
+pub use crate::duties::{Duties, DutyProblem};

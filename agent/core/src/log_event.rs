@@ -14,7 +14,7 @@ use protocol::id::{
 use protocol::pbx::operation::{OperationKind, Reason, Step};
 use protocol::pbx::sync::{AddonReport, AddonState, DocumentResult, OperationState};
 use protocol::problem::ProblemCode;
-use record::Metric;
+use record::catalogue::Metric;
 
 use crate::checkin::log_event::LogEvent as CheckInEvent;
 use crate::effect::FieldPath;

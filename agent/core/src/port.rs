@@ -91,11 +91,9 @@ pub trait Watch<M: Machine> {
     fn wake(&mut self, _now: Now, _wake: Option<Wake>) {}
 
     /// The machine's state after its actions are drained. [`Watch::wake`] follows.
-    #[doc(hidden)]
     fn machine_settled(&mut self, _machine: &M) {}
 
     /// The machine's final state, after its `Exit` action. Only the live driver calls this.
-    #[doc(hidden)]
     fn machine_exited(&mut self, _machine: &M) {}
 }
 

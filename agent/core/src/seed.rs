@@ -4,8 +4,6 @@
 //! The values only add jitter and are not cryptographically secure. Keys and sealing get their
 //! randomness from the host.
 
-pub use crate::deprecated::in_seed::*;
-
 /// The seed of all random streams. The driver must pass a new one at each boot, or the jitter
 /// repeats.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]

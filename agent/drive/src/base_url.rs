@@ -13,8 +13,6 @@ use http::uri::{PathAndQuery, Scheme};
 use protocol::dialect::Dialect;
 use protocol::text::mask_url;
 
-pub use crate::deprecated::in_base_url::*;
-
 pub(crate) const HTTP_PORT: u16 = 80;
 const HTTPS_PORT: u16 = 443;
 /// How much of an invalid URL its error message quotes.
@@ -155,7 +153,6 @@ impl BaseUrl {
     }
 
     /// The dialect for signing requests to this URL.
-    #[doc(hidden)]
     pub fn locate(&self, dialect: &Dialect) -> Dialect {
         dialect.with_url_prefix(&self.prefix)
     }

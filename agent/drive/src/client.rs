@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use http::header::{CONNECTION, CONTENT_LENGTH, HOST, TRANSFER_ENCODING, USER_AGENT};
 use http::{HeaderMap, HeaderName, HeaderValue};
 use protocol::dialect::{Dialect, DialectFile};
-use record::internal::SourceLine;
+use record::SourceLine;
 use rustls::ClientConfig;
 use serde::{Deserialize, Serialize};
 
@@ -30,10 +30,8 @@ const FILE_BYTES_MAX: usize = 1 << 20;
 const PLACEHOLDER_NAME_BYTES: RangeInclusive<usize> = 2..=20;
 
 /// In the value of a `--header`, stands for a new ID for each request.
-#[doc(hidden)]
 pub const REQUEST_ID: &str = "{request_id}";
 /// Stands for a W3C trace context with that ID.
-#[doc(hidden)]
 pub const TRACEPARENT: &str = "{traceparent}";
 
 /// Client options as given on the command line.
@@ -125,13 +123,11 @@ impl Client {
     }
 
     /// Makes [`Self::dialect`] sign requests for this base URL. A serialized client forgets it.
-    #[doc(hidden)]
     pub fn locate_dialect(&mut self, base: &BaseUrl) {
         self.dialect = base.locate(&self.dialect);
     }
 
     /// A copy for another machine, where the header files do not exist.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_fixed_headers(&self) -> Self {
         Self {
@@ -141,7 +137,6 @@ impl Client {
     }
 
     /// The addresses of `--source-address`.
-    #[doc(hidden)]
     pub fn source_addresses(&self) -> &[IpAddr] {
         &self.source_addresses
     }
@@ -228,7 +223,6 @@ impl Client {
     }
 
     /// The headers with a placeholder, which the transport does not send itself.
-    #[doc(hidden)]
     pub fn id_headers(&self) -> Result<Vec<(HeaderName, String)>, String> {
         let headers =
             parse_headers("--header", &self.headers).map_err(|error| error.to_string())?;
@@ -279,7 +273,6 @@ pub fn read_headers(option: &str, values: &[String]) -> Result<HeaderMap, String
 }
 
 /// The validated values of `--control-header`.
-#[doc(hidden)]
 #[derive(Clone, Default)]
 pub struct ControlHeaders {
     pub initial: HeaderMap,

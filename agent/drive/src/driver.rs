@@ -24,8 +24,6 @@ use protocol::limits::LOG_TAIL_LINES_MAX;
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
-pub use crate::deprecated::in_driver::*;
-
 /// The I/O implementations that a machine runs against.
 #[derive(Debug)]
 pub struct World<P, H, S, C, W> {

@@ -14,8 +14,6 @@ use std::path::{Component, Path, PathBuf};
 
 use crate::{crash_point, fail_point};
 
-pub use crate::deprecated::in_files::*;
-
 /// The root of an agent's paths: `/` on a real node, or a directory in tests and simulations
 /// (FILE-14).
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -8,16 +8,14 @@ use agent_core::port::Portal;
 use bytes::Bytes;
 use http::header::{AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE, IF_NONE_MATCH};
 use http::{HeaderMap, HeaderValue, Method};
+use protocol::checkin::report::Daemon;
 use protocol::checkin::{self, CheckIn, Reply, ServiceReport, read_reply};
 use protocol::endpoint::Endpoint;
-use protocol::internal::{Daemon, Report};
 use record::Outcome;
 
 use crate::intercept::{Intercepted, Interceptor};
 use crate::meter::{InFlightCall, Meter};
 use crate::transport::{Connection, Exchange, TimeoutMode, Transport};
-
-pub use crate::deprecated::in_http_manager::*;
 
 /// One agent's HTTP client for its Manager.
 #[derive(Debug)]
@@ -63,17 +61,7 @@ impl<M: Meter> HttpManager<M> {
         }
     }
 
-    /// Sets the status of postsrsd for the following check-ins.
-    pub fn set_postsrsd(&mut self, status: Option<ServiceReport>) {
-        let daemons = match status {
-            Some(status) => vec![(Daemon::Postsrsd, status)],
-            None => Vec::new(),
-        };
-        self.set_other_daemons(daemons);
-    }
-
     /// Sets the daemons that the following check-ins list in addition to the services.
-    #[doc(hidden)]
     pub fn set_other_daemons(&mut self, daemons: Vec<(Daemon, ServiceReport)>) {
         self.other_daemons = daemons;
     }
@@ -134,15 +122,7 @@ where
             method: Method::POST,
             path: checkin::PATH,
             headers: self.headers(&request),
-            body: Bytes::from(
-                Report::new(
-                    &request.report,
-                    self.other_daemons
-                        .iter()
-                        .map(|(daemon, status)| (*daemon, status)),
-                )
-                .to_json(),
-            ),
+            body: Bytes::from(request.report.to_json(&self.other_daemons)),
             patience: TimeoutMode::Whole,
         };
 

@@ -11,10 +11,9 @@ use agent_core::port::Portal;
 use bytes::Bytes;
 use http::header::{ACCEPT, CONTENT_TYPE};
 use http::{HeaderMap, HeaderName, HeaderValue, Method};
-use protocol::dialect::{Dialect, SignedRequest};
+use protocol::dialect::{Dialect, HeaderValues, RequestValues, SignedRequest};
 use protocol::endpoint::Endpoint;
 use protocol::id::{ClusterId, NodeName};
-use protocol::internal::{HeaderValues, RequestValues};
 use protocol::json::JsonError;
 use protocol::pbx::cache::{ReplyReader, RequestWriter};
 use protocol::pbx::call::{BrokenBody, Reply, Request, read_reply};
@@ -25,8 +24,6 @@ use record::Outcome;
 use crate::intercept::{Intercepted, Interceptor};
 use crate::meter::{InFlightCall, Meter};
 use crate::transport::{Connection, Exchange, RawResponse, TimeoutMode, Transport};
-
-pub use crate::deprecated::in_http_portal::*;
 
 /// Holds an agent's private keys.
 pub trait Signer: Send {
@@ -164,7 +161,6 @@ impl<S: Signer, M: Meter> HttpPortal<S, M> {
     }
 
     /// Sets the values of a dialect's `{cluster_id}` and `{node_name}`.
-    #[doc(hidden)]
     #[must_use]
     pub fn for_node(mut self, cluster: &ClusterId, node: &NodeName) -> Self {
         if self.dialect_headers.dialect().shapes_requests() {
@@ -233,8 +229,6 @@ impl<S: Signer, M: Meter> HttpPortal<S, M> {
             why: failure.to_string().into(),
         }
     }
-
-    #[doc(hidden)]
     pub fn meter(&self) -> &M {
         &self.meter
     }

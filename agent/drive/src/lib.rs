@@ -36,28 +36,24 @@
 //! # }
 //! ```
 
-pub mod base_url;
+mod base_url;
 pub mod client;
-pub mod clock;
+mod clock;
 pub mod crash;
-mod deprecated;
 pub mod dns;
-pub mod driver;
+mod driver;
 mod error_text;
-pub mod failure;
+mod failure;
 pub mod files;
 mod header_files;
 mod http2;
-pub mod http_manager;
-pub mod http_portal;
+mod http_manager;
+mod http_portal;
 pub mod intercept;
-#[doc(hidden)]
-pub mod internal;
 mod keep_alive;
-pub mod meter;
-pub mod observe;
+mod meter;
+mod observe;
 mod race;
-#[doc(hidden)]
 pub mod secrets;
 mod tcp;
 pub mod tls;
@@ -65,16 +61,14 @@ pub mod transport;
 mod tunnel;
 pub mod unmeasured;
 
+pub use crate::base_url::Host;
+pub use crate::driver::log_event;
+pub use crate::error_text::error_chain;
 pub use base_url::{BaseUrl, InvalidUrl};
 pub use clock::{NodeClock, SystemClock};
 pub use driver::{Driver, ExitReason, World};
 pub use failure::Failure;
 pub use http_manager::HttpManager;
 pub use http_portal::{DialectHeaders, HttpPortal, Signer};
-pub use meter::{CallRecord, Connect, Meter};
+pub use meter::{CallRecord, Meter};
 pub use observe::Observer;
-pub use transport::{
-    Connection, Exchange, RawResponse, Settings, TimeoutMode, Timeouts, Transport,
-};
-
-pub use crate::deprecated::in_root::*;

@@ -36,23 +36,18 @@ pub trait Meter: Send {
     }
 
     /// The sizes of both bodies, just before the end of a request that got a response.
-    #[doc(hidden)]
     fn transferred(&mut self, _sent: usize, _received: usize) {}
 
     /// The HTTP status, just before the end of a request that got a response.
-    #[doc(hidden)]
     fn responded(&mut self, _status: u16) {}
 
     /// How the request used its connection, just before its end.
-    #[doc(hidden)]
     fn used_connection(&mut self, _usage: ConnectionUsage) {}
 
     /// The request in flight opened the connection of `_call`, and then needed another one.
-    #[doc(hidden)]
     fn replaced_connection(&mut self, _call: &CallRecord) {}
 
     /// A simulated fault of the node keeps the request in flight from being sent.
-    #[doc(hidden)]
     fn blocked(&mut self) {}
 }
 

@@ -15,8 +15,7 @@ use std::path::Path;
 use std::sync::{LazyLock, PoisonError, RwLock, RwLockReadGuard};
 
 use protocol::text::printable;
-pub use redaction::{Patterns, REDACTED, SecretSet};
-use redaction::{VALUE_BYTES_MIN, replace_ranges};
+use redaction::{REDACTED, SecretSet, replace_ranges};
 
 pub use self::recognize::is_sensitive_name;
 
@@ -93,7 +92,6 @@ pub(crate) fn add_header(name: &str, value: &str) {
 
 /// Registers the values of a dialect's headers, and those that it adds under a name such as
 /// `api_key`.
-#[doc(hidden)]
 pub fn add_dialect(dialect: &protocol::dialect::Dialect) {
     for header in dialect.signature_headers() {
         if header.is_constant() {
@@ -124,13 +122,11 @@ pub fn add_dialect(dialect: &protocol::dialect::Dialect) {
 
 /// Whether a label holds a credential, by its own name or by that under which a registered dialect
 /// sends it.
-#[doc(hidden)]
 pub fn is_secret_label(name: &str) -> bool {
     is_sensitive_name(name) || registry().secret_labels.contains(name)
 }
 
 /// Registers the labels that [hold a credential](is_secret_label).
-#[doc(hidden)]
 pub fn add_labels(labels: &BTreeMap<String, String>) {
     for (name, value) in labels {
         if is_secret_label(name) {

@@ -25,8 +25,6 @@ use rustls::{
 };
 use rustls_platform_verifier::Verifier;
 
-pub use crate::deprecated::in_tls::*;
-
 /// The certificate authorities trusted for the portal.
 #[derive(Debug, Clone, Default)]
 pub enum Trust {
@@ -63,8 +61,6 @@ impl Trust {
         parse_certificates(text).map(Trust::Also)
     }
 }
-
-#[doc(hidden)]
 pub fn parse_certificates(text: &[u8]) -> Result<Vec<CertificateDer<'static>>, TlsConfigError> {
     let parsed: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text).collect();
     match parsed {
@@ -80,7 +76,6 @@ pub fn key_pair_problem(certificate: &[u8], key: &[u8]) -> Option<&'static str> 
 }
 
 /// Why a certificate and its key are unusable.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum KeyPairProblem {
@@ -100,7 +95,6 @@ impl KeyPairProblem {
 }
 
 /// Like [`key_pair_problem`], for a caller that decides on the problem.
-#[doc(hidden)]
 pub fn check_key_pair(certificate: &[u8], key: &[u8]) -> Option<KeyPairProblem> {
     let Ok(chain) = parse_certificates(certificate) else {
         return Some(KeyPairProblem::NoCertificate);
@@ -119,13 +113,11 @@ static KEY_EXCHANGE: OnceLock<&'static dyn SupportedKxGroup> = OnceLock::new();
 
 /// Makes this process's later providers use `group` in place of ring's group of the same name. Only
 /// the first call has an effect.
-#[doc(hidden)]
 pub fn replace_key_exchange(group: &'static dyn SupportedKxGroup) {
     KEY_EXCHANGE.get_or_init(|| group);
 }
 
 /// ring's provider, with the group of [`replace_key_exchange`].
-#[doc(hidden)]
 pub fn base_provider() -> CryptoProvider {
     let mut provider = rustls::crypto::ring::default_provider();
     if let Some(&replacement) = KEY_EXCHANGE.get() {
@@ -163,7 +155,6 @@ pub fn client_config(trust: &Trust) -> Result<ClientConfig, TlsConfigError> {
 
 /// Like [`client_config`], for many agents that connect to the same server. `trust` must have an
 /// authority.
-#[doc(hidden)]
 pub fn fleet_client_config(trust: &Trust) -> Result<ClientConfig, TlsConfigError> {
     client_config_with(Arc::new(chain_cache::ChainCache::new(verifier(trust)?)))
 }
@@ -193,7 +184,6 @@ fn root_store(authorities: &[CertificateDer<'static>]) -> Result<RootCertStore, 
 }
 
 /// Like [`client_config`], with the caller's verifier.
-#[doc(hidden)]
 pub fn client_config_with(
     verifier: Arc<dyn ServerCertVerifier>,
 ) -> Result<ClientConfig, TlsConfigError> {
@@ -202,7 +192,6 @@ pub fn client_config_with(
 }
 
 /// Loads the platform's trust store, and adds `authorities`.
-#[doc(hidden)]
 pub fn platform_verifier(
     authorities: &[CertificateDer<'static>],
 ) -> Result<Arc<dyn ServerCertVerifier>, TlsConfigError> {

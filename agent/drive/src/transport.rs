@@ -32,7 +32,7 @@ use http::header::{ACCEPT_ENCODING, HOST};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Uri};
 use protocol::limits;
 use protocol::text::{describe_compression, describe_redirect};
-use record::internal::{HttpClient, HttpVersion};
+use record::traffic::{HttpClient, HttpVersion};
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use tokio::time::{Instant, sleep_until};
@@ -42,8 +42,7 @@ use self::active::{ActiveConnection, ExchangeError, RequestTimeout};
 pub(crate) use self::go::ResponseError;
 use self::idle_closes::IdleCloses;
 use self::stream::Stream;
-#[doc(hidden)]
-pub use self::usage::{CompressedBody, ConnectionUsage};
+pub use self::usage::ConnectionUsage;
 use crate::base_url::{BaseUrl, Host};
 use crate::failure::Failure;
 use crate::header_files::{HeaderFiles, HeaderSource};
@@ -51,8 +50,6 @@ use crate::intercept::NoResponse;
 use crate::keep_alive::IdleTimeout;
 use crate::observe::Observer;
 use crate::{dns, tcp, tls};
-
-pub use crate::deprecated::in_transport::*;
 
 /// Ends the message of a [`Failure::StaleConnection`] whose likely cause is an idle timeout that
 /// the server did not announce.
@@ -286,7 +283,6 @@ impl Transport {
 
     /// Returns a transport whose connections all use this source address, and therefore its IP
     /// version.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_fixed_source(&self, source: IpAddr) -> Self {
         Self {
@@ -298,7 +294,6 @@ impl Transport {
 
     /// For a server that never closes an idle connection unannounced. A broken connection is then
     /// reported as what it is.
-    #[doc(hidden)]
     #[must_use]
     pub fn without_stale_connections(self) -> Self {
         Self {
@@ -318,7 +313,6 @@ impl Transport {
     }
 
     /// Makes the connections behave like those of this client.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_client(self, client: HttpClient) -> Self {
         let tls = self.shared.secure.as_ref().map(|it| &it.config);
@@ -346,14 +340,12 @@ impl Transport {
     }
 
     /// The headers that the next request would get. The user's values are marked as sensitive.
-    #[doc(hidden)]
     pub fn headers(&self) -> Arc<HeaderMap> {
         let files = self.shared.header_files.as_ref();
         files.map_or_else(|| Arc::clone(&self.shared.headers), HeaderFiles::current)
     }
 
     /// Why the latest change of a header file was not applied.
-    #[doc(hidden)]
     pub fn header_file_error(&self) -> Option<String> {
         self.shared.header_files.as_ref()?.error()
     }
@@ -459,7 +451,6 @@ impl Connection {
 
     /// Whether the latest exchange probably failed because of an idle timeout that the server
     /// should have announced.
-    #[doc(hidden)]
     pub fn suspects_idle_timeout(&self, failure: &Failure) -> bool {
         matches!(failure, Failure::StaleConnection)
             && self.idle_timeout.is_none()
@@ -467,7 +458,6 @@ impl Connection {
     }
 
     /// How the latest exchange used the connection.
-    #[doc(hidden)]
     pub fn usage(&self) -> ConnectionUsage {
         ConnectionUsage {
             keeps_http2: self.session.is_some(),
@@ -481,7 +471,6 @@ impl Connection {
     }
 
     /// The `Accept-Encoding` of a request for which the user has set none.
-    #[doc(hidden)]
     pub fn accept_encoding(&self) -> HeaderValue {
         match self.usage.client {
             HttpClient::Default => IDENTITY,
@@ -500,7 +489,6 @@ impl Connection {
     }
 
     /// The address at the other end of the latest connection, which is the proxy's if there is one.
-    #[doc(hidden)]
     pub fn peer(&self) -> Option<IpAddr> {
         self.peer
     }

@@ -18,8 +18,6 @@
 //! - `volumes`: creates directories strictly below a mount point.
 //! - `mailboxes`: lists the mailboxes and removes those of deleted accounts.
 //! - `owners`: maps user and group names to IDs.
-
-#[doc(hidden)]
 pub mod environment;
 pub mod host;
 pub mod last_use;
@@ -34,7 +32,6 @@ mod revivals;
 mod secrets;
 pub mod settings;
 mod sockets;
-#[doc(hidden)]
 pub mod status;
 mod takeover;
 mod udp_drops;

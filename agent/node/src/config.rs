@@ -12,8 +12,6 @@ use protocol::dialect::Dialect;
 use protocol::id::{ClusterId, EnrollmentToken, NodeName, ServerId};
 use serde_json::{Map, Value};
 
-pub use crate::deprecated::in_config::*;
-
 pub const PATH: &str = "/etc/pbx-agent/config.yaml";
 
 const BYTES_MAX: usize = 64 * 1024;
@@ -37,14 +35,6 @@ pub struct Config {
     pub proxy: Option<String>,
     /// Overrides the URL of the provider's metadata service.
     pub metadata_url: Option<String>,
-}
-
-/// The successor of [`Config`], with the keys that were added after its release.
-#[doc(hidden)]
-#[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct NodeConfig {
-    pub base: Config,
     /// Replaces the metadata service (ENR-2).
     pub server_id: Option<ServerId>,
 }
@@ -157,26 +147,8 @@ fn quoted_list(keys: &[&str]) -> String {
 }
 
 impl Config {
-    /// Parses the file's content, stopping at the first error.
-    pub fn parse(text: &str) -> Result<Self, ConfigError> {
-        Self::parse_for(text, &Dialect::default())
-    }
-
-    /// Like [`Config::parse`], for a portal whose URL may end in the base path of `dialect`.
-    pub fn parse_for(text: &str, dialect: &Dialect) -> Result<Self, ConfigError> {
-        let config = NodeConfig::parse(text, dialect)?;
-        match config.server_id {
-            None => Ok(config.base),
-            Some(_) => Err(ConfigError::Value {
-                key: "server_id",
-                why: "this program does not support it; use `metadata_url`",
-            }),
-        }
-    }
-}
-
-impl NodeConfig {
-    /// Parses the file's content, stopping at the first error.
+    /// Parses the file's content, stopping at the first error. The portal's URL may end in the
+    /// base path of `dialect`.
     pub fn parse(text: &str, dialect: &Dialect) -> Result<Self, ConfigError> {
         let mut fields = parse_fields(text)?;
         let unknown = fields.keys().find(|key| !KEYS.contains(&key.as_str()));
@@ -213,7 +185,7 @@ impl NodeConfig {
             without_token(text)?;
         }
 
-        let base = Config {
+        Ok(Self {
             portal,
             agent: agent_core::pbx::facts::Config {
                 cluster_id,
@@ -223,9 +195,8 @@ impl NodeConfig {
             ca_file: take_string("ca_file")?.map(PathBuf::from),
             proxy: take_string("proxy")?.map(proxy).transpose()?,
             metadata_url: take_string("metadata_url")?.map(metadata_url).transpose()?,
-        };
-        let server_id = fields.get("server_id").map(server_id).transpose()?;
-        Ok(Self { base, server_id })
+            server_id: fields.get("server_id").map(server_id).transpose()?,
+        })
     }
 }
 
@@ -345,6 +316,10 @@ fn without_token_entry(text: &str, token: &str) -> impl Iterator<Item = String> 
 mod tests {
     use super::*;
 
+    fn parse(text: &str) -> Result<Config, ConfigError> {
+        Config::parse(text, &Dialect::default())
+    }
+
     const TEXT: &str = "\
 # written by cloud-init
 portal: https://agents.example.com/agent/v1
@@ -357,7 +332,7 @@ ca_file: /etc/ssl/lab.pem
 
     #[test]
     fn file_15_parses_portal_and_node_identity() {
-        let config = Config::parse(TEXT).unwrap();
+        let config = parse(TEXT).unwrap();
         let dialect = Dialect::default();
         assert_eq!(
             config.portal,
@@ -419,7 +394,7 @@ ca_file: /etc/ssl/lab.pem
             (String::new(), "expected `key: value` lines"),
         ];
         for (text, expected) in rows {
-            let message = Config::parse(&text).unwrap_err().to_string();
+            let message = parse(&text).unwrap_err().to_string();
             assert!(message.contains(expected), "{message}");
             assert!(!message.contains("canary"), "{message}");
         }
@@ -428,7 +403,7 @@ ca_file: /etc/ssl/lab.pem
     #[test]
     fn rejects_proxy_with_password_without_quoting_it() {
         let parse_with_proxy = |proxy: &str| {
-            Config::parse(&format!(
+            parse(&format!(
                 "portal: https://a.example\ncluster_id: c\nnode_name: n\nproxy: '{proxy}'\n"
             ))
         };
@@ -480,7 +455,7 @@ ca_file: /etc/ssl/lab.pem
                 text.replace('P', "https://a.example")
                     .replace('T', "pbx_enroll_0123456789abcdef")
             };
-            assert!(Config::parse(&fill(text)).unwrap().agent.token.is_some());
+            assert!(parse(&fill(text)).unwrap().agent.token.is_some());
             assert_eq!(without_token(&fill(text)), Ok(fill(expected)));
         }
     }

@@ -1,5 +1,5 @@
 //! Performs the engine's tasks on a real node and observes the node's state. Start at [`Node`].
-//! [`Task`](agent_core::internal::pbx::Task) documents each task.
+//! [`Task`](agent_core::pbx::Task) documents each task.
 //!
 //! This module makes no decisions, and retries only single requests within a task. A task can be
 //! repeated after a crash at any point, so it checks whether each effect has already happened.
@@ -38,7 +38,6 @@ mod problems;
 mod recovery;
 mod restarts;
 mod scratch;
-#[doc(hidden)]
 pub mod snapshots;
 mod support;
 pub mod systemd;
@@ -46,10 +45,8 @@ mod task;
 mod updates;
 
 pub(crate) use self::k3s::RUNNING_CONFIG;
-pub use self::node::{Node, NodeOpenError};
+pub use self::node::Node;
 pub(crate) use self::restarts::UNIT_RESTARTS;
 pub use self::support::random_bytes;
-#[doc(hidden)]
 pub use self::updates::rehearsal::Rehearsal;
 pub use self::updates::{binaries, slots};
-pub use crate::deprecated::in_host::*;

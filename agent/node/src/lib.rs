@@ -9,18 +9,10 @@ mod child;
 mod conditions;
 pub mod config;
 mod crashes;
-#[expect(
-    clippy::disallowed_types,
-    clippy::disallowed_methods,
-    reason = "defines the facades"
-)]
-mod deprecated;
 mod environment_file;
 pub mod host;
-#[doc(hidden)]
 pub mod login_path;
 mod pem;
-#[doc(hidden)]
 pub mod portal_errors;
 mod process_file;
 pub mod records;
@@ -29,8 +21,6 @@ mod run_file;
 pub mod server_id;
 pub mod state;
 pub mod status;
-#[doc(hidden)]
-pub mod textfile;
-#[doc(hidden)]
+mod textfile;
 pub mod trust;
 pub mod uninstall;

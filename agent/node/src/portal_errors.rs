@@ -5,9 +5,9 @@
 
 use std::pin::Pin;
 
-use agent_drive::base_url::Host;
 use agent_drive::intercept::{Intercepted, Interceptor, NoResponse};
-use agent_drive::{Failure, RawResponse};
+use agent_drive::transport::RawResponse;
+use agent_drive::{Failure, Host};
 
 use crate::config::Config;
 use crate::trust::Rejection;

@@ -8,11 +8,11 @@
 use std::fmt;
 use std::sync::Arc;
 
-use agent_core::internal::pbx::{Correction, EnrollmentSettings};
 use agent_core::machine::KeyHandle;
 use agent_core::pbx::durable::{
     Durable, EnrollStep, Enrollment, Identity, KeyPairs, LoadStateError,
 };
+use agent_core::pbx::{Correction, EnrollmentSettings};
 use agent_drive::files::Root;
 use protocol::seal::{Sealed, SealingSecretKey, Secret};
 use protocol::sign::{Signature, SigningKey, SigningPublicKey};
@@ -21,8 +21,6 @@ use serde_json::value::RawValue;
 use zeroize::Zeroizing;
 
 use crate::state::{self, LoadedRecord, RecordFile, StateDir, StateError, parse_record};
-
-pub use crate::deprecated::in_records::*;
 
 const IDENTITY: &str = "identity.json";
 const STATE: &str = "state.json";
@@ -327,7 +325,6 @@ impl<'a> Records<'a> {
 }
 
 /// Like [`Records::open`], but takes no lock and changes no files.
-#[doc(hidden)]
 pub fn peek(root: &Root) -> Result<RecoveredState, RecoveryError> {
     let identity_record = state::load_read_only(root, IDENTITY, parse_record)?;
     let loaded_state = state::load_read_only(root, STATE, parse_state)?;

@@ -28,7 +28,6 @@ impl Binding {
 
     /// The stored binding, unless the enrollment has yet to read the server ID, as after a new
     /// token (ENR-12).
-    #[doc(hidden)]
     pub fn of(root: &Root, durable: &Durable) -> Option<Self> {
         let enrollment = durable.enrollment.as_deref();
         Self::read(root).filter(|_| enrollment.is_none_or(|it| it.server_id.is_some()))

@@ -21,8 +21,6 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
-pub use crate::deprecated::in_state::*;
-
 /// The state directory of `pbx-agent`.
 pub const PATH: &str = "/var/lib/pbx-agent";
 

@@ -31,20 +31,15 @@ use serde::{Deserialize, Serialize};
 
 use self::assessment::Evidence;
 pub(crate) use self::heartbeat::HEARTBEAT;
-#[doc(hidden)]
 pub use self::heartbeat::Heartbeat;
 use self::last_operation::LastOperation;
 pub(crate) use self::phase::PHASE;
-#[doc(hidden)]
 pub use self::phase::Phase;
 pub(crate) use self::progress::PROGRESS;
 use self::progress::Progress;
 pub(crate) use self::restarts::RESTARTS;
-#[doc(hidden)]
 pub use self::restarts::Restarts;
 pub(crate) use self::watchdog::WATCHDOG_DROP_IN;
-#[doc(hidden)]
-pub use self::writer::StatusWatch;
 pub use self::writer::StatusWriter;
 use crate::conditions::{Condition, Kind, node as kinds};
 use crate::config::Config;
@@ -56,8 +51,6 @@ use crate::run_file;
 use crate::server_id::Binding;
 use crate::state::{StateDir, StateError};
 use crate::trust::CaFile;
-
-pub use crate::deprecated::in_status::*;
 
 /// The running agent's last successful sync report.
 pub(crate) const REPORT: &str = "/run/pbx-agent/report.json";
@@ -103,7 +96,6 @@ pub struct Status {
 }
 
 /// A [`Status`] with the conclusions that `status --wait` and the metrics need.
-#[doc(hidden)]
 #[derive(Debug, Serialize)]
 pub struct Health {
     #[serde(flatten)]
@@ -123,7 +115,6 @@ pub struct Health {
 }
 
 /// The reason why the desired state is not in effect.
-#[doc(hidden)]
 #[derive(Debug, PartialEq, Eq)]
 pub enum Unapplied<'a> {
     /// It can still be applied.
@@ -176,7 +167,6 @@ impl Health {
     }
 
     /// The message of the first condition that is a warning or critical.
-    #[doc(hidden)]
     pub fn first_warning(&self) -> Option<&str> {
         let mut conditions = self.conditions.iter();
         let condition = conditions.find(|it| !it.is_only_information())?;
@@ -533,7 +523,8 @@ mod tests {
         let root = Root::new(node.path());
         let status = |token: &str| {
             let config = format!("portal: https://a.example\ncluster_id: c\nnode_name: n\n{token}");
-            let config = Config::parse(&config).map_err(|error| error.to_string());
+            let config =
+                Config::parse(&config, &Default::default()).map_err(|error| error.to_string());
             Status::of(&root, "1.4.0".parse().unwrap(), config).unwrap()
         };
         assert_eq!(status("enrollment_token: t\n").idle_reason, None);

@@ -25,8 +25,6 @@ use crate::status::{
 };
 use crate::textfile;
 
-pub use crate::deprecated::in_uninstall::*;
-
 /// The name prefixes of the agent's units: its own service, the update rollback and the upgrade
 /// rollback.
 const UNIT_PREFIXES: [&str; 3] = ["pbx-agent.", "pbx-agent-rollback.", "pbx-upgrade-return."];

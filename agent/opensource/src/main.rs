@@ -14,16 +14,13 @@ use std::time::Duration;
 use agent_core::checkin::durable::Durable;
 use agent_core::checkin::facts::BootFacts;
 use agent_core::checkin::log_event::{LogEvent, RunOutcome};
-use agent_core::internal::Port;
-use agent_core::internal::checkin::{Agent, Duty, TaskOutput};
+use agent_core::checkin::{Agent, Duty, TaskOutput};
 use agent_core::machine::{Action, Input};
 use agent_core::port::{Clock as _, Watch};
 use agent_core::seed::Seed;
 use agent_core::time::Now;
-use agent_drive::clock::NodeClock;
-use agent_drive::driver::{Driver, ExitReason, World};
 use agent_drive::files::Root;
-use agent_drive::http_manager::HttpManager;
+use agent_drive::{Driver, ExitReason, HttpManager, NodeClock, World};
 use agent_node::checkin::environment::EnvironmentFiles;
 use agent_node::checkin::host::Host;
 use agent_node::checkin::last_use::UsageReports;
@@ -243,9 +240,9 @@ fn run(
         recorder.lock().findings.initial_restart_counts = restart_counts;
 
         let world = World {
-            portal: Port(Manager::new(client(&settings)?, host.clone())),
-            host: Port(host.clone()),
-            store: Port(host.clone()),
+            portal: Manager::new(client(&settings)?, host.clone()),
+            host: host.clone(),
+            store: host.clone(),
             clock: NodeClock::start(),
             watch: recorder.clone(),
         };

@@ -8,7 +8,7 @@ use std::io::Write as _;
 
 use anyhow::Context as _;
 use axum::routing::get;
-use mock_portal::internal::kubernetes::Kubernetes;
+use mock_portal::kubernetes::Kubernetes;
 use tokio::net::TcpListener;
 
 #[tokio::main(flavor = "current_thread")]

@@ -45,7 +45,7 @@ fn check(root: &Root, dialect_file: Option<&Path>) -> anyhow::Result<()> {
     let config = read_config(root, &dialect_in(dialect_file)?)?;
     records::peek(root)?;
     build::release_keys()?;
-    Clients::new(root, &config.base)?;
+    Clients::new(root, &config)?;
     Ok(())
 }
 

@@ -15,7 +15,7 @@ use std::io::{self, IsTerminal as _, Write as _};
 use std::process::ExitCode;
 
 use agent_drive::files::Root;
-use agent_node::config::{self, NodeConfig};
+use agent_node::config::{self, Config};
 use agent_node::host::binaries::AgentBinaries;
 use agent_node::host::slots;
 use agent_node::host::systemd::Units;
@@ -177,7 +177,7 @@ fn run_command(command: AgentCommand, root: &Root) -> Result<(), Failure> {
 }
 
 /// Reads the node's configuration file.
-fn read_config(root: &Root, dialect: &Dialect) -> anyhow::Result<NodeConfig> {
+fn read_config(root: &Root, dialect: &Dialect) -> anyhow::Result<Config> {
     let path = root.path(config::PATH);
     let display_path = || path.display().to_string();
     let metadata = fs::metadata(&path).with_context(|| match path.try_exists() {
@@ -187,7 +187,7 @@ fn read_config(root: &Root, dialect: &Dialect) -> anyhow::Result<NodeConfig> {
     // A FIFO or device could be read forever.
     anyhow::ensure!(metadata.is_file(), "{}: not a regular file", display_path());
     let text = fs::read_to_string(&path).with_context(display_path)?;
-    NodeConfig::parse(&text, dialect).with_context(display_path)
+    Config::parse(&text, dialect).with_context(display_path)
 }
 
 fn roll_back(root: &Root) -> Result<(), Failure> {

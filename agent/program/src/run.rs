@@ -6,17 +6,14 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use agent_core::internal::Port;
-use agent_core::internal::pbx::Agent;
+use agent_core::pbx::Agent;
 use agent_core::pbx::facts::BootFacts;
 use agent_core::seed::Seed;
 use agent_drive::client::read_dialect;
-use agent_drive::clock::NodeClock;
-use agent_drive::driver::{Driver, World};
 use agent_drive::files::Root;
-use agent_drive::http_portal::{DialectHeaders, HttpPortal};
 use agent_drive::transport::{Settings, Transport};
-use agent_node::config::{Config, NodeConfig};
+use agent_drive::{DialectHeaders, Driver, HttpPortal, NodeClock, World};
+use agent_node::config::Config;
 use agent_node::host::download::Downloads;
 use agent_node::host::{Node, binaries, random_bytes};
 use agent_node::login_path;
@@ -24,7 +21,7 @@ use agent_node::portal_errors::PortalErrors;
 use agent_node::records::{Records, RecoveredState};
 use agent_node::server_id::Binding;
 use agent_node::state::StateDir;
-use agent_node::status::{Restarts, StatusWatch, StatusWriter};
+use agent_node::status::{Restarts, StatusWriter};
 use agent_node::trust::{self, CaFile};
 use anyhow::Context as _;
 use protocol::dialect::Dialect;
@@ -79,7 +76,7 @@ pub(crate) fn run(
     let (records, recovered) = Records::open(&state_dir).map_err(anyhow::Error::from)?;
     let stored = StoredState { records, recovered };
     let facts = BootFacts {
-        config: config.base.agent.clone(),
+        config: config.agent.clone(),
         agent_version: build::version(),
         rolled_back_from: binaries::rolled_back_from(&state_dir)?,
         arch: build::ARCH,
@@ -116,14 +113,14 @@ struct StoredState<'a> {
 async fn drive<'a>(
     root: &Root,
     state_dir: &'a StateDir,
-    config: NodeConfig,
+    config: Config,
     facts: BootFacts,
     dialect: PortalDialect<'_>,
     stored: StoredState<'a>,
     status: StatusWriter,
 ) -> anyhow::Result<()> {
     let StoredState { records, recovered } = stored;
-    let Clients { portal, downloads } = Clients::new(root, &config.base)?;
+    let Clients { portal, downloads } = Clients::new(root, &config)?;
     let RecoveredState {
         mut durable,
         problems,
@@ -133,13 +130,12 @@ async fn drive<'a>(
     }
 
     let version = facts.agent_version.clone();
-    let node = Node::open_configured(
+    let node = Node::open(
         root, state_dir, records, problems, &config, version, downloads,
     )
     .await?;
     Restarts::record_working(root);
     node.rehearse_updates(check::rehearsal(root, dialect.file));
-    let config = config.base;
     node.review_enrollment(&mut durable, &config, dialect.headers.dialect());
 
     let errors = Box::new(PortalErrors::of(&config));
@@ -147,10 +143,10 @@ async fn drive<'a>(
         portal: HttpPortal::new(&portal, dialect.headers, node.clone(), ())
             .for_node(&config.agent.cluster_id, &config.agent.node_name)
             .intercepted_by(Some(errors)),
-        host: Port(node.clone()),
-        store: Port(node.clone()),
+        host: node.clone(),
+        store: node.clone(),
         clock: NodeClock::start(),
-        watch: StatusWatch::new(status),
+        watch: status,
     };
     let seed = random_bytes().context("cannot read the system's random source")?;
     let seed = Seed(u64::from_ne_bytes(seed));

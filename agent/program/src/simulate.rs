@@ -5,9 +5,10 @@ use std::process::ExitCode;
 
 use clap::{ArgGroup, Args, Command, Id};
 use command_line::LogFormat;
-use console::internal::{ConnectionArgs, ControlArgs, DeclarationsArgs, DialectArgs, LiveArgs};
 use console::mode::Mode;
-use console::options::WorkerOptions;
+use console::options::{
+    ConnectionArgs, ControlArgs, DeclarationsArgs, DialectArgs, LiveArgs, WorkerOptions,
+};
 use console::run::{Frontend, load_and_run, not_started};
 use console::{exit_code, worker};
 
@@ -52,7 +53,7 @@ impl ArrangeHeadings for Command {
 pub(crate) fn simulate(options: Options, log: &str, format: LogFormat) -> ExitCode {
     options.summary.apply();
     let output = &options.live.output;
-    if let Err(error) = console::internal::reserve_out(output.out.as_deref()) {
+    if let Err(error) = console::reserve_out(output.out.as_deref()) {
         return exit_code(Ok(not_started(vec![error.to_string()], output.json)));
     }
     let args = ["--log", log, "--log-format", format.as_str(), "worker"];

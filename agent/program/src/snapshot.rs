@@ -60,7 +60,7 @@ fn parse_name(text: &str, directory: &Path) -> anyhow::Result<SnapshotName> {
 }
 
 async fn open(root: &Root) -> anyhow::Result<Snapshots> {
-    let config = read_config(root, &Dialect::default())?.base;
+    let config = read_config(root, &Dialect::default())?;
     let tls = trust::client_config(CaFile::of(root, &config))?;
     let downloads = Downloads::with_tls(&tls, config.proxy.as_deref())?;
     Ok(Snapshots::open(root, config.agent.node_name, downloads).await)

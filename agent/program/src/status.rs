@@ -23,9 +23,7 @@ pub(crate) enum Goal {
 }
 
 pub(crate) fn read(root: &Root) -> Result<Health, StateError> {
-    let config = read_config(root, &Dialect::default())
-        .map(|it| it.base)
-        .map_err(|error| format!("{error:#}"));
+    let config = read_config(root, &Dialect::default()).map_err(|error| format!("{error:#}"));
     Health::of(root, build::version(), config)
 }
 

@@ -8,13 +8,12 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
+use protocol::endpoint::Endpoint;
 use record::capacity::{Capacity, Measurement};
-use record::internal::{CompleteResult, Incident, pluralize};
-use record::latencies::LatencyKind;
-use record::micros::Window;
-use record::series::Gauge;
+use record::diagnosis::Incident;
 use record::summary::finding_title;
-use record::{Endpoint, Label as _, Micros};
+use record::traffic::{Gauge, LatencyKind};
+use record::{Label as _, Micros, RunResult, Window, pluralize};
 use serde_json::Value;
 
 use crate::marks::{Kind, Mark};
@@ -37,7 +36,7 @@ const QUANTILES: [(&str, f64); 3] = [("p50", 0.5), ("p95", 0.95), ("p99", 0.99)]
 
 /// Draws the charts whose horizontal axis is the time of a run.
 pub(crate) struct TimeCharts<'a> {
-    result: &'a CompleteResult,
+    result: &'a RunResult,
     /// The whole run, including the warm-up.
     run: Window,
     /// The marks that every chart has.
@@ -47,7 +46,7 @@ pub(crate) struct TimeCharts<'a> {
 }
 
 impl<'a> TimeCharts<'a> {
-    pub(crate) fn new(result: &'a CompleteResult, faults: &[FaultBand]) -> Self {
+    pub(crate) fn new(result: &'a RunResult, faults: &[FaultBand]) -> Self {
         let run = Window {
             from: Micros::ZERO,
             ..result.run.window
@@ -282,7 +281,7 @@ fn micros(time: Micros) -> f64 {
 }
 
 /// Each endpoint's response time by percentile, as far into the tail as its samples reach.
-pub(crate) fn by_percentile(result: &CompleteResult) -> Value {
+pub(crate) fn by_percentile(result: &RunResult) -> Value {
     let nines: [f64; PERCENTILE_STEPS + 1] =
         std::array::from_fn(|index| index as f64 * NINES / PERCENTILE_STEPS as f64);
     let line = |endpoint: &Endpoint| {

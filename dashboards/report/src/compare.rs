@@ -18,17 +18,14 @@ pub(crate) mod setup;
 mod significance;
 mod steps;
 
-use record::internal::CompleteResult;
-use record::{Endpoint, Histogram, Micros, Quantity, Verdict, requests};
+use protocol::endpoint::Endpoint;
+use record::{Histogram, Micros, Quantity, RunResult, Verdict, requests};
 use serde::Serialize;
 
-use self::significance::{Measured, Proportion, Sample};
-pub use self::{
-    baselines::BaselineComparison,
-    limits::{Limits, Statistic},
-    run::{ComparedRun, LoadComparison},
-    significance::Assessment,
-};
+pub use self::baselines::BaselineComparison;
+pub use self::limits::{Limits, Statistic};
+pub use self::run::{ComparedRun, LoadComparison};
+use self::significance::{Assessment, Measured, Proportion, Sample};
 use crate::distribution;
 
 /// The standard score of a two-sided 95 % confidence interval.
@@ -129,7 +126,7 @@ impl Estimate {
     }
 }
 
-fn unreliability(name: &str, run: &CompleteResult) -> Option<String> {
+fn unreliability(name: &str, run: &RunResult) -> Option<String> {
     matches!(run.verdict, Verdict::Overloaded | Verdict::Aborted)
         .then(|| format!("the {name} ended as {}", run.verdict.capitals()))
 }
@@ -168,7 +165,7 @@ fn setup_differences(baseline: ComparedRun<'_>, candidate: ComparedRun<'_>) -> C
     let candidate = candidate.result;
     // Only with the same expectations do the skipped ones stand for the skipped steps.
     let has_same_text = baseline.run.scenario_sha256 == candidate.run.scenario_sha256;
-    let differs = |property: &str, get: fn(&CompleteResult) -> String| {
+    let differs = |property: &str, get: fn(&RunResult) -> String| {
         let a = get(baseline);
         let b = get(candidate);
         (a != b).then(|| format!("{property}: {a} in the baseline, {b} in the candidate"))
@@ -213,13 +210,13 @@ fn setup_differences(baseline: ComparedRun<'_>, candidate: ComparedRun<'_>) -> C
 }
 
 /// The value of a command-line option in a run.
-fn override_of(result: &CompleteResult, option: &str) -> String {
+fn override_of(result: &RunResult, option: &str) -> String {
     let value = result.run.overrides.get(option);
     value.map_or("not given", String::as_str).to_owned()
 }
 
 pub(crate) fn estimate(
-    result: &CompleteResult,
+    result: &RunResult,
     endpoint: Endpoint,
     statistic: Statistic,
 ) -> Option<Estimate> {
@@ -227,7 +224,7 @@ pub(crate) fn estimate(
 }
 
 fn measure_endpoint(
-    result: &CompleteResult,
+    result: &RunResult,
     endpoint: Endpoint,
     statistic: Statistic,
 ) -> Option<Measured> {
@@ -299,13 +296,13 @@ fn percentile(times: &Histogram, quantile: f64) -> Option<Estimate> {
     })
 }
 
-fn enrolls_in_warm_up(result: &CompleteResult) -> bool {
+fn enrolls_in_warm_up(result: &RunResult) -> bool {
     result.account.endpoint(Endpoint::Enroll).successes()
         > result.figures.endpoints[Endpoint::Enroll].successes
 }
 
 /// Like [`percentile`], for all enrollments of the run.
-fn enrollment_percentile(result: &CompleteResult, quantile: f64) -> Option<Measured> {
+fn enrollment_percentile(result: &RunResult, quantile: f64) -> Option<Measured> {
     let rows = requests::whole_run(result);
     let row = rows.iter().find(|row| row.endpoint == Endpoint::Enroll)?;
     let (estimate, sample) = if row.is_approximate {
@@ -319,7 +316,7 @@ fn enrollment_percentile(result: &CompleteResult, quantile: f64) -> Option<Measu
 }
 
 /// Up to 0.6.0, only the time series had the warm-up.
-fn approximate_enrollment_percentile(result: &CompleteResult, quantile: f64) -> Option<Estimate> {
+fn approximate_enrollment_percentile(result: &RunResult, quantile: f64) -> Option<Estimate> {
     let at = |quantile| requests::approximate_quantile(result, Endpoint::Enroll, quantile);
     let value = at(quantile)?;
     let count = result.account.endpoint(Endpoint::Enroll).successes() as f64;

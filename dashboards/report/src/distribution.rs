@@ -1,9 +1,7 @@
 //! The distribution of the response times of successful requests in the measurement window.
 
-use record::evaluation::grouped;
-use record::histogram::Histogram;
-use record::internal::CompleteResult;
-use record::{Endpoint, Micros, Quantity};
+use protocol::endpoint::Endpoint;
+use record::{Histogram, Micros, Quantity, RunResult, grouped};
 use serde_json::{Value, json};
 
 const BINS_MAX: u64 = 12;
@@ -19,7 +17,7 @@ struct Bin {
 }
 
 /// The response times of one endpoint, or of all.
-pub(crate) fn successes(result: &CompleteResult, endpoint: Option<Endpoint>) -> Histogram {
+pub(crate) fn successes(result: &RunResult, endpoint: Option<Endpoint>) -> Histogram {
     let mut histogram = Histogram::new();
     for (candidate, outcome, cell) in result.samples.cells() {
         if outcome.is_success() && endpoint.is_none_or(|it| it == candidate) {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use record::micros::Window;
+use record::Window;
 
 use crate::FaultBand;
 use crate::tables::Table;

@@ -1,7 +1,8 @@
 //! Findings as each report lists them.
 
-use record::internal::{Details, Finding, Incident, pluralize};
+use record::diagnosis::{Finding, Incident};
 use record::summary::finding_title;
+use record::{Details, pluralize};
 use serde_json::{Value, json};
 
 use crate::text;

@@ -1,11 +1,11 @@
 //! The histories of the agents that failed expectations name, as values for the HTML template.
 
-use record::history::{AgentHistory, HistoryEvent};
-use record::internal::CompleteResult;
+use record::RunResult;
+use record::population::{AgentHistory, HistoryEvent};
 use serde_json::{Value, json};
 
 /// One entry for each expectation that has histories.
-pub(crate) fn by_expectation(result: &CompleteResult) -> Vec<Value> {
+pub(crate) fn by_expectation(result: &RunResult) -> Vec<Value> {
     let event =
         |it: &HistoryEvent| json!({"time": it.time(), "kind": it.kind, "text": it.to_string()});
     let history = |agent: &AgentHistory| {

@@ -3,13 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use record::Verdict;
-use record::internal::{CompleteResult, error_name};
+use record::traffic::error_name;
+use record::{RunResult, Verdict};
 use serde_json::{Value, json};
 
 use crate::{findings, tables, text};
-
-pub use crate::deprecated::of_run;
 
 /// The name of the test for a run's verdict.
 const VERDICT: &str = "verdict";
@@ -19,8 +17,7 @@ const HEAD: &str = r#"<?xml version="1.0" encoding="UTF-8"?>
 
 /// Like [`of_run`], with a skipped test for each expected failure, and with the target's 4xx
 /// responses and the findings as the output of the verdict.
-#[doc(hidden)]
-pub fn run_suite(result: &CompleteResult) -> String {
+pub fn run_suite(result: &RunResult) -> String {
     let name = &result.run.scenario;
     render(name, [(name.clone(), Cases::of(result))])
 }
@@ -39,7 +36,7 @@ pub(crate) struct Cases {
 }
 
 impl Cases {
-    pub(crate) fn of(result: &CompleteResult) -> Self {
+    pub(crate) fn of(result: &RunResult) -> Self {
         let details = &result.details;
         let checks = tables::checks(result, details).into_iter().map(|check| {
             match (check.verdict, result.verdict) {
@@ -79,7 +76,7 @@ impl Cases {
 }
 
 /// One line for each kind of 4xx response that an external target sent.
-fn rejections(result: &CompleteResult) -> Vec<String> {
+fn rejections(result: &RunResult) -> Vec<String> {
     let mut lines = Vec::new();
     for error in result.errors_with_whole_responses() {
         let kind = error.kind;
@@ -100,7 +97,6 @@ pub fn suite(name: &str, tests: impl Iterator<Item = (String, Verdict, String)>)
 }
 
 /// Like [`suite`], with the durations of the first tests.
-#[doc(hidden)]
 pub fn timed_suite(
     name: &str,
     durations: &[Duration],

@@ -20,9 +20,7 @@
 
 mod charts;
 pub mod compare;
-#[doc(hidden)]
 pub mod conformance;
-mod deprecated;
 mod distribution;
 mod evidence;
 mod faults;
@@ -32,7 +30,6 @@ pub mod junit;
 mod marks;
 mod palette;
 mod plot;
-#[doc(hidden)]
 pub mod runs;
 mod script;
 mod spreadsheet;
@@ -41,12 +38,8 @@ mod text;
 
 use std::collections::BTreeMap;
 
-use record::internal::{CompleteResult, Conclusion};
-use record::micros::Window;
+use record::{Conclusion, RunResult, Window};
 use serde_json::json;
-
-pub use deprecated::{csv, html, html_with_descriptions, markdown};
-#[doc(hidden)]
 pub use spreadsheet::csv_report;
 
 /// A period during which a fault was active.
@@ -59,9 +52,8 @@ pub struct FaultBand {
 }
 
 /// The page of [`html_with_descriptions`], with findings, evidence and the other details.
-#[doc(hidden)]
 pub fn html_report(
-    result: &CompleteResult,
+    result: &RunResult,
     faults: &[FaultBand],
     descriptions: &BTreeMap<String, String>,
 ) -> String {
@@ -103,8 +95,7 @@ pub fn html_report(
 }
 
 /// The text of [`markdown`], with findings and the other details.
-#[doc(hidden)]
-pub fn markdown_report(result: &CompleteResult) -> String {
+pub fn markdown_report(result: &RunResult) -> String {
     let Conclusion {
         sentence, remarks, ..
     } = conclusion(result);
@@ -141,7 +132,7 @@ pub fn markdown_report(result: &CompleteResult) -> String {
 }
 
 /// A line for the run's tags and one for its parameters, if it has any.
-fn settings(result: &CompleteResult) -> Vec<String> {
+fn settings(result: &RunResult) -> Vec<String> {
     let details = &result.details;
     let mut lines = Vec::new();
     for (title, values) in [("Tags", &details.tags), ("Parameters", &details.parameters)] {
@@ -157,7 +148,7 @@ fn settings(result: &CompleteResult) -> Vec<String> {
 }
 
 /// The results of 0.4.0 and earlier have only their reason.
-fn conclusion(result: &CompleteResult) -> Conclusion {
+fn conclusion(result: &RunResult) -> Conclusion {
     result
         .details
         .conclusion

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use record::micros::Window;
+use record::Window;
 use serde::Serialize;
 use serde_json::{Value, json};
 

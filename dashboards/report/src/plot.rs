@@ -6,8 +6,7 @@
 
 use std::ops::Range;
 
-use record::Micros;
-use record::evaluation::grouped;
+use record::{Micros, grouped};
 use serde::Serialize;
 use serde_json::{Value, json};
 

@@ -13,8 +13,8 @@ mod run;
 
 use std::time::Duration;
 
-use record::result::RunInfo;
-use record::{Decision, Endpoint};
+use protocol::endpoint::Endpoint;
+use record::{Decision, RunInfo};
 
 use self::columns::Columns;
 pub use self::run::Run;

@@ -1,13 +1,11 @@
 //! The CSV report: one value per row, with unformatted numbers.
 
-use record::internal::{CompleteResult, Details};
-use record::statistics::Distribution;
-use record::{Label as _, requests};
+use record::{Details, Distribution, Label as _, RunResult, requests};
 
 use crate::{tables, text};
 
 /// Like [`csv()`](crate::csv()), with a row for each finding.
-pub fn csv_report(result: &CompleteResult) -> String {
+pub fn csv_report(result: &RunResult) -> String {
     let mut records = Vec::new();
     let mut row = |section: &str, name: &str, field: &str, value: &dyn ToString| {
         let cells = [section, name, field, &value.to_string()].map(str::to_owned);

@@ -2,16 +2,14 @@
 
 use std::cmp::Reverse;
 
+use protocol::endpoint::Endpoint;
 use record::capacity::Measurement;
-use record::evaluation::grouped;
-use record::fleet::OperationEnd;
-use record::internal::{Caption, CompleteResult, Details, LoggedRequest, error_name, pluralize};
-use record::responses::{ErrorCount, ErrorKind};
-use record::statistics::EndpointStatistics;
-use record::timeline::StepStatus;
+use record::population::OperationEnd;
+use record::run::StepStatus;
+use record::traffic::{ErrorCount, ErrorKind, LoggedRequest, error_name};
 use record::{
-    Endpoint, Evaluation, Label as _, Micros, Outcome, Quantity, Verdict, invariant, requests,
-    summary,
+    Caption, Details, EndpointStatistics, Evaluation, Label as _, Micros, Outcome, Quantity,
+    RunResult, Verdict, grouped, invariant, pluralize, requests, summary,
 };
 use serde::Serialize;
 
@@ -105,11 +103,11 @@ enum Reader {
 
 /// All checks, the failed ones first. `details` adds the expected failures and the kinds of content
 /// violations, which the CSV report leaves out.
-pub(crate) fn checks(result: &CompleteResult, details: &Details) -> Vec<Check> {
+pub(crate) fn checks(result: &RunResult, details: &Details) -> Vec<Check> {
     checks_for(Reader::Program, result, details)
 }
 
-fn checks_for(reader: Reader, result: &CompleteResult, details: &Details) -> Vec<Check> {
+fn checks_for(reader: Reader, result: &RunResult, details: &Details) -> Vec<Check> {
     // The generator's own lateness may have caused such a failure.
     let unless_overloaded = |verdict| match (verdict, result.verdict) {
         (Verdict::Fail, Verdict::Overloaded) => Verdict::Overloaded,
@@ -196,7 +194,7 @@ fn describe_evaluation(expectation: &Evaluation, shown_value: Option<String>) ->
     text
 }
 
-fn check_table(title: &'static str, result: &CompleteResult, passed: bool) -> Table {
+fn check_table(title: &'static str, result: &RunResult, passed: bool) -> Table {
     let checks = checks_for(Reader::Person, result, &result.details)
         .into_iter()
         .filter(|it| (it.verdict == Verdict::Pass) == passed);
@@ -208,12 +206,12 @@ fn check_table(title: &'static str, result: &CompleteResult, passed: bool) -> Ta
     .with_toned_results()
 }
 
-pub(crate) fn problems(result: &CompleteResult) -> Table {
+pub(crate) fn problems(result: &RunResult) -> Table {
     check_table("Checks that did not pass", result, false)
 }
 
 /// The steps of a capacity search; empty for any other run.
-pub(crate) fn capacity(result: &CompleteResult) -> Table {
+pub(crate) fn capacity(result: &RunResult) -> Table {
     let steps = result.capacity.iter().flat_map(|it| &it.steps);
     Table::new(
         "Fleet sizes, in the order of measurement",
@@ -232,7 +230,7 @@ pub(crate) fn capacity(result: &CompleteResult) -> Table {
     .with_toned_results()
 }
 
-pub(crate) fn about(result: &CompleteResult) -> String {
+pub(crate) fn about(result: &RunResult) -> String {
     let run = &result.run;
     let when = if result.is_virtual() {
         "in virtual time".to_owned()
@@ -253,7 +251,7 @@ pub(crate) fn about(result: &CompleteResult) -> String {
     )
 }
 
-pub(crate) fn details(result: &CompleteResult) -> Vec<Table> {
+pub(crate) fn details(result: &RunResult) -> Vec<Table> {
     let details = &result.details;
     let steps = result.timeline.iter().map(|step| {
         let (at, status) = match &step.became {
@@ -337,7 +335,7 @@ fn request_log(title: &'static str, requests: &[LoggedRequest], details: &Detail
 }
 
 /// Operations by kind and final state, with some of the agents on which they did not succeed.
-fn operations(result: &CompleteResult) -> Table {
+fn operations(result: &RunResult) -> Table {
     let fleet = &result.fleet;
     let kinds = fleet.operations.iter().filter(|(_, ends)| ends.total() > 0);
     let rows = kinds.map(|(kind, ends)| {
@@ -382,7 +380,7 @@ fn operations(result: &CompleteResult) -> Table {
 }
 
 /// The requests that the measurement window covers.
-pub(crate) fn window(result: &CompleteResult) -> &'static str {
+pub(crate) fn window(result: &RunResult) -> &'static str {
     match result.capacity {
         Some(_) => "Requests in the last measurement",
         None if result.run.window.from == Micros::ZERO => "Requests in the whole run",
@@ -396,13 +394,13 @@ pub(crate) fn or_dash(value: Option<impl ToString>) -> String {
 
 /// The endpoints with requests that ended in the measurement window.
 pub(crate) fn active_endpoints(
-    result: &CompleteResult,
+    result: &RunResult,
 ) -> impl Iterator<Item = (Endpoint, &EndpointStatistics)> {
     let endpoints = result.figures.endpoints.iter();
     endpoints.filter(|(_, it)| it.ended > 0)
 }
 
-fn endpoints(result: &CompleteResult) -> Table {
+fn endpoints(result: &RunResult) -> Table {
     let active = || active_endpoints(result);
     let has_errors: Vec<bool> = active().map(|(_, it)| it.error_share > Some(0.0)).collect();
     let rows = active().map(|(endpoint, statistics)| {
@@ -438,7 +436,7 @@ fn endpoints(result: &CompleteResult) -> Table {
 
 /// The totals of the first screen. They include the warm-up, like the charts and the incidents
 /// beside them.
-pub(crate) fn totals(result: &CompleteResult) -> Table {
+pub(crate) fn totals(result: &RunResult) -> Table {
     let rows = requests::whole_run(result);
     let has_errors: Vec<bool> = rows.iter().map(|it| it.errors > 0).collect();
     let cells = rows.iter().map(|row| {
@@ -466,7 +464,7 @@ pub(crate) fn totals(result: &CompleteResult) -> Table {
 
 /// Shows the requests of the warm-up too, which usually include the enrollments. Empty without a
 /// warm-up.
-fn whole_run(result: &CompleteResult) -> Table {
+fn whole_run(result: &RunResult) -> Table {
     let rows = requests::has_warm_up(result).then(|| requests::whole_run(result));
     let has_errors: Vec<bool> = rows.iter().flatten().map(|it| it.errors > 0).collect();
     Table::new(
@@ -505,7 +503,7 @@ pub(crate) struct ErrorRow {
 }
 
 /// Each kind of error, the most frequent first.
-pub(crate) fn errors(result: &CompleteResult) -> Vec<ErrorRow> {
+pub(crate) fn errors(result: &RunResult) -> Vec<ErrorRow> {
     let name = |kind: &ErrorKind, code: Option<&str>| {
         format!(
             "{}: {}{}",
@@ -547,7 +545,7 @@ pub(crate) fn errors(result: &CompleteResult) -> Vec<ErrorRow> {
     errors
 }
 
-fn generator(result: &CompleteResult) -> Table {
+fn generator(result: &RunResult) -> Table {
     let usage = &result.generator;
     Table::new(
         "Generator health",

@@ -3,9 +3,8 @@
 //! Snapshots do not describe faults, so the caller derives them from its scenario and passes them
 //! to [`Screen::set_faults`](crate::Screen::set_faults).
 
-use record::internal::pluralize;
-use record::micros::Window;
-use record::{Micros, Snapshot};
+use record::snapshot::Snapshot;
+use record::{Micros, Window, pluralize};
 
 /// The period of a fault rule, or the instant of an event such as a restart.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -18,7 +17,6 @@ pub struct Fault {
     pub effect: String,
     /// The effect without its selection, such as `HTTP 426 protocol_too_old`. Faults with the same
     /// one share a band.
-    #[doc(hidden)]
     pub summary: String,
     /// The number of agents that the fault selects, if known.
     pub agents: Option<u64>,

@@ -3,9 +3,9 @@
 
 use std::collections::VecDeque;
 
-use record::label::ByLabel;
-use record::snapshot::{GeneratorUsage, Percentiles, Rate, successes};
-use record::{Endpoint, Micros, Snapshot};
+use protocol::endpoint::Endpoint;
+use record::snapshot::{GeneratorUsage, Percentiles, Rate, Snapshot, successes};
+use record::{ByLabel, Micros};
 
 /// The maximum number of points.
 pub const POINTS_MAX: usize = 600;

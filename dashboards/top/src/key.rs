@@ -5,8 +5,6 @@
 
 use crate::paste::Paste;
 
-pub use crate::deprecated::in_key::*;
-
 /// A key that the dashboard recognizes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Key {
@@ -28,7 +26,6 @@ pub enum Key {
 }
 
 /// What the user entered.
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Input {
     Key(Key),
@@ -98,7 +95,6 @@ impl KeyDecoder {
     }
 
     /// Like [`Self::read`], with pastes.
-    #[doc(hidden)]
     pub fn read_input(&mut self, bytes: &[u8]) -> Vec<Input> {
         let mut input = std::mem::take(&mut self.pending);
         input.extend(bytes);

@@ -1,9 +1,7 @@
 //! Display names of agent states and request outcomes.
 
-use record::Outcome;
-use record::internal::RequestError;
-use record::label::Label as _;
-use record::series::Gauge;
+use record::traffic::{Gauge, RequestError};
+use record::{Label as _, Outcome};
 
 use crate::screen::strip_controls;
 use crate::text::with_spaces;

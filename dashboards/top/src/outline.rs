@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use record::internal::Titles;
+use record::Titles;
 
 /// The parts of a scenario that snapshots do not contain.
 #[derive(Debug, Clone, Default)]

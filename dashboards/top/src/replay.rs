@@ -6,7 +6,8 @@
 
 use std::time::Duration;
 
-use record::{Micros, Snapshot};
+use record::Micros;
+use record::snapshot::Snapshot;
 
 use crate::history::POINTS_MAX;
 use crate::key::Key;

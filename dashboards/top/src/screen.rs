@@ -4,10 +4,10 @@
 use std::collections::VecDeque;
 
 use ratatui::Frame;
-use record::Snapshot;
-use record::agents::AgentQuery;
-use record::internal::{Dashboard, Finding, INCIDENTS_SHOWN};
-use record::snapshot::Arrivals;
+use record::Dashboard;
+use record::diagnosis::{Finding, INCIDENTS_SHOWN};
+use record::population::AgentQuery;
+use record::snapshot::{Arrivals, Snapshot};
 use record::summary::finding_title;
 
 use crate::fault::Fault;
@@ -20,8 +20,6 @@ use crate::text::Scroll;
 use crate::theme::Theme;
 use crate::trend::Trend;
 use crate::views::{self, AgentBrowser, KeyHints, View};
-
-pub use crate::deprecated::in_screen::*;
 
 /// The maximum number of log lines.
 pub const LOG_LINES_MAX: usize = 1_000;
@@ -149,19 +147,14 @@ impl Screen {
         faults.sort_by_key(|fault| fault.window.from);
         self.data.faults = faults;
     }
-
-    #[doc(hidden)]
     pub fn set_outline(&mut self, outline: Outline) {
         self.outline = outline;
     }
 
     /// Call it before [`Self::update`], which divides the snapshot's errors by these statuses.
-    #[doc(hidden)]
     pub fn set_details(&mut self, details: Dashboard) {
         self.data.details = details;
     }
-
-    #[doc(hidden)]
     pub fn set_findings(&mut self, findings: &[Finding]) {
         let text = |it: &Finding| strip_controls(&format!("{}: {}", finding_title(it), it.text));
         let (incidents, others): (Vec<_>, Vec<_>) =
@@ -212,26 +205,21 @@ impl Screen {
     }
 
     /// Sets the list of the fault dialog, or the reason why this run takes no faults.
-    #[doc(hidden)]
     pub fn offer_faults(&mut self, choices: Result<Vec<FaultChoice>, InjectionError>) {
         self.fault_choices = choices;
     }
 
     /// Call it after each key.
-    #[doc(hidden)]
     pub fn take_fault_request(&mut self) -> Option<FaultRequest> {
         self.fault_request.take()
     }
 
     /// Shows what the dialog's text would do, or why it was rejected.
-    #[doc(hidden)]
     pub fn describe_fault(&mut self, response: Result<FaultPreview, InjectionError>) {
         if let Some(dialog) = &mut self.fault_dialog {
             dialog.response = Some(response);
         }
     }
-
-    #[doc(hidden)]
     pub fn close_fault_dialog(&mut self) {
         self.fault_dialog = None;
     }
@@ -294,7 +282,6 @@ impl Screen {
     }
 
     /// Enters a paste into the open text field. Call [`Self::take_fault_request`] afterwards.
-    #[doc(hidden)]
     pub fn paste(&mut self, paste: &Paste) {
         self.message = None;
         if let Some(dialog) = &mut self.fault_dialog {

@@ -166,7 +166,6 @@ impl Terminal {
     }
 
     /// Like [`Self::keys`], with pastes.
-    #[doc(hidden)]
     pub fn inputs(&mut self, wait: Duration) -> io::Result<Vec<Input>> {
         let bytes = self.read(wait)?;
         Ok(self.decoder.read_input(&bytes))

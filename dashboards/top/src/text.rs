@@ -6,8 +6,7 @@ use ratatui::buffer::Buffer;
 use ratatui::layout::Rect;
 use ratatui::style::Style;
 use ratatui::text::{Line, Span};
-use record::evaluation::grouped;
-use record::{Micros, Quantity};
+use record::{Micros, Quantity, grouped};
 
 use crate::theme::{Theme, Tone};
 

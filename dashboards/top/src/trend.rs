@@ -4,10 +4,9 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use record::internal::{ErrorStatuses, RequestError};
-use record::label::ByLabel;
-use record::series::Gauge;
-use record::{Micros, Snapshot};
+use record::snapshot::Snapshot;
+use record::traffic::{ErrorStatuses, Gauge, RequestError};
+use record::{ByLabel, Micros};
 
 use crate::history::POINTS_MAX;
 
@@ -124,7 +123,8 @@ impl Trend {
 
 #[cfg(test)]
 mod tests {
-    use record::{Endpoint, Outcome};
+    use protocol::endpoint::Endpoint;
+    use record::Outcome;
 
     use super::*;
 

@@ -2,8 +2,7 @@
 
 use ratatui::Terminal;
 use ratatui::backend::TestBackend;
-use top::key::{Input, KeyDecoder};
-use top::{FaultChoice, FaultRequest, Screen, Theme, UserCommand};
+use top::{FaultChoice, FaultRequest, Input, KeyDecoder, Screen, Theme, UserCommand};
 
 struct Session {
     screen: Screen,

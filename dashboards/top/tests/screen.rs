@@ -7,19 +7,21 @@
 )]
 
 use proptest::prelude::*;
+use protocol::endpoint::Endpoint;
 use ratatui::Terminal;
 use ratatui::backend::TestBackend;
 use ratatui::buffer::Buffer;
 use ratatui::style::Color;
-use record::agents::{AgentEvent, AgentLog, AgentName, AgentPage, AgentQuery, AgentRow, IdleWhy};
-use record::evaluation::{Bound, ViolationDetails};
-use record::internal::{Finding, FindingKind};
-use record::label::Label as _;
-use record::micros::Window;
-use record::series::Gauge;
-use record::snapshot::{Arrivals, GeneratorUsage, LastSync, Percentiles, Rate, RunEnd};
-use record::timeline::{Step, StepOutcome, StepStatus};
-use record::{Endpoint, Evaluation, Micros, Outcome, Quantity, Snapshot, Verdict};
+use record::diagnosis::{Finding, FindingKind};
+use record::population::{
+    AgentEvent, AgentLog, AgentName, AgentPage, AgentQuery, AgentRow, IdleWhy,
+};
+use record::run::{Step, StepOutcome, StepStatus};
+use record::snapshot::{Arrivals, GeneratorUsage, LastSync, Percentiles, Rate, RunEnd, Snapshot};
+use record::traffic::Gauge;
+use record::{
+    Bound, Evaluation, Label as _, Micros, Outcome, Quantity, Verdict, ViolationDetails, Window,
+};
 use top::{Fault, FaultChoice, FaultRequest, InjectionError, Key, Screen, Theme, UserCommand};
 
 const COLORS: Theme = Theme {
@@ -387,7 +389,8 @@ fn plot_height(output: &str, title: &str) -> usize {
 
 #[test]
 fn latency_errors_and_every_clock_offset_are_charted_at_80x24() {
-    use record::internal::{ClockOffset, Dashboard};
+    use record::Dashboard;
+    use record::population::ClockOffset;
 
     let mut details = Dashboard::default();
     for (agents, correction) in (1..).zip([400, 100, 0, -100, -400]) {
@@ -500,8 +503,8 @@ fn short_list_of_expectations_and_backing_off_fit_at_80x24() {
     next.gauges[Gauge::BackingOff] = 7;
     next.gauges[Gauge::ToldToWait] = 0;
     screen.update(next);
-    screen.set_details(record::internal::Dashboard {
-        captions: vec![record::internal::Caption {
+    screen.set_details(record::Dashboard {
+        captions: vec![record::Caption {
             expectation: 1,
             requirement: Some("at least second".to_owned()),
             value: Some("15 of 20".to_owned()),
@@ -852,7 +855,7 @@ fn findings_follow_the_failures_at_the_end_of_a_replay() {
 
 #[test]
 fn late_generator_is_named_above_every_view() {
-    let mut details = record::internal::Dashboard::default();
+    let mut details = record::Dashboard::default();
     details.generator.lateness = Some(Micros::from_ms(2_300));
     details.generator.overload = Some("it dropped requests".to_owned());
     for view in ["1", "2", "3", "4", "5", "6"] {
@@ -868,9 +871,9 @@ fn late_generator_is_named_above_every_view() {
 
 #[test]
 fn waiting_requests_are_named_above_every_view() {
-    let mut in_flight = record::internal::InFlight::default();
+    let mut in_flight = record::traffic::InFlight::default();
     in_flight.start(Micros::from_seconds(52));
-    let mut details = record::internal::Dashboard::default();
+    let mut details = record::Dashboard::default();
     details.generator.lateness = Some(Micros::from_ms(2_300));
     details.waiting = in_flight.waiting(Micros::from_seconds(60));
     for view in ["1", "2", "3", "4", "5", "6"] {
@@ -886,7 +889,8 @@ fn waiting_requests_are_named_above_every_view() {
 
 #[test]
 fn wrong_responses_are_named_above_every_view_from_their_time_on() {
-    use record::internal::{Dashboard, Occurrence, Origin, Sender, SentRecorder, Symptom};
+    use record::Dashboard;
+    use record::traffic::{Occurrence, Origin, Sender, SentRecorder, Symptom};
 
     let mut recorder = SentRecorder::default();
     let name = || AgentName {
@@ -931,7 +935,7 @@ fn wrong_responses_are_named_above_every_view_from_their_time_on() {
 
 #[test]
 fn endpoints_show_whole_run_times_and_bytes() {
-    let mut details = record::internal::Dashboard::default();
+    let mut details = record::Dashboard::default();
     for us in [400, 800, 800, 1_500] {
         details.responses[Endpoint::Sync].record(Micros(us));
         details.traffic.record(Endpoint::Sync, 2_048, 512);
@@ -943,7 +947,8 @@ fn endpoints_show_whole_run_times_and_bytes() {
 
 #[test]
 fn overview_charts_versions_and_clock_offsets_that_vary() {
-    use record::internal::{ClockOffset, Dashboard};
+    use record::Dashboard;
+    use record::population::ClockOffset;
 
     let mut details = Dashboard::default();
     for second in 0..40 {
@@ -1303,7 +1308,7 @@ fn typing_extends_or_replaces_the_chosen_fault() {
         ("503\t\t\r", "refuse"),
     ] {
         let mut screen = with_fault_dialog();
-        for key in top::key::KeyDecoder::default().read(keys.as_bytes()) {
+        for key in top::KeyDecoder::default().read(keys.as_bytes()) {
             assert_eq!(screen.press(key), None);
         }
         let request = FaultRequest::Inject(expected.to_owned());

@@ -1,6 +1,6 @@
 //! Errors that leave a test without an outcome.
 
-use fleet::run::NotStarted;
+use fleet::plan::NotStarted;
 
 /// Why a test did not start, or its outcome was not saved. The message has a line for each problem.
 #[derive(Clone, thiserror::Error)]

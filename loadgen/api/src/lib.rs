@@ -46,7 +46,6 @@ mod target;
 mod test;
 
 pub use self::error::{Error, ErrorKind};
-pub use self::outcome::{Finding, Outcome, ReportFormat, Verdict};
-pub use self::statistics::{Expectation, Requests};
+pub use self::outcome::{Outcome, ReportFormat, Verdict};
 pub use self::target::Target;
 pub use self::test::LoadTest;

@@ -7,17 +7,16 @@ use agent_drive::secrets::scrub;
 use console::output::one_line;
 use console::reports::Format;
 use console::run::{SavedResult, create_result_directory, result_json, summary_lines};
-use record::internal::CompleteResult;
-use record::label::Label as _;
-use record::{Decision, Exit};
+use record::{Decision, Exit, Label as _, RunResult};
 
-use crate::{Error, ErrorKind, Expectation, Requests};
+use crate::statistics::{Expectation, Requests};
+use crate::{Error, ErrorKind};
 
 /// The result of a finished run. `Display` gives the summary that `loadgen run` prints, which ends
 /// with the verdict.
 #[must_use = "a run that fails is no error; call `assert_passed`, or read the verdict"]
 pub struct Outcome {
-    result: Box<CompleteResult>,
+    result: Box<RunResult>,
     decision: Decision,
 }
 
@@ -83,7 +82,7 @@ impl Finding {
 }
 
 impl Outcome {
-    pub(crate) fn new(result: CompleteResult, decision: Decision) -> Self {
+    pub(crate) fn new(result: RunResult, decision: Decision) -> Self {
         Self {
             result: Box::new(result),
             decision,

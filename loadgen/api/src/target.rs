@@ -4,8 +4,8 @@ use std::fmt;
 use std::path::PathBuf;
 
 use agent_drive::client::ClientOptions;
-use fleet::credentials::TokenCommand;
-use fleet::run::{ExternalOptions, ExternalPortal};
+use fleet::plan::credentials::TokenCommand;
+use fleet::setup::options::{ExternalOptions, ExternalPortal};
 
 use crate::Error;
 

@@ -6,13 +6,15 @@ use std::time::Duration;
 use std::{fmt, thread};
 
 use console::options::in_process_options;
-use fleet::run::{Options, PreparedRun, prepare_run};
-use fleet::virtual_time::{self, Processors, Progress, Wire, simulate_scenario};
-use record::internal::HttpClient;
-use record::timeline::Unavailable;
-use scenario::internal::shipped;
-use scenario::internal::{Adjustments, DurationAdvice, Parameters, Ramp, Scenario, Tempo};
-use scenario::{Overrides, ValidationErrors};
+use fleet::live::run::{PreparedRun, prepare_run};
+use fleet::setup::options::Options;
+use fleet::virtual_time::{self, Processors, Progress, simulate_scenario};
+use fleet_sim::simulation::Wire;
+use record::run::Unavailable;
+use record::traffic::HttpClient;
+use scenario::{
+    Adjustments, DurationAdvice, Overrides, Parameters, Ramp, Scenario, Tempo, ValidationErrors,
+};
 
 use crate::{Error, ErrorKind, Outcome, Target};
 
@@ -45,7 +47,9 @@ impl LoadTest {
     /// assert!(load_test::LoadTest::shipped_names().any(|name| name == "steady"));
     /// ```
     pub fn shipped_names() -> impl Iterator<Item = &'static str> {
-        shipped::shipped().iter().map(|scenario| scenario.name)
+        scenario::shipped::shipped()
+            .iter()
+            .map(|scenario| scenario.name)
     }
 
     /// Loads a scenario of `loadgen list`.
@@ -55,7 +59,7 @@ impl LoadTest {
     /// # Ok::<(), load_test::Error>(())
     /// ```
     pub fn shipped(name: &str) -> Result<Self, Error> {
-        let scenario = shipped::find(name).map_err(Error::input)?;
+        let scenario = scenario::shipped::find(name).map_err(Error::input)?;
         Ok(Self::named(name.to_owned(), scenario.text.to_owned()))
     }
 

@@ -194,7 +194,7 @@ fn unwritable_directory_is_an_error() {
 #[test]
 fn runs_that_start_together_get_different_ids() {
     let threads =
-        [(); 4].map(|()| std::thread::spawn(|| [(); 5].map(|()| fleet::distributed::run_id())));
+        [(); 4].map(|()| std::thread::spawn(|| [(); 5].map(|()| fleet::setup::external::run_id())));
     let ids: std::collections::BTreeSet<_> = threads
         .into_iter()
         .flat_map(|thread| thread.join().unwrap())
@@ -253,20 +253,5 @@ fn declared_failure_passes() {
             outcome.expectations().last().unwrap().verdict,
             Verdict::NoData
         );
-    }
-}
-
-#[test]
-fn scenarios_that_are_frozen_for_the_released_parser_still_pass() {
-    let current = scenario::internal::shipped::SHIPPED;
-    for frozen in scenario::shipped::SHIPPED
-        .iter()
-        .filter(|it| !current.contains(it))
-    {
-        LoadTest::from_toml(frozen.text)
-            .agents(60)
-            .simulate()
-            .unwrap()
-            .assert_passed();
     }
 }

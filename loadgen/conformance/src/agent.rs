@@ -21,7 +21,7 @@ mod evidence;
 mod faults;
 mod neighbour;
 mod operations;
-mod probe;
+pub(crate) mod probe;
 mod reports;
 mod responses;
 mod routine;
@@ -36,17 +36,16 @@ mod timing;
 use std::net::SocketAddr;
 use std::sync::{Arc, LazyLock};
 
-use fleet_base::panics::{self, PanicLog};
-use fleet_base::plan::{NotStarted, preflight_failed};
-use fleet_base::process::command::BuildOptions;
+use fleet::panics::{self, PanicLog};
+use fleet::plan::{NotStarted, preflight_failed};
+use fleet::process::command::BuildOptions;
 use futures_util::future::BoxFuture;
 use protocol::dialect::{Dialect, Message};
-use record::result::Protocol;
+use record::population::Protocol;
 use tokio::runtime::Runtime;
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 
 use self::bench::Bench;
-pub use self::probe::Probe;
 use self::runner::Runner;
 use super::outcome::CaseOutcome;
 use super::{Basis, Check};
@@ -179,7 +178,7 @@ impl AgentSuite {
         check_omissions(&options.dialect)?;
         let build = Arc::new(build.load(options.protocol)?);
 
-        let files = fleet_base::usage::raise_files_limit();
+        let files = fleet::usage::raise_files_limit();
         let panics = PanicLog::default();
         let _attachment = panics.attach_temporarily();
         let runtime = tokio::runtime::Builder::new_multi_thread()
@@ -227,7 +226,7 @@ impl AgentSuite {
     }
 
     /// The panics of the suite's own tasks so far. After one, no outcome can be trusted.
-    pub fn panics(&self) -> Vec<record::internal::Panic> {
+    pub fn panics(&self) -> Vec<record::run::Panic> {
         self.panics.redacted()
     }
 }

@@ -2,8 +2,8 @@
 
 use std::collections::VecDeque;
 
-use fleet_base::evidence::{Capture, Redactor};
-use record::internal::{HAR_ENTRIES_MAX, RecordedExchange};
+use fleet::evidence::{Capture, Redactor};
+use record::traffic::{HAR_ENTRIES_MAX, RecordedExchange};
 
 use super::locked::Locked;
 

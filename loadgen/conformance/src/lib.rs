@@ -10,8 +10,6 @@ mod concurrency;
 mod enrollment;
 mod exchanges;
 mod http_rules;
-#[doc(hidden)]
-pub mod internal;
 mod locked;
 mod message;
 mod model;
@@ -19,6 +17,8 @@ mod operations;
 mod outcome;
 mod owners;
 pub mod probe;
+#[cfg(feature = "portal")]
+mod process_run;
 mod revocation;
 mod rotation;
 mod session;
@@ -29,8 +29,18 @@ mod text;
 use record::{Decision, Exit};
 use serde::Serialize;
 
-use self::outcome::{CaseOutcome, Reproduction};
+use self::outcome::Reproduction;
+#[cfg(feature = "portal")]
+pub use self::process_run::{check_populations, prepare_processes};
 pub use self::session::Session;
+#[cfg(feature = "portal")]
+pub use crate::agent::probe::Probe;
+#[cfg(feature = "portal")]
+pub use crate::agent::{AgentSuite, SuiteEvent, SuiteOptions, agent_cases, not_covered};
+pub use crate::model::step::Steps;
+pub use crate::model::{Coverage, ModelOptions};
+pub use crate::outcome::CaseOutcome;
+pub use crate::session::MAX_LAG;
 
 /// Obligations that a client cannot check.
 pub const NOT_COVERED: &str =
@@ -83,7 +93,6 @@ pub enum Finding {
 pub type Check<T = ()> = Result<T, Finding>;
 
 /// The former cases that the model covers. They are not in [`cases`].
-#[doc(hidden)]
 pub fn aliases() -> Vec<&'static Case> {
     model::ALIASES.iter().collect()
 }

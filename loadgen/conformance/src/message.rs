@@ -1,14 +1,13 @@
 //! Requests that a case can alter freely, and assertions on responses.
 
-use agent_drive::RawResponse;
-use fleet_base::content::{Secrets, unseal};
-use fleet_base::evidence::error_text;
+use agent_drive::transport::RawResponse;
+use fleet::content::{Secrets, unseal};
+use fleet::evidence::error_text;
 use http::Method;
 use portal_core::control::TokenLine;
-use protocol::dialect::{Dialect, Message};
+use protocol::dialect::{Dialect, HeaderField, Message, SignatureExtras};
 use protocol::endpoint::{Endpoint, Route, route};
 use protocol::hash::Sha256Hex;
-use protocol::internal::{HeaderField, SignatureExtras};
 use protocol::pbx::call::{Reply, read_reply};
 use protocol::seal::{Sealed, SealingSecretKey};
 use protocol::sign::{SigningKey, rotation_proof_bytes};

@@ -1,9 +1,9 @@
 //! The case for the signature of events, and the operation that it and other cases need.
 
-use fleet_base::targets::control::NewOperation;
+use fleet::targets::control::NewOperation;
 use protocol::id::OperationId;
 use protocol::pbx::operation::OperationKind;
-use record::timeline::Capability;
+use record::run::Capability;
 use serde_json::json;
 
 use super::Basis::Public;

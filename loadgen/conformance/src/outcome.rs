@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use record::internal::RecordedExchange;
+use record::traffic::RecordedExchange;
 
 use super::Check;
 use super::model::Steps;

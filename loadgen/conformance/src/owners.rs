@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use fleet_base::content::{Findings, Owners, foreign_canary, is_join_token, join_tokens};
-use record::timeline::Capability;
-use scenario::portal::ClearText;
+use fleet::content::{Findings, Owners, foreign_canary, is_join_token, join_tokens};
+use record::run::Capability;
+use scenario::ClearText;
 use serde_json::{Value, json};
 
 use super::Basis::Project;

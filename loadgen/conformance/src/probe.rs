@@ -17,19 +17,20 @@ mod responses;
 mod settings;
 mod variants;
 
-use agent_drive::RawResponse;
 use agent_drive::secrets::redact_known;
-use fleet_base::plan::NotStarted;
-use fleet_base::setup::options::{ExternalOptions, Options};
+use agent_drive::transport::RawResponse;
+use fleet::plan::NotStarted;
+use fleet::setup::options::{ExternalOptions, Options};
 use protocol::dialect::{Dialect, Message};
 use protocol::endpoint::Endpoint;
 use protocol::time::UnixSeconds;
-use record::timeline::Capability;
+use record::run::Capability;
 use serde_json::{Value, json};
 
 use self::advice::Advice;
 use self::mask::Mask;
-pub use self::report::{Report, Status, Step};
+use self::report::Step;
+pub use self::report::{Report, Status};
 use self::responses::Response;
 use self::settings::Settings;
 use super::message::Request;
@@ -317,7 +318,7 @@ impl Probe {
         let mut redacted = request.clone();
         if let Ok(mut body) = serde_json::from_str::<Value>(&request.body) {
             if let Some(token) = body.get_mut("token") {
-                *token = json!(agent_drive::secrets::REDACTED);
+                *token = json!(redaction::REDACTED);
                 redacted.body = body.to_string();
             }
             lines.push(format!(
@@ -344,12 +345,13 @@ impl Probe {
 
     fn print_response(&mut self, request: &Request, raw: &RawResponse) {
         let rejection = self.mask.rejection(request, raw.status, &raw.body);
-        let body = rejection.unwrap_or_else(|| {
-            match fleet_base::evidence::error_text(raw.status, &raw.body) {
-                Some(text) => self.mask.message(text),
-                None => self.mask.body(&raw.body),
-            }
-        });
+        let body =
+            rejection.unwrap_or_else(
+                || match fleet::evidence::error_text(raw.status, &raw.body) {
+                    Some(text) => self.mask.message(text),
+                    None => self.mask.body(&raw.body),
+                },
+            );
         let header = |name| {
             raw.headers
                 .get(name)

@@ -1,7 +1,7 @@
 //! Cases for revocation.
 
-use fleet_base::content::REVOCATION_SECONDS;
-use record::timeline::Capability;
+use fleet::content::REVOCATION_SECONDS;
+use record::run::Capability;
 
 use super::Basis::{Project, Public};
 use super::operations::{event, start_operation};

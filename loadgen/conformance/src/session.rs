@@ -8,26 +8,28 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use agent_core::port::Clock as _;
-use agent_drive::secrets::{SecretSet, redact_start};
-use agent_drive::{SystemClock, Transport};
-use fleet_base::evidence::Redactor;
-use fleet_base::plan::population::{AgentSeed, artifact_hash, first_release};
-use fleet_base::plan::{NotStarted, preflight_failed};
-use fleet_base::setup::external::{ValidatedTarget, run_id};
-use fleet_base::setup::options::{ExternalOptions, Options};
-use fleet_base::targets::control::ControlResult;
-use fleet_base::targets::external::calls::ControlClient;
-use fleet_base::targets::external::ownership::{ClusterWrites, own_nodes};
-use fleet_base::targets::external::request_ids::RequestIds;
+use agent_drive::SystemClock;
+use agent_drive::secrets::redact_start;
+use agent_drive::transport::Transport;
+use fleet::evidence::Redactor;
+use fleet::plan::population::{AgentSeed, artifact_hash, first_release};
+use fleet::plan::{NotStarted, preflight_failed};
+use fleet::setup::external::{ValidatedTarget, run_id};
+use fleet::setup::options::{ExternalOptions, Options};
+use fleet::targets::control::ControlResult;
+use fleet::targets::external::calls::ControlClient;
+use fleet::targets::external::ownership::{ClusterWrites, own_nodes};
+use fleet::targets::external::request_ids::RequestIds;
 use portal_core::control::TokenLine;
 use protocol::dialect::{Dialect, Message};
 use protocol::hash::Sha256Hex;
 use protocol::id::{AgentId, ClusterId};
 use protocol::time::{Timestamp, UnixSeconds};
 use protocol::verified::ReleaseKeys;
-use record::internal::Declarations;
-use record::timeline::{Capability, Unavailable};
-use scenario::internal::Scenario;
+use record::Declarations;
+use record::run::{Capability, Unavailable};
+use redaction::SecretSet;
+use scenario::Scenario;
 use serde::Deserialize as _;
 use serde_json::{Value, json};
 use tokio::runtime::{Builder, Runtime};
@@ -295,7 +297,6 @@ impl Session {
     }
 
     /// Announces the cases that will run, so that they can share their work and their waits.
-    #[doc(hidden)]
     pub fn plan(
         &mut self,
         cases: &[&Case],
@@ -312,7 +313,6 @@ impl Session {
     }
 
     /// Like [`Self::run`], with the evidence of a failure.
-    #[doc(hidden)]
     pub fn run_with_evidence(&mut self, case: &Case) -> CaseOutcome {
         let check = self.check(case);
         let mut outcomes = std::mem::take(&mut self.differences)
@@ -358,7 +358,6 @@ impl Session {
 
     /// Sending `true` ends the current case. Later cases report only what the model has already
     /// found.
-    #[doc(hidden)]
     pub fn interrupt(&self) -> watch::Sender<bool> {
         self.interrupt.clone()
     }
@@ -377,7 +376,6 @@ impl Session {
     }
 
     /// What the model's search has covered, if it ran.
-    #[doc(hidden)]
     pub fn coverage(&self) -> Option<Coverage> {
         self.model.coverage.clone()
     }
@@ -429,7 +427,6 @@ impl Session {
     }
 
     /// Deletes the session's clusters if the adapter asks for that, and describes the outcome.
-    #[doc(hidden)]
     pub fn clean_up(self) -> Option<String> {
         self.runtime.block_on(self.control.as_ref()?.clean_up())
     }

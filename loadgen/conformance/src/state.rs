@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use fleet_base::content::Template;
-use fleet_base::targets::control::SetClusterDocuments;
+use fleet::content::Template;
+use fleet::targets::control::SetClusterDocuments;
 use protocol::endpoint::Endpoint;
 use protocol::id::ReleaseVersion;
 use protocol::pbx::sync::DesiredState;
 use protocol::verified::SignedManifest;
-use record::timeline::Capability;
+use record::run::Capability;
 use scenario::DocumentSpec;
 use serde::Deserialize as _;
 use serde_json::{Value, json};

@@ -1,6 +1,6 @@
 //! The case for awkward but valid text in reports, which needs no adapter.
 
-use fleet_base::content::{report_as_sent, report_difference};
+use fleet::content::{report_as_sent, report_difference};
 use serde_json::json;
 
 use super::Basis::Project;

@@ -2,10 +2,11 @@
 
 mod incidents;
 
-use record::Verdict;
-use record::internal::{CompleteResult, Details, Finding, Origin};
+use record::diagnosis::Finding;
 use record::summary::compact::injected_lines;
 use record::summary::finding_title;
+use record::traffic::Origin;
+use record::{Details, RunResult, Verdict};
 
 use self::incidents::Detail;
 use crate::layout::{Layout, redacted_line, wrap};
@@ -33,7 +34,7 @@ pub(crate) fn in_full(details: &Details, layout: Layout) -> Vec<String> {
 
 /// For the compact summary. Each injected symptom is one line in a PASS, and if the user quit
 /// before anything had failed.
-pub(crate) fn in_brief(result: &CompleteResult, was_quit: bool, layout: Layout) -> Vec<String> {
+pub(crate) fn in_brief(result: &RunResult, was_quit: bool, layout: Layout) -> Vec<String> {
     let details = &result.details;
     let mut listed = details.incidents.clone();
     let mut injected = Vec::new();

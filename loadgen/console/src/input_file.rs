@@ -6,7 +6,7 @@ use std::io::{self, Read as _};
 use std::os::unix::fs::FileTypeExt as _;
 use std::path::Path;
 
-use scenario::scenario::BYTES_MAX;
+use scenario::BYTES_MAX;
 
 /// The paths of inherited file descriptors.
 const INHERITED_PATHS: [&str; 3] = ["/dev/stdin", "/dev/fd", "/proc/self/fd"];

@@ -2,7 +2,7 @@
 
 use std::{fs, io};
 
-use fleet::run::Interrupt;
+use fleet::live::run::Interrupt;
 use tokio::runtime::Runtime;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;

@@ -1,24 +1,13 @@
 //! The command-line front end of a load test: options, progress lines and the verdict.
 //!
 //! `pbx-agent simulate` uses it directly, and `loadgen run` adds the dashboard.
-
-#[expect(
-    clippy::disallowed_types,
-    clippy::disallowed_methods,
-    reason = "defines the facades"
-)]
-mod deprecated;
-#[doc(hidden)]
 pub mod findings;
 mod input_file;
-#[doc(hidden)]
-pub mod internal;
 mod interrupts;
 mod layout;
 pub mod mode;
 pub mod options;
 pub mod output;
-#[doc(hidden)]
 pub mod placeholders;
 mod preparation;
 pub mod read;
@@ -26,7 +15,6 @@ pub mod reports;
 mod result_directory;
 mod result_redaction;
 pub mod run;
-#[doc(hidden)]
 pub mod summary;
 mod tags;
 pub mod worker;
@@ -35,7 +23,8 @@ use std::process::ExitCode;
 
 use record::Exit;
 
-pub use crate::deprecated::in_root::*;
+pub use crate::result_directory::reserve_out;
+pub use crate::tags::parse_tags;
 
 /// A usage error, with one line of text per problem. The exit code is 2.
 #[derive(Debug)]

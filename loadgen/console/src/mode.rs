@@ -2,16 +2,17 @@
 
 use std::path::Path;
 
-use fleet::capacity::{Event, Plan, Settings};
-use fleet::distributed::{PreparedShard, Start, prepare_independent_shard};
-use fleet::run::{ExternalOptions, NotStarted, Options, PreparedRun, Run};
+use fleet::live::capacity::{Event, Plan, Settings};
+use fleet::live::distributed::{PreparedShard, Start, prepare_independent_shard};
+use fleet::live::run::{PreparedRun, Run};
+use fleet::plan::NotStarted;
+use fleet::setup::options::{ExternalOptions, Options};
 use protocol::time::Timestamp;
-use record::evaluation::grouped;
-use record::internal::{ProgressPeriod, REQUESTS_FILE};
-use record::series::Gauge;
-use record::shard::ShardId;
-use record::{Micros, Snapshot};
-use scenario::internal::Scenario;
+use record::run::REQUESTS_FILE;
+use record::snapshot::Snapshot;
+use record::traffic::Gauge;
+use record::{Micros, ProgressPeriod, ShardId, grouped};
+use scenario::Scenario;
 
 use crate::output::{one_line, print_diagnostic};
 
@@ -37,8 +38,6 @@ pub(crate) enum Ready {
     Whole(PreparedRun),
     Shard(PreparedShard, Timestamp),
 }
-
-#[doc(hidden)]
 pub type Preparer =
     Box<dyn FnOnce(Scenario, Options, &ExternalOptions) -> Result<PreparedRun, NotStarted> + Send>;
 

@@ -4,7 +4,6 @@
 //! parts of it, and each struct says which commands it is for.
 
 pub(crate) mod connection;
-#[doc(hidden)]
 pub mod heading;
 pub(crate) mod live;
 pub(crate) mod output;
@@ -16,10 +15,15 @@ use std::time::Duration;
 
 use clap::builder::FalseyValueParser;
 use clap::{Args, ValueEnum};
-use fleet::run::{Options, Sharding};
+use fleet::setup::options::{Options, Sharding};
 use fleet::worker::Program;
 
-pub use crate::deprecated::options::*;
+pub use self::connection::{ClientArgs, ConnectionArgs};
+pub use self::live::LiveArgs;
+pub use self::output::OutputArgs;
+pub use self::processes::PreflightArgs;
+pub use self::scenario::{DeclarationsArgs, PaceArgs, ScenarioArgs};
+pub use self::target::{ControlArgs, DialectArgs, TargetArgs};
 
 /// The argument that names a scenario.
 pub const SCENARIO: &str = "scenario";
@@ -60,7 +64,6 @@ pub fn fleet_options(version: (&str, &str), commit: Option<&str>, program: Progr
 }
 
 /// The options of a run that starts no workers, and records this version.
-#[doc(hidden)]
 pub fn in_process_options((name, version): (&str, &str)) -> Options {
     Options {
         portal: None,

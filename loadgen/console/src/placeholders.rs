@@ -2,8 +2,9 @@
 //!
 //! A command or a scenario that was copied from that output would send them to the user's portal.
 
-use agent_drive::secrets::{REDACTED, is_sensitive_name};
-use scenario::internal::Scenario;
+use agent_drive::secrets::is_sensitive_name;
+use redaction::REDACTED;
+use scenario::Scenario;
 
 /// The placeholder in URLs, and in the commands of `loadgen conformance`.
 const ELLIPSIS: &str = "…";
@@ -50,7 +51,7 @@ pub fn in_scenario(scenario: &Scenario, has_control: bool) -> Vec<String> {
     let mut found = Vec::new();
     for population in &scenario.populations {
         for (name, value) in &population.labels {
-            if scenario::internal::is_hidden_label(value) || in_field(name, value).is_some() {
+            if scenario::is_hidden_label(value) || in_field(name, value).is_some() {
                 let population = &population.name;
                 found.push(format!(
                     "`{value}` in the label `{name}` of population `{population}`"

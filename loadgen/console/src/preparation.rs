@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use fleet::credentials::TokenCommand;
+use fleet::plan::credentials::TokenCommand;
 use tokio::runtime::Runtime;
 use tokio::time::sleep;
 

@@ -6,29 +6,27 @@ use std::io;
 use std::path::Path;
 
 use agent_drive::secrets::is_secret_label;
-use record::internal::Declarations;
-use record::label::Label as _;
-use record::result::Protocol;
-use record::timeline::{Capability, Unavailable};
-use scenario::internal::shipped;
-use scenario::internal::{
-    Adjustments, Assignment, DurationAdvice, Parameters, Scenario, Tempo, parse_declarations,
+use record::population::Protocol;
+use record::run::{Capability, Unavailable};
+use record::{Declarations, Label as _};
+use scenario::{
+    Adjustments, Assignment, DurationAdvice, Overrides, Parameters, Scenario, Tempo,
+    ValidationErrors, parse_declarations,
 };
-use scenario::{Overrides, ValidationErrors};
 use serde_json::{Value, json};
 
 use crate::Usage;
 use crate::input_file::{self, FileError};
-use crate::internal::{ClientArgs, ControlArgs, LiveArgs, PaceArgs, ScenarioArgs};
+use crate::options::connection::ClientArgs;
+use crate::options::live::LiveArgs;
+use crate::options::scenario::{PaceArgs, ScenarioArgs};
+use crate::options::target::ControlArgs;
 use crate::output::print_diagnostic;
-
-pub use crate::deprecated::in_read::*;
-pub use crate::deprecated::results_and_scenarios::{scenario, scenario_with_source};
 
 /// The names of the shipped scenarios whose agents all use the portal protocol, for a binary's help
 /// text.
 pub fn shipped_names() -> String {
-    let uses_pbx = |shipped: &&shipped::Shipped| {
+    let uses_pbx = |shipped: &&scenario::shipped::Shipped| {
         Scenario::parse(shipped.name, shipped.text).is_ok_and(|scenario| {
             scenario
                 .populations
@@ -36,7 +34,7 @@ pub fn shipped_names() -> String {
                 .all(|population| population.protocol == Protocol::Pbx)
         })
     };
-    let names = shipped::shipped().iter().filter(uses_pbx);
+    let names = scenario::shipped::shipped().iter().filter(uses_pbx);
     names
         .map(|shipped| shipped.name)
         .collect::<Vec<_>>()
@@ -74,7 +72,6 @@ pub enum LoadError {
 }
 
 /// The capabilities that an external target is known to lack before the preflight has contacted it.
-#[doc(hidden)]
 pub fn known_unavailable(has_control: bool) -> Unavailable {
     Capability::all()
         .iter()
@@ -84,9 +81,7 @@ pub fn known_unavailable(has_control: bool) -> Unavailable {
 }
 
 type Parser = fn(&str, &str, Adjustments) -> Result<Scenario, ValidationErrors>;
-type Finder = fn(&str) -> Result<shipped::Shipped, String>;
-
-#[doc(hidden)]
+type Finder = fn(&str) -> Result<scenario::shipped::Shipped, String>;
 #[derive(Debug)]
 pub struct LoadedScenario {
     pub scenario: Scenario,
@@ -95,7 +90,6 @@ pub struct LoadedScenario {
 }
 
 /// Reads and validates a scenario, and applies the options that change it.
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct ScenarioLoader<'a> {
     scenario: &'a ScenarioArgs,
@@ -114,7 +108,7 @@ impl<'a> ScenarioLoader<'a> {
             pace: PaceArgs::default(),
             client: ClientArgs::default(),
             parse: Scenario::parse_with,
-            find: shipped::find,
+            find: scenario::shipped::find,
             unavailable: Unavailable::new(),
             is_strict: false,
         }
@@ -280,7 +274,6 @@ impl<'a> ScenarioLoader<'a> {
 }
 
 /// Records the values of the parameters for the result, unless one is in a secret label.
-#[doc(hidden)]
 pub fn record_parameters(
     scenario: Scenario,
     parameters: &Parameters<'_>,
@@ -291,7 +284,6 @@ pub fn record_parameters(
 }
 
 /// Loads the scenario of a live run.
-#[doc(hidden)]
 pub fn load_for_live_run(options: &LiveArgs) -> Result<LoadedScenario, Usage> {
     let source = ScenarioLoader::new(&options.scenario).read_source()?;
     let (loaded, notes) = load_source_for_live_run(options, &source)?;
@@ -300,7 +292,6 @@ pub fn load_for_live_run(options: &LiveArgs) -> Result<LoadedScenario, Usage> {
 }
 
 /// Like [`load_for_live_run`], for a text that has been read. Also returns the notes to print.
-#[doc(hidden)]
 pub fn load_source_for_live_run(
     options: &LiveArgs,
     source: &str,
@@ -360,7 +351,6 @@ fn tempo_note(scenario: &Scenario, tempo: Tempo) -> Option<String> {
 }
 
 /// Reads the file of `--declarations`.
-#[doc(hidden)]
 pub fn load_declarations(path: &Path) -> Result<Declarations, Usage> {
     let name = path.display().to_string();
     let text = input_file::read_text(path, "a declarations file")
@@ -405,7 +395,6 @@ pub fn open(path: &Path, expected: &str) -> Result<File, String> {
 
 /// Reads a text file within the size limit of a scenario. `expected` describes it in the error
 /// message.
-#[doc(hidden)]
 pub fn read_file(path: &Path, expected: &str) -> Result<String, String> {
     input_file::read_text(path, expected).map_err(|error| error.to_string())
 }

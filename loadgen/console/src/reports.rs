@@ -7,11 +7,10 @@ use std::path::{Path, PathBuf};
 use agent_drive::files::{Durability, replace};
 use agent_drive::secrets::{add_own_path, scrub};
 use clap::ValueEnum;
-use record::internal::{CompleteResult, ERRORS_FILE, har};
+use record::traffic::har;
+use record::{ERRORS_FILE, RunResult};
 use report::FaultBand;
-use scenario::internal::Scenario;
-
-pub use crate::deprecated::results_and_scenarios::html;
+use scenario::Scenario;
 
 /// The HTML report's file name.
 pub const HTML: &str = "report.html";
@@ -19,7 +18,6 @@ pub const HTML: &str = "report.html";
 pub const JUNIT: &str = "junit.xml";
 
 /// The permissions of results and reports, before the umask applies.
-#[doc(hidden)]
 pub const FILE_MODE: u32 = 0o666;
 
 /// The JUnit file that has a run's test cases. CI would count them twice if two files had them.
@@ -30,7 +28,6 @@ pub(crate) enum Junit {
 }
 
 /// A form in which a result can be shown.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, ValueEnum)]
 pub enum Format {
     Html,
@@ -43,7 +40,7 @@ pub enum Format {
 
 impl Format {
     /// The report, without the user's credentials.
-    pub fn render(self, result: &CompleteResult) -> String {
+    pub fn render(self, result: &RunResult) -> String {
         scrub(&match self {
             Self::Html => html_report(result),
             Self::Junit => report::junit::run_suite(result),
@@ -62,7 +59,7 @@ impl Format {
 }
 
 /// The HTML report, with the scenario's faults as bands.
-pub(crate) fn html_report(result: &CompleteResult) -> String {
+pub(crate) fn html_report(result: &RunResult) -> String {
     let (bands, descriptions) = Scenario::of_run(&result.run)
         .map(|it| (fault_bands(&it, result), descriptions(&it)))
         .unwrap_or_default();
@@ -72,7 +69,7 @@ pub(crate) fn html_report(result: &CompleteResult) -> String {
 /// Writes the reports, and a HAR file for each failed check and for the unexplained errors. Adds
 /// the paths of those to `har_files`.
 pub(crate) fn write(
-    result: &CompleteResult,
+    result: &RunResult,
     directory: &Path,
     junit: Junit,
     har_files: &mut Vec<PathBuf>,
@@ -110,7 +107,7 @@ pub(crate) fn write(
     Ok(())
 }
 
-fn fault_bands(scenario: &Scenario, result: &CompleteResult) -> Vec<FaultBand> {
+fn fault_bands(scenario: &Scenario, result: &RunResult) -> Vec<FaultBand> {
     let bands = scenario
         .fault_periods(result)
         .into_iter()

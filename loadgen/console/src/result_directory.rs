@@ -8,7 +8,8 @@ use std::{fs, io};
 
 use agent_drive::files::{Durability, replace, set_aside};
 use agent_drive::secrets::add_own_path;
-use record::internal::{ERRORS_FILE, FailedCheck, REQUESTS_FILE, SUITE_FILE, Suite};
+use record::run::REQUESTS_FILE;
+use record::{ERRORS_FILE, FailedCheck, SUITE_FILE, Suite};
 
 use crate::output::print_diagnostic;
 use crate::run::{RESULT, RESULTS};

@@ -6,8 +6,9 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use agent_drive::secrets::{REDACTED, scrub};
-use record::internal::CompleteResult;
+use agent_drive::secrets::scrub;
+use record::RunResult;
+use redaction::REDACTED;
 
 /// Replaces the marker in a name or an ID.
 const REDACTED_NAME: &str = "redacted";
@@ -35,7 +36,7 @@ struct Occurrence {
 /// format itself, such as a field name, can fit none, and it reveals nothing.
 pub(crate) fn without_credentials(text: String) -> String {
     let scrubbed = scrub(&text);
-    if scrubbed == text || CompleteResult::is_readable(scrubbed.as_bytes()) {
+    if scrubbed == text || RunResult::read(scrubbed.as_bytes()).is_ok() {
         return scrubbed;
     }
 
@@ -78,7 +79,7 @@ fn substitute(text: &str, occurrences: &mut [Occurrence], indices: &[usize]) -> 
             let it = &mut occurrences[*index];
             it.replacement = Some(substitute(&it.scrubbed, &text[it.range.clone()]));
         }
-        if CompleteResult::is_readable(with_replacements(text, occurrences).as_bytes()) {
+        if RunResult::read(with_replacements(text, occurrences).as_bytes()).is_ok() {
             return true;
         }
     }

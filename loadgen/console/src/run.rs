@@ -12,41 +12,35 @@ use std::thread::JoinHandle;
 
 use agent_drive::files::{Durability, replace};
 use agent_drive::secrets::add_own_path;
-use fleet::credentials::TokenCommand;
-use fleet::run::{ExternalOptions, NotStarted, Options, Run};
+use fleet::live::run::Run;
+use fleet::plan::NotStarted;
+use fleet::plan::credentials::TokenCommand;
+use fleet::setup::options::{ExternalOptions, Options};
 use fleet::usage::check_thread_capacity;
 use fleet::worker::Program;
 use record::capacity::Capacity;
-use record::internal::{CompleteResult, Panic, REQUESTS_FILE, RequestFile};
-use record::result::RunInfo;
-use record::timeline::{Step, StepStatus};
-use record::{Decision, Exit, Findings, Micros, decide, summary};
-use scenario::internal::Scenario;
+use record::run::{Panic, REQUESTS_FILE, RequestFile, Step, StepStatus};
+use record::{Decision, Exit, Findings, Micros, RunInfo, RunResult, decide, summary};
+use scenario::Scenario;
 use serde_json::{Value, json};
 use tokio::runtime::{Builder, Runtime};
 
-use crate::Usage;
-use crate::findings;
-use crate::internal::LiveArgs;
 pub use crate::interrupts::{Interrupts, SignalEffect, raise_interrupt};
 use crate::mode::Mode;
 use crate::mode::Preparer;
 use crate::options::fleet_options;
+use crate::options::live::LiveArgs;
 use crate::output::{
     self, print_diagnostic, print_line, print_wrapped_diagnostic, print_wrapped_line,
 };
 pub use crate::preparation::{prepare, unless_interrupted};
 use crate::read::load_for_live_run;
 use crate::reports::{self, Junit};
-pub use crate::result_directory::set_result_aside;
-#[doc(hidden)]
 pub use crate::result_directory::set_suite_aside;
-use crate::result_directory::{self, DirectoryError};
+use crate::result_directory::{self, DirectoryError, set_result_aside};
 use crate::result_redaction::without_credentials;
-#[doc(hidden)]
-pub use crate::summary::print_summary;
-
-pub use crate::deprecated::in_run::*;
+use crate::summary::print_summary;
+use crate::{Usage, findings};
 
 /// The default parent directory for results.
 pub const RESULTS: &str = "loadgen-results";
@@ -75,20 +69,18 @@ pub struct Frontend<S> {
 ///
 /// # Errors
 /// If the options or the scenario are invalid.
-#[doc(hidden)]
 pub fn load_and_run<S>(mode: Mode, options: LiveArgs, frontend: Frontend<S>) -> Result<Exit, Usage>
 where
     S: FnOnce(&Run, &Path) -> Option<JoinHandle<()>>,
 {
     let scenario = load_for_live_run(&options)?.scenario;
-    let preparer = Box::new(fleet::run::prepare_run);
+    let preparer = Box::new(fleet::live::run::prepare_run);
     let save_more = |_: &_, _: &_| Vec::new();
     run_loaded(scenario, preparer, mode, options, frontend, save_more)
 }
 
 /// Like [`load_and_run`], for a scenario that the caller has loaded. `save_more` can write
 /// further files into the result directory, and returns the lines that describe them.
-#[doc(hidden)]
 pub fn run_loaded<S>(
     scenario: Scenario,
     preparer: Preparer,
@@ -112,7 +104,7 @@ where
         mode,
         options,
     };
-    let save = |result: &CompleteResult, out: &Path| {
+    let save = |result: &RunResult, out: &Path| {
         let mut saved = SavedResult::save(result, out);
         saved.further_lines = save_more(&result.run, out);
         saved
@@ -128,7 +120,6 @@ where
 }
 
 /// A live run that has not been prepared yet.
-#[doc(hidden)]
 pub struct LiveRun {
     pub scenario: Scenario,
     pub preparer: Preparer,
@@ -137,17 +128,15 @@ pub struct LiveRun {
 }
 
 /// A live run whose verdict has not been printed yet.
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct FinishedRun {
-    pub result: CompleteResult,
+    pub result: RunResult,
     pub decision: Decision,
     /// `None` if the run has no result directory.
     pub saved: Option<SavedResult>,
 }
 
 /// Why a live run has no result.
-#[doc(hidden)]
 #[derive(Debug)]
 pub enum NoResult {
     NotStarted(NotStarted),
@@ -161,7 +150,7 @@ impl LiveRun {
         mut self,
         frontend: Frontend<S>,
         listener: (Interrupts, Runtime),
-        save: impl FnOnce(&CompleteResult, &Path) -> SavedResult,
+        save: impl FnOnce(&RunResult, &Path) -> SavedResult,
     ) -> Result<FinishedRun, NoResult>
     where
         S: FnOnce(&Run, &Path) -> Option<JoinHandle<()>>,
@@ -225,9 +214,8 @@ impl LiveRun {
 }
 
 /// Prints a run's summary and verdict, or with `json` one object.
-#[doc(hidden)]
 pub fn conclude_run(
-    result: &CompleteResult,
+    result: &RunResult,
     saved: Option<SavedResult>,
     decision: Decision,
     json: bool,
@@ -241,9 +229,8 @@ pub fn conclude_run(
 }
 
 /// Prints the notes and the findings to stderr, and returns the object for `--json`.
-#[doc(hidden)]
 pub fn summary_json(
-    result: &CompleteResult,
+    result: &RunResult,
     saved: Option<SavedResult>,
     decision: Decision,
 ) -> (Value, Exit) {
@@ -361,7 +348,6 @@ pub fn interrupted_before_start(json: bool) -> Exit {
 }
 
 /// Prints the verdict of a check whose outcomes a panic has made unreliable.
-#[doc(hidden)]
 pub fn panicked(panics: &[Panic], json: bool) -> Exit {
     let findings = Findings {
         overloaded: panics.iter().map(ToString::to_string).collect(),
@@ -468,8 +454,7 @@ pub fn print_steps(timeline: &[Step], printed: &mut BTreeSet<usize>) {
 }
 
 /// The content of `result.json`.
-#[doc(hidden)]
-pub fn result_json(result: &CompleteResult) -> String {
+pub fn result_json(result: &RunResult) -> String {
     without_credentials(result.to_text()) + "\n"
 }
 
@@ -488,18 +473,16 @@ pub struct SavedResult {
 
 impl SavedResult {
     /// Writes the result file and its reports to `out`.
-    #[doc(hidden)]
-    pub fn save(result: &CompleteResult, out: &Path) -> Self {
+    pub fn save(result: &RunResult, out: &Path) -> Self {
         Self::save_with(result, out, Junit::Own)
     }
 
     /// Like [`Self::save`], without `junit.xml`.
-    #[doc(hidden)]
-    pub fn save_in_suite(result: &CompleteResult, out: &Path) -> Self {
+    pub fn save_in_suite(result: &RunResult, out: &Path) -> Self {
         Self::save_with(result, out, Junit::OfSuite)
     }
 
-    fn save_with(result: &CompleteResult, out: &Path, junit: Junit) -> Self {
+    fn save_with(result: &RunResult, out: &Path, junit: Junit) -> Self {
         let file = out.join(RESULT);
         add_own_path(&file);
         // A result that appeared since this run started belongs to a concurrent run.
@@ -569,7 +552,6 @@ impl SavedResult {
     }
 
     /// Prints the error if the result was not written, and returns the decision that follows.
-    #[doc(hidden)]
     pub fn report_failure(&self, decision: Decision) -> Decision {
         match &self.written {
             Ok(()) => decision,
@@ -592,8 +574,7 @@ impl SavedResult {
 }
 
 /// The requests, the histories and the evaluations of a run.
-#[doc(hidden)]
-pub fn summary_lines(result: &CompleteResult) -> Vec<String> {
+pub fn summary_lines(result: &RunResult) -> Vec<String> {
     let requests = match result.capacity {
         None => summary::request_tables(result),
         Some(_) => Vec::new(),
@@ -612,7 +593,7 @@ pub fn summary_lines(result: &CompleteResult) -> Vec<String> {
 /// Prints the notes, the sparklines and the result's path to stderr. Returns the decision, which
 /// changes if the result was not written.
 pub(crate) fn print_notes_and_paths(
-    result: &CompleteResult,
+    result: &RunResult,
     saved: Option<SavedResult>,
     decision: Decision,
 ) -> Decision {
@@ -632,8 +613,7 @@ pub(crate) fn print_notes_and_paths(
 }
 
 /// The steps of a capacity search, a line for each expectation, and the invariants.
-#[doc(hidden)]
-pub fn check_lines(result: &CompleteResult) -> Vec<String> {
+pub fn check_lines(result: &RunResult) -> Vec<String> {
     let steps = result.capacity.iter().flat_map(Capacity::table);
     steps
         .chain(summary::expectations(result))

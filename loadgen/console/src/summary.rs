@@ -4,10 +4,10 @@ use std::io;
 use std::sync::OnceLock;
 
 use clap::{Args, ValueEnum};
-use record::internal::{CompleteResult, Conclusion, Title, Titles};
 use record::summary::compact::{self, Line};
-use record::{Decision, Exit};
-use scenario::internal::{Expectation, Scenario};
+use record::{Conclusion, Decision, Exit, RunResult, Title, Titles};
+use scenario::Scenario;
+use scenario::expect::Expectation;
 
 use crate::findings;
 use crate::layout::Layout;
@@ -54,7 +54,7 @@ fn is_compact() -> bool {
 
 /// Prints a run's summary, findings and verdict as text.
 pub fn print_summary(
-    result: &CompleteResult,
+    result: &RunResult,
     saved: Option<SavedResult>,
     mut decision: Decision,
 ) -> Exit {
@@ -107,7 +107,7 @@ pub fn titles(scenario: &Scenario) -> Titles {
 
 /// The stored conclusion, unless the decision has changed since, for example because a file could
 /// not be written.
-pub fn conclusion(result: &CompleteResult, decision: &Decision) -> Conclusion {
+pub fn conclusion(result: &RunResult, decision: &Decision) -> Conclusion {
     let stored = result
         .details
         .conclusion

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Once;
 
 use agent_drive::secrets::{add_labels, is_secret_label};
-use record::internal::is_built_in_column;
+use record::is_built_in_column;
 
 use crate::Usage;
 use crate::output::print_diagnostic;

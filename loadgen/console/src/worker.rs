@@ -3,8 +3,8 @@
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use fleet::embedded::EmbeddedPortal;
-use fleet::shard::Shard;
+use fleet::live::shard::Shard;
+use fleet::targets::embedded::EmbeddedPortal;
 use fleet::worker::Program;
 use record::Exit;
 

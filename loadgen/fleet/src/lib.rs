@@ -1,45 +1,39 @@
 //! Runs a scenario's fleet: real agent engines on simulated nodes, over real connections or in
-//! virtual time.
+//! virtual time. To run a load test from your own code, use the `load-test` crate.
 //!
-//! To run a load test from your own code, use the `load-test` crate. The functions of earlier
-//! releases, such as `virtual_time::simulate` and `run::prepare`, keep working, but accept only the
-//! scenarios of those releases.
-//!
-//! This crate re-exports three others, and combines the last two to run a scenario with the user's
-//! own agent.
-//!
-//! | Crate | Modules |
+//! | Module | Purpose |
 //! |---|---|
-//! | `fleet-base` | [`virtual_time`], [`explore`], and what the other two share |
-//! | `fleet-live` | [`live`]: runs over real connections |
-//! | `fleet-conformance` | [`conformance`]: checks of a portal or an agent against the rules, and the probe for dialects |
+//! | `acceleration`, `panics`, [`usage`], [`worker`] | the cryptography, the panics and the resource usage of this process; workers in this or another process |
+//! | `plan` | inputs that are known before the run: agents, credentials, resource needs |
+//! | `evidence` | capturing and redacting the exchanges that explain a failure |
+//! | `content` | comparing the data that agents receive and the portal stores with the data that the run set |
+//! | `process` | agents that are real processes, and the checks of their requests |
+//! | `request_file` | the rows of `requests.csv`, and the thread that writes them |
+//! | `metrics` | collecting and merging measurements |
+//! | `targets` | the portal-control interface, the embedded portal, and access to an external one |
+//! | `setup` | the options of a live run or a portal check, and the preflight of an external target |
+//! | `timeline` | the interpreter that performs a scenario's steps on any backend |
+//! | [`outlook`] | the expected fault periods of a run in progress, for the dashboard |
+//! | [`live`] | runs over real connections, on one machine or several |
+//! | [`virtual_time`] | runs without a clock or connections, with the virtual backend |
+//! | [`explore`] | searching random schedules for failures, and shrinking them |
 
-mod deprecated;
-#[doc(hidden)]
-pub mod internal;
+#[cfg(feature = "fast-signing")]
+pub mod acceleration;
+pub mod content;
+pub mod evidence;
+pub mod explore;
+pub mod live;
+pub mod metrics;
+pub mod outlook;
+pub mod panics;
+pub mod plan;
 #[cfg(feature = "portal")]
-mod process_run;
-
-#[doc(inline)]
-pub use fleet_base::{
-    explore,
-    metrics::{agent_problems, collector},
-    outlook,
-    plan::{credentials, forecast, identities, population, preflight},
-    targets::embedded,
-    usage, virtual_time, worker,
-};
-#[doc(inline)]
-pub use fleet_conformance as conformance;
-#[doc(inline)]
-pub use fleet_live::{capacity, distributed, manifest_cache, node, run, shard};
-
-pub use crate::deprecated::*;
-
-/// Load tests over real connections.
-pub mod live {
-    #[doc(inline)]
-    pub use fleet_live::*;
-
-    pub use crate::conformance;
-}
+pub mod process;
+pub mod request_file;
+pub mod setup;
+pub mod targets;
+pub mod timeline;
+pub mod usage;
+pub mod virtual_time;
+pub mod worker;

@@ -6,21 +6,20 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use agent_core::internal::pbx::Agent;
 use agent_core::machine::{Action, Input, Wake};
+use agent_core::pbx::Agent;
 use agent_core::pbx::durable::Durable;
 use agent_core::port::Watch;
 use agent_core::time::{Monotonic, Now};
 use fleet::usage::rss_bytes;
-use fleet_sim::internal::Watches;
 use fleet_sim::invariants::{AgentMonitor, Context, InvariantCheckers};
 use fleet_sim::simulation::{Nodes, Settings, Simulation};
 use protocol::endpoint::Endpoint;
 use protocol::pbx::call::Reply;
 use protocol::pbx::operation::OperationKind;
 use protocol::verified::ReleaseKeys;
-use record::micros::Window;
-use record::{Micros, Outcome, Recorder, Sample};
+use record::traffic::{Recorder, Sample};
+use record::{Micros, Outcome, Window};
 use serde_json::json;
 use serde_json::value::to_raw_value;
 
@@ -101,7 +100,7 @@ fn run_time(now: Now) -> Micros {
 fn memory_does_not_grow_over_a_week() {
     let settings = Settings::new(1);
     let portal = settings.portal();
-    let mut simulation = Simulation::<Watches<_>>::new(settings, portal);
+    let mut simulation = Simulation::<Vec<_>>::new(settings, portal);
     let context = Context {
         release_keys: Arc::new(ReleaseKeys::none()),
         canaries: Arc::from([]),

@@ -305,14 +305,14 @@ impl Cluster {
         parts::join(&contents).map_err(ApiError::invalid)
     }
 
-    /// Creates the Job of [`manifests`](crate::manifests), suspended. From now on,
+    /// Creates the Job of [`manifests`](crate::manifest::manifests), suspended. From now on,
     /// [`Cluster::delete`] removes the whole run.
     ///
     /// # Errors
     /// If the API server rejects it.
     pub async fn create_job(&self, mut job: Value) -> Result<Value, String> {
         job["spec"]["suspend"] = true.into();
-        job["metadata"]["annotations"][CREATOR] = fleet::distributed::run_id().into();
+        job["metadata"]["annotations"][CREATOR] = fleet::setup::external::run_id().into();
         let pointer = format!("/metadata/annotations/{}", CREATOR.replace('/', "~1"));
         retry(
             Tolerance::SHORT,

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use fleet::run::Interrupt;
+use fleet::live::run::Interrupt;
 use kube::api::ListParams;
-use record::internal::CompleteResult;
+use record::RunResult;
 use serde_json::Value;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -22,7 +22,7 @@ const SEARCH_PROGRESS_SECONDS: u64 = 30;
 #[derive(Debug, Default)]
 pub struct Outcome {
     /// The results of the shards that finished.
-    pub results: Vec<CompleteResult>,
+    pub results: Vec<RunResult>,
     /// Why the other shards have none.
     pub problems: Vec<String>,
 }
@@ -36,7 +36,7 @@ struct Follower<'a> {
     job_uid: Option<String>,
     time: ObservedTime,
     monitor: Monitor,
-    results: BTreeMap<usize, CompleteResult>,
+    results: BTreeMap<usize, RunResult>,
     /// The latest message about the wait for the start.
     waiting: String,
     next_line: u64,
@@ -56,7 +56,6 @@ impl Cluster {
     /// # Errors
     /// If the run does not exist or the API server stays unreachable. The run may then still be
     /// going on.
-    #[doc(hidden)]
     pub async fn follow_run(
         &self,
         run: &str,
@@ -129,7 +128,7 @@ impl Follower<'_> {
                 && !self.results.contains_key(&index)
             {
                 let text = cluster.read_result(run, index, *parts).await;
-                match text.and_then(|it| CompleteResult::read(&it).map_err(ApiError::invalid)) {
+                match text.and_then(|it| RunResult::read(&it).map_err(ApiError::invalid)) {
                     Ok(result) => {
                         self.results.insert(index, result);
                     }

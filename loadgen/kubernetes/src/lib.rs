@@ -12,8 +12,6 @@
 
 mod client;
 mod cluster;
-#[expect(clippy::disallowed_types, reason = "defines the facades")]
-mod deprecated;
 mod error;
 mod follow;
 mod manifest;
@@ -29,16 +27,9 @@ mod silence;
 mod state;
 mod steps;
 
+pub use crate::follow::Outcome;
+pub use crate::manifest::manifests;
 pub use cluster::Cluster;
-#[expect(clippy::disallowed_types, reason = "released path")]
-pub use deprecated::{Outcome, manifests};
 pub use manifest::{JobOptions, Limits, run_name, yaml};
 pub use pod::run_shard;
 pub use quantity::thousandths;
-
-/// Items that only this workspace's crates share. Not offered to other programs.
-#[doc(hidden)]
-pub mod internal {
-    pub use crate::follow::Outcome;
-    pub use crate::manifest::manifests;
-}

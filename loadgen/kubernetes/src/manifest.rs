@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use fleet::distributed::{Assignment, Goal};
+use fleet::live::distributed::{Assignment, Goal};
 use protocol::hash::Sha256Hex;
-use scenario::internal::Scenario;
+use scenario::Scenario;
 use serde_json::{Value, json};
 
 use crate::parts;

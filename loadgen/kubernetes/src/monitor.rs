@@ -1,7 +1,6 @@
 //! Decides from statuses and pods whether each shard is active, finished or lost.
 
-use record::Micros;
-use record::evaluation::grouped;
+use record::{Micros, grouped};
 use serde_json::Value;
 
 use crate::cluster::items;

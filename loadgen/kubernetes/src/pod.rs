@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use agent_core::port::Clock as _;
 use agent_drive::SystemClock;
-use fleet::distributed::{Assignment, Peers, Progress, Start};
-use fleet::run::{Options, Run};
+use fleet::live::distributed::{Assignment, Peers, Progress, Start};
+use fleet::live::run::Run;
+use fleet::setup::options::Options;
 use protocol::time::Timestamp;
-use record::Micros;
-use record::internal::CompleteResult;
-use scenario::internal::Scenario;
+use record::{Micros, RunResult};
+use scenario::Scenario;
 use tokio::runtime::Runtime;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
@@ -256,7 +256,7 @@ impl Shard<'_> {
         run: Run,
         peers: &watch::Sender<Peers>,
         mut relay: Relay<'_>,
-    ) -> Result<CompleteResult, ShardError> {
+    ) -> Result<RunResult, ShardError> {
         self.status.phase = Phase::Running;
         let snapshots = run.snapshots();
         let mut progress = Progress::default();
@@ -311,7 +311,7 @@ impl Shard<'_> {
         Ok(result)
     }
 
-    async fn store(&mut self, result: &CompleteResult) -> Result<usize, ShardError> {
+    async fn store(&mut self, result: &RunResult) -> Result<usize, ShardError> {
         let duration = Micros::from_seconds(self.state.spec.duration_seconds);
         let has_ended_early = match &result.capacity {
             None => result.run.window.until < duration,

@@ -15,7 +15,7 @@ const ONE_OBJECT: u128 = 1_000;
 const RESOURCE_OPTIONS: &str = "--cpu, --memory, --cpu-limit and --memory-limit";
 
 impl Cluster {
-    /// Checks that the objects of [`manifests`](crate::manifests) fit into the namespace. It
+    /// Checks that the objects of [`manifests`](crate::manifest::manifests) fit into the namespace. It
     /// creates nothing.
     ///
     /// # Errors

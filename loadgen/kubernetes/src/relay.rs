@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use fleet::distributed::{Exchange, Goal, Message};
+use fleet::live::distributed::{Exchange, Goal, Message};
 use futures_util::future::join_all;
 use tokio::time::Instant;
 

@@ -1,6 +1,6 @@
 //! The reasons why a shard fails inside its pod.
 
-use fleet::run::NotStarted;
+use fleet::plan::NotStarted;
 use scenario::ValidationErrors;
 use tokio::task::JoinError;
 

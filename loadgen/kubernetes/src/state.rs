@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use fleet::distributed::Message;
+use fleet::live::distributed::Message;
 use protocol::time::Timestamp;
 use record::Micros;
 use serde::de::DeserializeOwned;

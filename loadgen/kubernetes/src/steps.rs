@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use fleet::distributed::{Peers, Progress};
+use fleet::live::distributed::{Peers, Progress};
 use record::Label as _;
-use scenario::internal::Condition;
-use scenario::internal::Scenario;
+use scenario::Scenario;
+use scenario::timeline::Condition;
 use serde::{Deserialize, Serialize};
 
 use crate::parts;

@@ -346,7 +346,6 @@ impl AddonsApi<'_> {
     }
 
     /// Makes the `pre-delete` hook of an installed release fail, until its chart is applied again.
-    #[doc(hidden)]
     pub fn break_pre_delete_hook(&mut self, release: &Release) {
         if let Some(installed @ Installed::There) = self.addons.releases.get_mut(release) {
             *installed = Installed::HookFails;

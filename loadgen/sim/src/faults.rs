@@ -12,10 +12,10 @@ use agent_core::time::Monotonic;
 use protocol::endpoint::Endpoint;
 use protocol::id::{ClusterId, NodeName};
 use protocol::pbx::operation::Step;
-use scenario::fault::rules::{AgentIdentifiers, TooManyRules};
-use scenario::fault::{FaultContext, FaultSite};
-use scenario::internal::{ActiveRule, FaultRules, Injection, TriggeredFault};
-use scenario::internal::{Fault, K3sFault, NginxFault};
+use scenario::fault::{
+    ActiveRule, AgentIdentifiers, Fault, FaultContext, FaultRules, FaultSite, Injection,
+    K3s as K3sFault, Nginx as NginxFault, TooManyRules, TriggeredFault,
+};
 
 /// A shared handle to the nodes' fault rules.
 #[derive(Debug, Clone, Default)]
@@ -63,7 +63,6 @@ impl NodeFaults {
     ///
     /// # Errors
     /// If there are too many rules.
-    #[doc(hidden)]
     pub fn add_rule(&self, injection: Injection, now: Monotonic) -> Result<(), TooManyRules> {
         self.rules().add(injection, now.as_ms())?;
         self.0.has_rules.store(true, Relaxed);
@@ -87,7 +86,6 @@ impl NodeFaults {
     }
 
     /// The sum of the `node_clock` rules that apply to a node.
-    #[doc(hidden)]
     pub fn clock_offset_ms(&self, node: &NodeName, cluster: &ClusterId, now: Monotonic) -> i64 {
         // Every input of every agent reads its clock.
         if !self.0.has_rules.load(Relaxed) {
@@ -104,7 +102,6 @@ impl NodeFaults {
     }
 
     /// Whether an `api_down` rule applies to a node's cluster.
-    #[doc(hidden)]
     pub fn is_api_down(&self, node: &NodeName, cluster: &ClusterId, now: Monotonic) -> bool {
         self.trigger(
             FaultSite::Api,

@@ -7,7 +7,7 @@
 //! (OPS-4).
 
 mod access;
-mod binaries;
+pub(crate) mod binaries;
 mod checkpoint;
 mod costs;
 pub(crate) mod damage;
@@ -48,16 +48,17 @@ use protocol::sign::Signature;
 use protocol::verified::ReleaseKeys;
 use rand_chacha::ChaCha20Rng;
 use rand_chacha::rand_core::{Rng as _, SeedableRng as _};
-use scenario::internal::K3sFault;
+use scenario::fault::K3s as K3sFault;
 use sha2::{Digest as _, Sha256};
 
-#[doc(hidden)]
-pub use self::binaries::ProgramKeys;
-pub use self::binaries::{Defect, Defects};
+pub use self::binaries::Defects;
+use self::binaries::{Binaries, ProgramKeys};
 pub use self::costs::{Costs, TaskOverrides};
+pub use self::damage::DatastoreEvent;
 pub use self::effects::{CrashScope, Interruption};
+pub use self::outcome::TaskOutcome;
+use scenario::timeline::Defect;
 
-use self::binaries::Binaries;
 use self::checkpoint::Checkpoint;
 use self::injection::InjectedTaskFault;
 use self::log::Logs;
@@ -68,10 +69,6 @@ use crate::faults::NodeFaults;
 use crate::sealing::SealingKey;
 use crate::signing::NodeKey;
 use crate::trace::operation_of;
-
-pub use crate::deprecated::in_host::*;
-#[expect(clippy::disallowed_types, reason = "released path")]
-pub use crate::deprecated::tasks::TaskOutcome;
 
 /// The fixed properties of a server.
 #[derive(Debug, Clone)]
@@ -406,7 +403,6 @@ impl SimHost {
     }
 
     /// Gives agent binaries release keys of their own (UPD-7).
-    #[doc(hidden)]
     pub fn set_program_keys(&mut self, keys: Arc<ProgramKeys>) {
         self.programs.keys = Some(keys);
     }

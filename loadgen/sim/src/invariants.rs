@@ -24,15 +24,15 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 
-use agent_core::internal::pbx::Agent;
 use agent_core::limits::Limits;
 use agent_core::machine::{Action, Input, Wake};
+use agent_core::pbx::Agent;
 use agent_core::pbx::durable::Durable;
 use agent_core::time::Now;
 use protocol::id::{NodeName, OperationId};
 use protocol::verified::ReleaseKeys;
-use record::internal::Invariant;
-use record::result::{InvariantReport, VIOLATION_EXAMPLES_MAX};
+use record::VIOLATION_EXAMPLES_MAX;
+use record::invariant::{Invariant, InvariantReport};
 
 pub use self::convergence::ConvergenceTarget;
 use crate::host::damage::DatastoreEvent;
@@ -173,7 +173,6 @@ impl InvariantCheckers {
     }
 
     /// Records a check that was made on the requests of an agent process.
-    #[doc(hidden)]
     pub fn record_check(
         &mut self,
         node: &NodeName,
@@ -326,7 +325,6 @@ impl AgentMonitor {
     }
 
     /// Reports an input before the machine handles it.
-    #[doc(hidden)]
     pub fn on_input(&mut self, now: Now, input: &Input<Agent>, checkers: &mut InvariantCheckers) {
         let AgentState { node, survival, .. } = &mut checkers.agents[self.agent];
         let mut recorder = CheckRecorder {
@@ -340,7 +338,6 @@ impl AgentMonitor {
 
     /// Reports a fact about the node's datastore. Call it before [`Self::on_input`], whose
     /// observation may already show the effect.
-    #[doc(hidden)]
     pub fn on_datastore(&self, now: Now, event: DatastoreEvent, checkers: &mut InvariantCheckers) {
         let AgentState { node, survival, .. } = &mut checkers.agents[self.agent];
         let mut recorder = CheckRecorder {
@@ -364,7 +361,6 @@ impl AgentMonitor {
     }
 
     /// Reports an action of the machine.
-    #[doc(hidden)]
     pub fn on_action(
         &mut self,
         now: Now,

@@ -25,18 +25,12 @@ pub mod addons;
 pub mod boxes;
 pub mod clock;
 pub mod cluster;
-#[expect(clippy::disallowed_types, reason = "defines the facades")]
-mod deprecated;
 pub mod disk;
 pub mod faults;
 pub mod host;
-#[doc(hidden)]
-pub mod internal;
 pub mod invariants;
 pub mod sealing;
 pub mod signing;
 pub mod simulation;
 pub mod site;
-pub mod trace;
-
-pub use crate::deprecated::in_root::*;
+mod trace;

@@ -60,7 +60,8 @@ mod fast {
     use crypto_secretbox::{Kdf as _, Key, KeyInit as _, Nonce, XSalsa20Poly1305};
     use rand_chacha::rand_core::Rng as _;
 
-    use super::{ChaCha20Rng, Sealed, SealingPublicKey, Secret};
+    use super::ChaCha20Rng;
+    use protocol::seal::{Sealed, SealingPublicKey, Secret};
 
     pub(super) fn seal(
         recipient: &SealingPublicKey,

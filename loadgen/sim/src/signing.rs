@@ -51,9 +51,7 @@ mod signer {
 
 #[cfg(not(feature = "fast-signing"))]
 mod signer {
-    use protocol::sign::SigningKey;
-
-    use super::{Signature, SigningPublicKey};
+    use protocol::sign::{Signature, SigningKey, SigningPublicKey};
 
     pub(super) type Key = SigningKey;
 

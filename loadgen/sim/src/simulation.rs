@@ -53,19 +53,20 @@ mod writes;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex};
 
-use agent_core::internal::pbx::Agent;
 use agent_core::machine::Input;
+use agent_core::pbx::Agent;
 use agent_core::pbx::durable::Durable;
 use agent_core::time::Monotonic;
-use portal_core::manager::ManagerSettings;
-use portal_core::{Control, Manager, Portal, PortalNow};
+use portal_core::control::Control;
+use portal_core::manager::{Manager, ManagerSettings};
+use portal_core::{Portal, PortalNow};
 use protocol::id::ClusterId;
 use protocol::time::Timestamp;
-use record::PortalCounters;
-use scenario::Profile;
+use record::traffic::PortalCounters;
+use scenario::fault::profile::Profile;
 
 use self::check_in::CheckInHost;
-pub use self::check_in::{HostSpec, RunTimer};
+pub use self::check_in::{CheckInEvent, HostSpec, RunTimer};
 pub use self::crash_plan::{CrashOpportunity, PlannedCrash};
 pub use self::delivery::Delivery;
 pub use self::digest::Digest;
@@ -75,8 +76,8 @@ use self::events::{EventKind, Scheduled};
 use self::lifecycle::SimNode;
 pub use self::node_spec::{BootRandomness, NodeSpec};
 pub use self::nodes::Nodes;
-pub use self::observer::Observer;
 use self::observer::notify_input;
+pub use self::observer::{ChosenFault, Observer};
 use self::random_faults::FaultTable;
 pub use self::random_faults::{CrashPoint, CrashTiming, RandomFault, RandomFaults, Site};
 pub use self::restarts::PowerCut;
@@ -86,10 +87,6 @@ pub use self::wire::Wire;
 use crate::clock::VirtualClock;
 use crate::cluster::SimCluster;
 use crate::host::SimHost;
-
-#[expect(clippy::disallowed_types, reason = "released path")]
-pub use crate::deprecated::check_in::CheckInEvent;
-pub use crate::deprecated::in_simulation::*;
 
 /// A fleet in virtual time, with its observer.
 pub struct Simulation<O> {
@@ -123,14 +120,6 @@ impl<W> Simulation<Vec<W>> {
     /// The observer of one agent.
     pub fn watch(&self, agent: usize) -> &W {
         &self.observer[agent]
-    }
-}
-
-#[doc(hidden)]
-impl<W> Simulation<observer::Watches<W>> {
-    /// The observer of one agent.
-    pub fn watch_of(&self, agent: usize) -> &W {
-        &self.observer.0[agent]
     }
 }
 

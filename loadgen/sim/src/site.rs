@@ -7,13 +7,14 @@ use std::collections::BTreeMap;
 use agent_core::checkin::facts::Observation;
 use agent_core::checkin::mailboxes::MailboxScan;
 use agent_core::checkin::task::FileState;
-use agent_core::internal::checkin::{
+use agent_core::checkin::{
     Activity, Enablement, HostState, InspectRequest, MANAGED, Task, TaskOutput, UnitStatus,
 };
 use agent_core::machine::TaskFailure;
 use agent_core::time::Monotonic;
-use protocol::checkin::{Service, UnitState};
+use protocol::checkin::Service;
 use protocol::id::{ClusterId, NodeName};
+use protocol::pbx::sync::UnitState;
 
 use crate::faults::{NodeFaults, TargetNode};
 
@@ -53,7 +54,6 @@ impl SimSite {
     }
 
     /// Creates a freshly installed host that follows these fault rules.
-    #[doc(hidden)]
     pub fn with_faults(node: NodeName, cluster: ClusterId, rules: NodeFaults) -> Self {
         Self {
             hostname: node.to_string(),
@@ -100,7 +100,6 @@ impl SimSite {
     }
 
     /// Like [`Self::cost_ms`], multiplied by a population's `tempo`.
-    #[doc(hidden)]
     pub fn scaled_task_cost_ms(task: &Task, tempo: f64) -> u64 {
         (Self::task_cost_ms(task) as f64 * tempo).round() as u64
     }
@@ -109,7 +108,6 @@ impl SimSite {
     ///
     /// # Errors
     /// If a fault rule makes the task fail.
-    #[doc(hidden)]
     pub fn finish_task(&mut self, task: &Task, now: Monotonic) -> Result<TaskOutput, TaskFailure> {
         if let Some(HostFaults {
             rules,
@@ -126,8 +124,6 @@ impl SimSite {
         }
         Ok(self.perform_task(task))
     }
-
-    #[doc(hidden)]
     pub fn perform_task(&mut self, task: &Task) -> TaskOutput {
         match task {
             Task::Look(request) => return TaskOutput::Seen(Box::new(self.inspect(request))),

@@ -9,12 +9,12 @@ use std::hash::{BuildHasher as _, Hash};
 use std::io::Read as _;
 use std::sync::Arc;
 
-use agent_core::internal::pbx::{Agent, Task, TaskOutput};
 use agent_core::journal::{Ledger as _, StepRecord, Work};
 use agent_core::log_event::LogEvent;
 use agent_core::machine::{Action, Call, Evidence, Input, Ticket, Wake};
 use agent_core::pbx::durable::{AcceptedDocument, Durable};
 use agent_core::pbx::lease::{Holder, LeaseCall, LeaseReply};
+use agent_core::pbx::{Agent, Task, TaskOutput};
 use flate2::read::GzDecoder;
 use foldhash::fast::FixedState;
 use protocol::id::OperationId;
@@ -23,8 +23,6 @@ use protocol::pbx::operation::Bundle;
 use protocol::pbx::sync::SyncReport;
 use protocol::time::Timestamp;
 use serde::Serialize;
-
-pub use crate::deprecated::in_trace::*;
 
 /// An event at one agent.
 #[derive(Debug, Clone)]
@@ -130,7 +128,6 @@ impl Tap {
     }
 
     /// Reports an input before the machine handles it.
-    #[doc(hidden)]
     pub fn on_input(&mut self, input: &Input<Agent>, mut emit: impl FnMut(&Event)) {
         match input {
             Input::Stored(ticket, result) => {
@@ -214,7 +211,6 @@ impl Tap {
     }
 
     /// Reports an action of the machine.
-    #[doc(hidden)]
     pub fn on_action(&mut self, action: &Action<Agent>, mut emit: impl FnMut(&Event)) {
         match action {
             Action::Store(ticket, durable) => {

@@ -12,15 +12,14 @@ use console::options::heading;
 use console::output::print_diagnostic;
 use console::read::load_declarations;
 use console::run::{create_listener, interrupted, not_started};
-use fleet::internal::{AgentSuite, SuiteEvent, SuiteOptions, agent_cases, not_covered};
-use fleet::run::NotStarted;
-use record::result::Protocol;
-use record::{Exit, Micros};
+use fleet::plan::NotStarted;
+use fleet_conformance::{AgentSuite, SuiteEvent, SuiteOptions, agent_cases, not_covered};
+use record::population::Protocol;
+use record::{Exit, Micros, pluralize};
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
 
 use super::table::{OutputArgs, Row, Table};
 use crate::agent_build::BuildArgs;
-use crate::text::pluralize;
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(30);
 /// A progress line names the remaining cases once there are at most this many.

@@ -9,10 +9,9 @@ use clap::Args;
 use console::options::{heading, yes_or_no};
 use console::output::{print_diagnostic, print_line};
 use console::run::{decision_json, print_verdict, report_write_failure};
-use fleet::conformance::{Basis, Finding, decide};
-use fleet::internal::{CaseOutcome, Coverage};
-use record::internal::{Declarations, ExpectedFailures, har, shared_secrets_clause};
-use record::{Decision, Exit, Verdict};
+use fleet_conformance::{Basis, CaseOutcome, Coverage, Finding, decide};
+use record::traffic::har;
+use record::{Decision, Declarations, Exit, ExpectedFailures, Verdict, shared_secrets_clause};
 use report::conformance::CaseReport;
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -504,7 +503,7 @@ fn repeat_command(case: &Row) -> String {
             (_, url) if url.starts_with("http") && url.contains(['@', '?']) => "…".to_owned(),
             _ => protocol::text::mask_urls(&argument),
         };
-        command.push(crate::text::quoted(&argument));
+        command.push(fleet::process::command::quoted(&argument));
     }
     format!("{} --case {}", command.join(" "), case.id)
 }

@@ -5,9 +5,8 @@ use std::path::PathBuf;
 
 use console::output::print_diagnostic;
 use console::run::{Interrupts, SignalEffect, raise_interrupt};
-use fleet::run::Interrupt;
-use fleet_kubernetes::Cluster;
-use fleet_kubernetes::internal::Outcome;
+use fleet::live::run::Interrupt;
+use fleet_kubernetes::{Cluster, Outcome};
 use serde_json::Value;
 use tokio::sync::watch;
 

@@ -5,17 +5,16 @@ use std::path::{Path, PathBuf};
 use agent_drive::files::{Durability, replace};
 use console::output::{one_line, print_diagnostic};
 use console::run::{SavedResult, conclude_run, create_result_directory, interrupted, not_started};
-use fleet::distributed::merge_shards;
-use fleet_kubernetes::internal::Outcome;
-use record::internal::CompleteResult;
-use record::{Decision, Exit};
+use fleet::live::distributed::merge_shards;
+use fleet_kubernetes::Outcome;
+use record::{Decision, Exit, RunResult};
 
 use crate::merge::directory_name;
 
 /// How the command ends.
 pub(super) enum Verdict {
     Evaluated {
-        result: Box<CompleteResult>,
+        result: Box<RunResult>,
         saved: SavedResult,
         decision: Decision,
     },
@@ -96,7 +95,7 @@ impl Verdict {
     }
 }
 
-fn store_shard(result: &CompleteResult, directory: &Path) -> std::io::Result<()> {
+fn store_shard(result: &RunResult, directory: &Path) -> std::io::Result<()> {
     let index = result.shard.as_ref().map_or(0, |it| it.id.index);
     std::fs::create_dir_all(directory)?;
     replace(

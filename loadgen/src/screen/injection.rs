@@ -2,16 +2,13 @@
 
 use std::sync::Arc;
 
-use fleet::internal::FaultControl;
+use fleet::live::FaultControl;
 use fleet::outlook::count_selected_agents;
-use record::Micros;
-use record::evaluation::grouped;
-use scenario::Share;
+use record::{Micros, grouped, pluralize};
 use scenario::fault::RuleDuration;
-use scenario::internal::{Action, FaultChange, Scenario};
+use scenario::timeline::Action;
+use scenario::{FaultChange, Scenario, Share};
 use top::{FaultChoice, FaultPreview, FaultRequest, InjectionError, Screen};
-
-use crate::text::pluralize;
 
 /// The common faults. Each takes a `share`, and meets the expectations of `playground`.
 pub(super) fn choices(scenario: &Scenario) -> Vec<FaultChoice> {
@@ -111,13 +108,12 @@ pub(super) fn respond(
 
 #[cfg(test)]
 mod tests {
-    use scenario::internal::shipped;
 
     use super::*;
 
     #[test]
     fn every_choice_takes_a_share() {
-        let file = shipped::find("playground").unwrap();
+        let file = scenario::shipped::find("playground").unwrap();
         let scenario = Scenario::parse(file.name, file.text).unwrap();
         let now = Micros::from_seconds(20);
         let texts: Vec<_> = choices(&scenario).into_iter().map(|it| it.text).collect();

@@ -15,11 +15,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use record::internal::{Caption, CompleteResult, Dashboard};
-use record::{Snapshot, replay};
-use scenario::internal::{Scenario, shipped};
-use top::key::KeyDecoder;
-use top::{FaultRequest, Screen, Theme, screenshot};
+use record::snapshot::Snapshot;
+use record::{Caption, Dashboard, RunResult, replay};
+use scenario::Scenario;
+use top::{FaultRequest, KeyDecoder, Screen, Theme, screenshot};
 
 use super::injection;
 use crate::faults::{self, FaultTracker};
@@ -89,15 +88,15 @@ fn path_of(name: &str) -> PathBuf {
         .join(name)
 }
 
-fn recorded_run(file: &str) -> CompleteResult {
-    CompleteResult::read(&fs::read(path_of(file)).unwrap()).unwrap()
+fn recorded_run(file: &str) -> RunResult {
+    RunResult::read(&fs::read(path_of(file)).unwrap()).unwrap()
 }
 
 /// The sentences of the `each_agent` expectations at the time of `now`.
 ///
 /// Only the final sentences are stored. If the counts were the same at that time, only the remark
 /// in parentheses differed.
-fn sentences_at(result: &CompleteResult, now: &Snapshot) -> BTreeMap<usize, String> {
+fn sentences_at(result: &RunResult, now: &Snapshot) -> BTreeMap<usize, String> {
     let mut sentences = BTreeMap::new();
     for (index, sentence) in result.details.sentences() {
         let current = &now.judgements[index];
@@ -113,7 +112,7 @@ fn sentences_at(result: &CompleteResult, now: &Snapshot) -> BTreeMap<usize, Stri
 }
 
 /// The captions at the time of `now`. A stored count applies only if the value was the same then.
-fn captions_at(result: &CompleteResult, now: &Snapshot) -> Vec<Caption> {
+fn captions_at(result: &RunResult, now: &Snapshot) -> Vec<Caption> {
     let mut captions = result.details.captions.clone();
     for caption in &mut captions {
         let index = caption.expectation;
@@ -125,7 +124,7 @@ fn captions_at(result: &CompleteResult, now: &Snapshot) -> Vec<Caption> {
 }
 
 /// The screen of the live run at the time of `now`.
-fn live_screen(result: &CompleteResult, now: Snapshot) -> Screen {
+fn live_screen(result: &RunResult, now: Snapshot) -> Screen {
     let scenario = Arc::new(Scenario::of_run(&result.run).unwrap());
     let mut screen = Screen::new(Theme {
         color: true,
@@ -152,8 +151,8 @@ fn live_screen(result: &CompleteResult, now: Snapshot) -> Screen {
 #[test]
 fn recorded_runs_are_of_the_shipped_scenarios() {
     for picture in PICTURES {
-        let run = recorded_run(picture.result).released.run;
-        let file = shipped::find(&run.scenario).unwrap();
+        let run = recorded_run(picture.result).run;
+        let file = scenario::shipped::find(&run.scenario).unwrap();
         let scenario = Scenario::parse(file.name, file.text).unwrap();
         let is_current = if run.scenario == "playground" {
             // The faults that were added by hand have changed its text.

@@ -9,20 +9,17 @@ use std::sync::{Arc, Mutex, PoisonError};
 use console::output::{self, one_line, print_diagnostic, print_line};
 use console::run::{Interrupts, SavedResult, create_result_directory, decision_json};
 use console::summary::print_conclusion;
-use fleet::internal::SimulationOutcome;
-use fleet::run::NotStarted;
+use fleet::plan::NotStarted;
 use fleet::usage::runtime_threads;
+use fleet::virtual_time::outcome::SimulationOutcome;
 use fleet::virtual_time::{Options, Processors, Progress, simulate_scenario};
-use record::evaluation::grouped;
-use record::internal::{CompleteResult, Conclusion};
-use record::{Decision, Exit, Findings, decide};
-use scenario::internal::Scenario;
+use record::{Conclusion, Decision, Exit, Findings, RunResult, decide, grouped, pluralize};
+use scenario::Scenario;
 use tokio::runtime::Runtime;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 use super::{fleet_options, panicked, print_seed_json, progress_ticker, repeat_command};
 use crate::cli::{Seeds, SimOptions};
-use crate::text::pluralize;
 
 /// The run of one seed, or the decision if it panicked or did not start.
 type SeedOutcome = Result<Box<SimulationOutcome>, Decision>;
@@ -196,7 +193,7 @@ impl Sweep<'_> {
     }
 
     /// Writes the result of a seed and returns its path.
-    fn store_result(&mut self, seed: u64, result: &CompleteResult) -> Option<PathBuf> {
+    fn store_result(&mut self, seed: u64, result: &RunResult) -> Option<PathBuf> {
         self.has_result = true;
         let out = create_result_directory(self.options.output.out.clone(), &self.name);
         match out.and_then(|out| SavedResult::save(result, &out).file()) {
@@ -218,7 +215,7 @@ impl Sweep<'_> {
             let message = format!("interrupted: {}", self.progress());
             self.findings.interrupted.push(message);
         }
-        let mut decision = record::verdict::decide_runs(&self.findings);
+        let mut decision = record::decide_runs(&self.findings);
         if decision.exit == Exit::Held {
             decision.reason = format!("{} passed", pluralize(self.findings.held, "seed"));
             if !self.options.faults.fault.is_empty() {

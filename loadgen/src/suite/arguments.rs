@@ -6,9 +6,8 @@ use std::str::FromStr;
 
 use clap::{Arg, Args, CommandFactory as _};
 use console::Usage;
-use console::internal::ScenarioArgs;
-use console::options::{SCENARIO, heading};
-use scenario::internal::{Assignment, InvalidAssignment, shipped};
+use console::options::{SCENARIO, ScenarioArgs, heading};
+use scenario::{Assignment, InvalidAssignment};
 
 use super::sources::{has_extension, is_directory};
 use crate::cli::{AnyCommand, Cli};
@@ -76,7 +75,7 @@ fn reject_split_secret(arguments: &[String]) -> Result<(), Usage> {
 /// Another existing file may be the credentials of `--tokens cmd:cat FILE`.
 fn looks_like_scenario(word: &str) -> bool {
     let path = Path::new(word);
-    shipped::find(word).is_ok() || path.is_dir() || has_extension(word) && path.exists()
+    scenario::shipped::find(word).is_ok() || path.is_dir() || has_extension(word) && path.exists()
 }
 
 /// For `run` and `sim`.

@@ -13,8 +13,7 @@ use console::reports::{FILE_MODE, HTML};
 use console::run::{
     create_result_directory, not_started, print_verdict, report_write_failure, set_suite_aside,
 };
-use record::Exit;
-use record::internal::{SUITE_FILE, Suite, SuiteRun};
+use record::{Exit, SUITE_FILE, Suite, SuiteRun};
 use serde_json::{Value, json};
 
 use super::outcome::Outcome;

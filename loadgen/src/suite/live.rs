@@ -10,19 +10,20 @@ use std::time::Duration;
 
 use agent_drive::secrets::{mask_command, redact};
 use console::Usage;
-use console::internal::ScenarioArgs;
 use console::mode::Mode;
-use console::options::in_process_options;
+use console::options::{ScenarioArgs, in_process_options};
 use console::output::print_diagnostic;
 use console::read::load_source_for_live_run;
 use console::run::{Frontend, Interrupts, LiveRun, NoResult, SavedResult, create_listener};
-use fleet::credentials::{TokenCommand, TokenSource};
-use fleet::internal::{check_populations, check_target_options};
-use fleet::run::{NotStarted, Run};
+use fleet::live::run::Run;
+use fleet::plan::NotStarted;
+use fleet::plan::credentials::{TokenCommand, TokenSource};
+use fleet::setup::external::check_target_options;
 use fleet::worker::Program;
+use fleet_conformance::check_populations;
 use protocol::text::mask_urls;
 use record::{Decision, Exit};
-use scenario::internal::Scenario;
+use scenario::Scenario;
 use tokio::runtime::Runtime;
 
 use super::arguments::{Restriction, enforce};
@@ -33,8 +34,9 @@ use crate::cli::{LiveRunOptions, ScreenChoice};
 use crate::metrics::Server;
 use crate::repetition::given_options;
 use crate::sim::panic_message;
-use crate::text::{quoted, quoted_file};
+use crate::text::quoted_file;
 use crate::version::{COMMIT, VERSION};
+use fleet::process::command::quoted;
 
 /// Long enough for the runtime to deliver a signal that has already arrived.
 const SIGNAL_DELIVERY: Duration = Duration::from_millis(1);

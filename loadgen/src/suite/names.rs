@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use scenario::internal::Assignment;
+use scenario::Assignment;
 
 /// Leaves room for a number within every file system's limit.
 const DIRECTORY_CHARS_MAX: usize = 100;

@@ -4,9 +4,8 @@ use std::path::{Path, PathBuf};
 
 use console::run::{SavedResult, decision_json};
 use console::summary::conclusion;
-use fleet::run::NotStarted;
-use record::internal::{CompleteResult, Conclusion};
-use record::{Decision, Exit, Findings, decide};
+use fleet::plan::NotStarted;
+use record::{Conclusion, Decision, Exit, Findings, RunResult, decide};
 use serde_json::{Value, json};
 
 #[derive(Debug, Clone)]
@@ -23,11 +22,7 @@ pub(super) struct Outcome {
 }
 
 impl Outcome {
-    pub(super) fn of_result(
-        result: &CompleteResult,
-        saved: &SavedResult,
-        decision: Decision,
-    ) -> Self {
+    pub(super) fn of_result(result: &RunResult, saved: &SavedResult, decision: Decision) -> Self {
         let decision = saved.report_failure(decision);
         let mut json = decision_json(&decision, saved.path());
         if !result.details.findings.is_empty() {

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use console::Usage;
-use console::internal::ScenarioArgs;
-use record::evaluation::grouped;
-use scenario::internal::{Assignment, Scenario};
+use console::options::ScenarioArgs;
+use record::grouped;
+use scenario::{Assignment, Scenario};
 
 use super::arguments::Each;
 use super::names::{Directories, Identity, run_names};

@@ -5,10 +5,10 @@ use std::path::Path;
 use std::{fs, io};
 
 use agent_drive::secrets::add_own_path;
-use console::internal::ScenarioArgs;
+use console::options::ScenarioArgs;
 use console::output::print_diagnostic;
 use console::read::{LoadError, ScenarioLoader};
-use scenario::internal::{Assignment, Parameters, shipped};
+use scenario::{Assignment, Parameters};
 
 const EXTENSION: &str = ".toml";
 
@@ -62,7 +62,7 @@ impl Source {
 
 /// A shipped name wins over a directory, which may hold that scenario's results.
 pub(super) fn is_directory(argument: &str) -> bool {
-    Path::new(argument).is_dir() && shipped::find(argument).is_err()
+    Path::new(argument).is_dir() && scenario::shipped::find(argument).is_err()
 }
 
 /// Reads the scenarios that `arguments` name, in order.

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 
 use console::Usage;
-use console::internal::ScenarioArgs;
+use console::options::ScenarioArgs;
 use console::output::{self, print_diagnostic};
 use console::run::{Interrupts, SavedResult, create_listener, create_result_directory};
 use fleet::usage::runtime_threads;

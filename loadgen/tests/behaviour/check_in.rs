@@ -2,7 +2,6 @@
 
 use protocol::endpoint::Endpoint;
 use record::{Exit, Outcome, RunResult};
-use scenario::internal::shipped;
 
 use super::live_vs_sim::{assert_same_verdicts, assert_similar_counts, run_live_and_simulated};
 use super::pauses::repeat_after_pauses;
@@ -40,7 +39,7 @@ const SHIPPED: [(&str, &str, &str); 6] = [
 /// The text of each shipped scenario and of its faulty variant, with the expected exit status.
 fn variants() -> impl Iterator<Item = (&'static str, String, Exit)> {
     SHIPPED.into_iter().flat_map(|(name, correct, faulty)| {
-        let text = shipped::find(name).unwrap().text;
+        let text = scenario::shipped::find(name).unwrap().text;
         let (before, after) = text.rsplit_once(correct).unwrap();
         [
             (name, text.to_owned(), Exit::Held),
@@ -260,7 +259,7 @@ fn mixed_fleet_matches_live_run() {
 
 #[test]
 fn digest_depends_on_seed_but_not_on_wire_or_trace() {
-    let hosts_only = shipped::find("manager-outage").unwrap().text;
+    let hosts_only = scenario::shipped::find("manager-outage").unwrap().text;
     for scenario in [hosts_only, &format!("{MIXED}{DOCUMENT}")] {
         let digest = |extra: &[&str]| {
             let result = simulate(scenario, &[&["--agents", "20"], extra].concat(), Exit::Held);

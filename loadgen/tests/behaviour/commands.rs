@@ -6,7 +6,7 @@ use std::path::Path;
 
 use jsonschema::Validator;
 use record::Micros;
-use record::timeline::StepStatus;
+use record::run::StepStatus;
 use serde_json::Value;
 
 use super::program::{
@@ -42,9 +42,9 @@ fn list_matches_shipped_scenario_files() {
     let listed = json(&["list", "--json"]);
     let listed = listed.as_array().unwrap();
     let text = stdout_of(&["list"]);
-    assert_eq!(listed.len(), scenario::internal::shipped::shipped().len());
-    for (entry, shipped) in listed.iter().zip(scenario::internal::shipped::shipped()) {
-        let scenario = scenario::internal::Scenario::parse(shipped.name, shipped.text).unwrap();
+    assert_eq!(listed.len(), scenario::shipped::shipped().len());
+    for (entry, shipped) in listed.iter().zip(scenario::shipped::shipped()) {
+        let scenario = scenario::Scenario::parse(shipped.name, shipped.text).unwrap();
         assert_eq!(entry["name"], shipped.name);
         assert_eq!(entry["agents"], scenario.agents());
         assert_eq!(entry["duration_seconds"], scenario.duration.as_secs_f64());
@@ -244,7 +244,7 @@ fn show_prints_valid_scenario() {
 #[test]
 fn shipped_scenarios_match_schema() {
     let schema = schema("scenario");
-    for shipped in scenario::internal::shipped::shipped() {
+    for shipped in scenario::shipped::shipped() {
         assert_eq!(
             schema_errors(&schema, shipped.text),
             [""; 0],
@@ -278,7 +278,7 @@ fn schema_rejects_common_typos() {
         assert_ne!(scenario, good, "{original}");
         assert_ne!(schema_errors(&schema, &scenario), [""; 0], "{typo}");
         assert!(
-            scenario::internal::Scenario::parse("s.toml", &scenario).is_err(),
+            scenario::Scenario::parse("s.toml", &scenario).is_err(),
             "{typo}"
         );
     }

@@ -3,7 +3,7 @@
 use std::fs;
 
 use record::RunResult;
-use record::timeline::StepStatus;
+use record::run::StepStatus;
 use serde_json::Value;
 
 use crate::portal::Portal;

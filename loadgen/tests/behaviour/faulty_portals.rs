@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use protocol::endpoint::Endpoint;
 use protocol::problem::ProblemCode;
-use record::series::Gauge;
+use record::traffic::Gauge;
 use record::{Micros, Outcome};
 
 use super::external::{DOCUMENT, clusters};

@@ -1,6 +1,6 @@
 //! `--client go` without a front end. The `front-ends` tier tests it over HTTP/2.
 
-use record::internal::CompleteResult;
+use record::RunResult;
 
 use crate::program::{ENROLLED, TestDir, scenario_expecting};
 
@@ -8,7 +8,7 @@ const NO_EFFECT: &str = "has no effect in virtual time";
 
 fn client_lines(dir: &TestDir) -> Vec<String> {
     let text = std::fs::read(dir.path("out/result.json")).unwrap();
-    CompleteResult::read(&text).unwrap().details.clients.lines()
+    RunResult::read(&text).unwrap().details.clients.lines()
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use std::fs;
 
 use record::{RunResult, Verdict};
-use scenario::internal::Scenario;
+use scenario::Scenario;
 
 use super::program::{DOCUMENT, ENROLLED, TestDir, scenario_expecting, small_scenario};
 
@@ -51,7 +51,7 @@ fn output_explains_update_without_release() {
             assert!(history.contains(part), "{part}: {history}");
         }
         assert!(!history.contains("elsewhere"), "{history}");
-        let mut again = record::internal::CompleteResult::from(result.clone());
+        let mut again = result.clone();
         Scenario::of_run(&result.run).unwrap().evaluate(&mut again);
         assert_eq!(again.expectations, result.expectations);
     }

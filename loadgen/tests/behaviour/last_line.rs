@@ -3,10 +3,8 @@
 
 use std::fs;
 
-use record::Verdict;
-use record::evaluation::Quantity;
-use record::internal::CompleteResult;
-use scenario::internal::{Scenario, shipped};
+use record::{Quantity, RunResult, Verdict};
+use scenario::Scenario;
 
 use crate::program::{ProcessOutput, TestDir};
 
@@ -43,7 +41,7 @@ fn run(timeline: &[&str], expectation: &str) -> ProcessOutput {
 }
 
 /// Whether `line` starts with the value of a failed expectation, or names it before its limit.
-fn has_figure_of_failure(line: &str, result: &CompleteResult) -> bool {
+fn has_figure_of_failure(line: &str, result: &RunResult) -> bool {
     let (measured, _) = line.split_once(" (expected ").unwrap();
     let words: Vec<_> = measured.split(' ').collect();
     let shares_of_counts: Vec<f64> = words
@@ -65,7 +63,10 @@ fn has_figure_of_failure(line: &str, result: &CompleteResult) -> bool {
 fn every_shipped_scenario_names_the_fault_that_makes_it_fail() {
     let mut wrong = Vec::new();
     // The 30 days of `soak` would take minutes.
-    for listed in shipped::shipped().iter().filter(|it| it.name != "soak") {
+    for listed in scenario::shipped::shipped()
+        .iter()
+        .filter(|it| it.name != "soak")
+    {
         let name = listed.name;
         let seconds = Scenario::parse(name, listed.text)
             .unwrap()
@@ -87,7 +88,7 @@ fn every_shipped_scenario_names_the_fault_that_makes_it_fail() {
             let result = fs::read(dir.path("out/result.json")).unwrap_or_default();
             let is_right = output.status.code() == Some(1)
                 && line.contains(words)
-                && has_figure_of_failure(line, &CompleteResult::read(&result).unwrap());
+                && has_figure_of_failure(line, &RunResult::read(&result).unwrap());
             if !is_right {
                 wrong.push(format!("{name} --fault {fault}: {line}"));
             }

@@ -2,8 +2,8 @@
 
 use std::fs;
 
-use record::Micros;
-use record::internal::{CompleteResult, RecordedExchange};
+use record::traffic::RecordedExchange;
+use record::{Micros, RunResult};
 
 use super::program::TestDir;
 
@@ -37,7 +37,7 @@ expect = [{expect}]
 "#
     ));
     dir.run(&["--abort-on-failure"]).assert_verdict(1, "FAIL");
-    let result = CompleteResult::read(&fs::read(dir.path("out/result.json")).unwrap()).unwrap();
+    let result = RunResult::read(&fs::read(dir.path("out/result.json")).unwrap()).unwrap();
     result
         .details
         .failures

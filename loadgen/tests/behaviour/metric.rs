@@ -131,13 +131,6 @@ fn mistakes_in_the_table_are_explained() {
 }
 
 #[test]
-#[expect(clippy::disallowed_types, reason = "it tests the released parser")]
-fn released_parser_names_the_form_that_it_cannot_represent() {
-    let error = scenario::Scenario::parse("s", &scenario_expecting(AT_MOST_80)).unwrap_err();
-    assert!(error.to_string().contains("cannot represent `metric`"));
-}
-
-#[test]
 fn each_run_of_a_suite_judges_its_own_reads() {
     let exporter = Exporter::with_body("db_connections 7\n");
     let dir = directory(OPTIONAL, AT_MOST_80);

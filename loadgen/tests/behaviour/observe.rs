@@ -7,7 +7,8 @@ use std::net::{SocketAddr, TcpListener};
 use std::sync::{Arc, Mutex};
 
 use protocol::time::Timestamp;
-use record::internal::{CompleteResult, ObservedTarget};
+use record::RunResult;
+use record::run::ObservedTarget;
 
 use super::portal::Portal;
 use super::program::{ENROLLED, RunningProcess, TestDir, scenario_expecting};
@@ -73,7 +74,7 @@ fn small_run() -> TestDir {
 }
 
 fn targets(dir: &TestDir) -> Vec<ObservedTarget> {
-    let result = CompleteResult::read(&fs::read(dir.path("out/result.json")).unwrap()).unwrap();
+    let result = RunResult::read(&fs::read(dir.path("out/result.json")).unwrap()).unwrap();
     result.details.observed.targets
 }
 

@@ -4,7 +4,8 @@ use std::fs::File;
 use std::io::Read as _;
 use std::sync::{Arc, OnceLock};
 
-use record::internal::{CompleteResult, Recovery};
+use record::RunResult;
+use record::diagnosis::Recovery;
 use rustix::fs::{Mode, OFlags};
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 use rustix::termios::{Winsize, tcsetwinsize};
@@ -75,8 +76,8 @@ fn words(rows: &[String]) -> String {
     words.join(" ")
 }
 
-fn result(dir: &TestDir) -> CompleteResult {
-    CompleteResult::read(&std::fs::read(dir.path("out/result.json")).unwrap()).unwrap()
+fn result(dir: &TestDir) -> RunResult {
+    RunResult::read(&std::fs::read(dir.path("out/result.json")).unwrap()).unwrap()
 }
 
 /// Thirty agents that sync every 6 s.
@@ -108,7 +109,7 @@ fn pass_with_tested_faults_fits_30_rows_and_has_no_qualification() {
 
 #[test]
 fn three_problems_at_all_endpoints_are_three_rows() {
-    let steady = scenario::internal::shipped::find("steady").unwrap().text;
+    let steady = scenario::shipped::find("steady").unwrap().text;
     let dir = TestDir::with_scenario(&format!("{steady}{THREE_PROBLEMS}"));
     let rows = summary(&dir, "s.toml --agents 60", 80);
     assert!(rows.len() <= 47, "{rows:#?}");

@@ -1,7 +1,6 @@
 //! Classes and HTTP statuses as the `outcome` of an expectation or a condition.
 
-use record::Verdict;
-use record::evaluation::Quantity;
+use record::{Quantity, Verdict};
 
 use super::program::TestDir;
 

@@ -47,8 +47,7 @@ fn last_line_matches_result_file() {
         (7, "small")
     );
     assert_eq!(result.run.overrides["--agents"], "3");
-    let scenario =
-        scenario::internal::Scenario::parse("result", &result.run.scenario_toml).unwrap();
+    let scenario = scenario::Scenario::parse("result", &result.run.scenario_toml).unwrap();
     assert_eq!(scenario.evaluate(&mut result.into()).exit.code(), 0);
 }
 

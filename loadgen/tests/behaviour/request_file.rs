@@ -5,9 +5,9 @@ use std::fs;
 use std::sync::mpsc::channel;
 
 use protocol::time::Timestamp;
-use record::evaluation::grouped;
-use record::internal::{CompleteResult, RequestFile};
 use record::requests::{measured, whole_run};
+use record::run::RequestFile;
+use record::{RunResult, grouped};
 
 use crate::conformance::with_agent;
 use crate::portal::{Portal, Proxy, ProxyAction};
@@ -48,8 +48,8 @@ fn rows(dir: &TestDir) -> Vec<Row> {
     rows
 }
 
-fn result(dir: &TestDir) -> (CompleteResult, RequestFile) {
-    let result = CompleteResult::read(&fs::read(dir.path("out/result.json")).unwrap()).unwrap();
+fn result(dir: &TestDir) -> (RunResult, RequestFile) {
+    let result = RunResult::read(&fs::read(dir.path("out/result.json")).unwrap()).unwrap();
     let file = result.details.request_file.clone().unwrap();
     (result, file)
 }

@@ -14,7 +14,8 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::Duration;
 
 use protocol::endpoint::Endpoint;
-use record::{Micros, Outcome, RunResult, Snapshot};
+use record::snapshot::Snapshot;
+use record::{Micros, Outcome, RunResult};
 use rustix::fs::{Mode, OFlags};
 use rustix::io::ioctl_fionread;
 use rustix::process::{Pid, Signal, WaitOptions, waitpid};

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use std::process::Command;
 
 use protocol::endpoint::Endpoint;
-use record::result::IndexRange;
-use record::series::Gauge;
+use record::population::IndexRange;
+use record::traffic::Gauge;
 use record::{Outcome, RunResult};
 
 use super::portal::{Portal, Proxy};

@@ -258,7 +258,7 @@ fn timeline_steps_match_live_run() {
     let describe_steps = |result: record::RunResult| {
         assert_counters_consistent(&result);
         let steps = result.timeline.into_iter().map(|step| match step.became {
-            record::timeline::StepStatus::Done(details) => format!("{}: {details}", step.what),
+            record::run::StepStatus::Done(details) => format!("{}: {details}", step.what),
             other => format!("{}: {other:?}", step.what),
         });
         steps.collect::<Vec<_>>()

@@ -4,9 +4,8 @@ use std::fs;
 use std::sync::mpsc::{Receiver, channel};
 use std::sync::{Arc, OnceLock};
 
-use record::Micros;
-use record::internal::CompleteResult;
-use record::timeline::StepStatus;
+use record::run::StepStatus;
+use record::{Micros, RunResult};
 
 use super::portal::{Portal, Proxy, ProxyAction, address};
 use super::program::{ENROLLED, RunningProcess, TestDir, small_scenario};
@@ -66,12 +65,12 @@ impl SlowRun {
     }
 }
 
-fn read_result(dir: &TestDir) -> CompleteResult {
-    CompleteResult::read(&fs::read(dir.path("out/result.json")).unwrap()).unwrap()
+fn read_result(dir: &TestDir) -> RunResult {
+    RunResult::read(&fs::read(dir.path("out/result.json")).unwrap()).unwrap()
 }
 
 /// The number of targets that the first step reached.
-fn queued(result: &CompleteResult) -> u64 {
+fn queued(result: &RunResult) -> u64 {
     let StepStatus::Done(outcome) = &result.timeline[0].became else {
         panic!("{:?}", result.timeline)
     };

@@ -52,7 +52,7 @@ fn warm_up_enrollments_have_own_percentiles() {
     };
     let dir = slow("2s");
     let sim_output = dir.call(&["sim", "s.toml", "--out=out"]);
-    let late = dir.result().figures.endpoints[record::Endpoint::Enroll].ended;
+    let late = dir.result().figures.endpoints[protocol::endpoint::Endpoint::Enroll].ended;
     assert!((1..10).contains(&late), "{late}");
     let rows = enroll_rows(&sim_output.stdout);
     assert!(

@@ -3,8 +3,7 @@
 use std::fs;
 use std::os::unix::fs::symlink;
 
-use record::Exit;
-use record::internal::{CompleteResult, Suite};
+use record::{Exit, RunResult, Suite};
 use serde_json::Value;
 
 use super::portal::{Portal, unreachable_url};
@@ -61,8 +60,8 @@ fn read(dir: &TestDir, file: &str) -> String {
     fs::read_to_string(dir.path(file)).unwrap()
 }
 
-fn result(dir: &TestDir, directory: &str) -> CompleteResult {
-    CompleteResult::read(read(dir, &format!("{directory}/result.json")).as_bytes()).unwrap()
+fn result(dir: &TestDir, directory: &str) -> RunResult {
+    RunResult::read(read(dir, &format!("{directory}/result.json")).as_bytes()).unwrap()
 }
 
 fn exits(dir: &TestDir) -> Vec<Exit> {

@@ -1,6 +1,8 @@
 //! The compact summary, as a terminal shows it.
 
-use record::internal::{CompleteResult, Incident, Origin};
+use record::RunResult;
+use record::diagnosis::Incident;
+use record::traffic::Origin;
 
 use crate::program::{ENROLLED, TestDir};
 
@@ -154,9 +156,9 @@ fn every_request_is_counted_once_by_its_start() {
         let dir = TestDir::new();
         screen(&dir, &format!("sim {scenario} --agents 30"));
         let text = std::fs::read(dir.path("out/result.json")).unwrap();
-        let result = CompleteResult::read(&text).unwrap();
+        let result = RunResult::read(&text).unwrap();
         let sent = &result.details.sent;
-        let steps = sent.steps(record::micros::Window {
+        let steps = sent.steps(record::Window {
             from: record::Micros::ZERO,
             until: record::Micros(u64::MAX),
         });
@@ -206,7 +208,7 @@ fn few_agents_are_named_in_the_order_in_which_they_failed() {
 fn incidents(dir: &TestDir, arguments: &str) -> Vec<Incident> {
     screen(dir, arguments);
     let text = std::fs::read(dir.path("out/result.json")).unwrap();
-    CompleteResult::read(&text).unwrap().details.incidents
+    RunResult::read(&text).unwrap().details.incidents
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use protocol::endpoint::Endpoint;
 use record::Verdict;
-use scenario::internal::Scenario;
+use scenario::Scenario;
 
 use super::portal::Portal;
 use super::program::{ENROLLED, TestDir, scenario_expecting, small_scenario};

@@ -255,7 +255,7 @@ fn a_version_selector_adds_only_one_cohort_for_each_expectation() {
 
 #[test]
 fn steady_fails_on_a_failed_addon() {
-    let steady = scenario::internal::shipped::find("steady").unwrap().text;
+    let steady = scenario::shipped::find("steady").unwrap().text;
     let dir = TestDir::with_scenario(&steady.replace("\"metrics\"", "\"metrix\""));
     let output = dir.call(&["sim", "s.toml", "--agents=10"]);
     assert!(

@@ -180,7 +180,7 @@ fn released_results_round_trip() {
         include_str!("../fixtures/result-542f69a.json"),
         include_str!("../fixtures/result-8a8ea4d9.json"),
     ] {
-        let result = record::internal::CompleteResult::read(with_details.as_bytes()).unwrap();
+        let result = RunResult::read(with_details.as_bytes()).unwrap();
         assert_eq!(result.to_text(), with_details.trim_end());
     }
 }

@@ -8,10 +8,9 @@
 
 use std::sync::Arc;
 
-use protocol::dialect::Dialect;
+use protocol::dialect::{Dialect, HeaderField, RequestMismatch, RequestValues, SignatureExtras};
 use protocol::endpoint::{Endpoint, Route, RouteError, route};
 use protocol::id::AgentId;
-use protocol::internal::{HeaderField, RequestMismatch, RequestValues, SignatureExtras};
 use protocol::json::{JsonError, nuls, parse, scan};
 use protocol::limits::{BODY_BYTES_MAX, CLOCK_SKEW_SECONDS_MAX};
 use protocol::mutant;
@@ -321,7 +320,7 @@ pub(crate) fn admit(
             format!("a timestamp within {CLOCK_SKEW_SECONDS_MAX} s of the portal's time");
         let actual = format!(
             "one that is {}",
-            record::internal::describe_offset(ahead.saturating_mul(1_000))
+            record::describe_offset(ahead.saturating_mul(1_000))
         );
         let mut rejection = Rejection::new(ProblemCode::ClockSkew, "SIGN-4", expected, actual);
         rejection.problem.portal_time =

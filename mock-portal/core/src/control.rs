@@ -7,16 +7,16 @@ mod error;
 mod request;
 mod response;
 
-pub use crate::documents::{AddonInput, DesiredInput, S3Input, SecretsInput};
+pub use crate::documents::DesiredInput;
 pub use crate::hetzner::HetznerServer;
 pub use error::ControlError;
 pub use request::{AgentsQuery, AgentsState, ClockInput, OperationInput, TokensInput};
 pub use response::{
-    AgentDetail, AgentKey, AgentState, AgentSummary, AgentsPage, Census, ClockView, ClusterServer,
-    ClusterView, CounterLine, Counters, DesiredSet, DesiredView, FaultView, OperationPosted,
-    OperationStatus, OperationView, ReleaseKeyView, ReleasePublished, ReleaseView,
-    SignedReleasePublished, TokenLine, TokensMade,
+    AgentDetail, AgentState, AgentSummary, AgentsPage, ClockView, ClusterView, CounterLine,
+    Counters, DesiredSet, DesiredView, FaultView, OperationPosted, OperationStatus, OperationView,
+    ReleaseKeyView, ReleasePublished, ReleaseView, SignedReleasePublished, TokenLine, TokensMade,
 };
+use response::{Census, ClusterServer};
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -27,13 +27,11 @@ use protocol::dialect::Message;
 use protocol::id::{
     AgentId, ClusterId, Generation, NodeName, OperationId, ReleaseVersion, ServerId,
 };
-use protocol::internal::Kind;
 use protocol::limits::BODY_BYTES_MAX;
-use protocol::pbx::operation::ParamsError;
+use protocol::pbx::operation::{Kind, ParamsError};
 use protocol::pbx::release::Manifest;
 use protocol::verified::{SignedManifest, sign_manifest};
-use scenario::fault::FaultId;
-use scenario::internal::{ActiveRule, FaultRule, Injection};
+use scenario::fault::{ActiveRule, FaultId, FaultRule, Injection};
 use serde::Serialize;
 use serde_json::Value;
 
@@ -227,7 +225,6 @@ impl<'a> Control<'a> {
     }
 
     /// Like [`Self::set_desired`], and skips the generations below `least`.
-    #[doc(hidden)]
     pub fn set_desired_from(
         &self,
         cluster: &ClusterId,
@@ -409,7 +406,6 @@ impl<'a> Control<'a> {
 
     /// `POST /releases/signed`: publishes an envelope unchanged. Only agents know which keys to
     /// trust, so its signatures are not verified.
-    #[doc(hidden)]
     pub fn publish_signed_release(
         &self,
         body: &[u8],

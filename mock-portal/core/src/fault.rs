@@ -25,31 +25,27 @@ pub mod script;
 mod tamper;
 
 use core::net::IpAddr;
-use protocol::internal::HeaderField;
-use std::collections::BTreeMap;
-use std::sync::OnceLock;
+use protocol::dialect::{Dialect, HeaderField, Message};
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use protocol::dialect::{Dialect, Message};
 use protocol::endpoint::{self, Endpoint};
 use protocol::id::{AgentId, AgentVersion, ReleaseVersion};
 use protocol::pbx::call::Request;
 use protocol::pbx::enroll::EnrollRequest;
 use protocol::problem::{Problem, ProblemCode};
 use protocol::time::Timestamp;
-use scenario::fault::kind::{Cut, Operation, Problem as ProblemFault, Redirect, Snapshot};
-use scenario::fault::rules::{AgentIdentifiers, ClearedFlag};
-use scenario::fault::{FaultContext, FaultSite};
-use scenario::internal::{ActiveRule, Fault, TriggeredFault, fault_family};
+use scenario::fault::{
+    ActiveRule, AgentIdentifiers, ClearedFlag, Cut, Fault, FaultContext, FaultSite, Operation,
+    Problem as ProblemFault, Redirect, Snapshot, TriggeredFault,
+};
+use scenario::fault_family;
 
 use crate::portal::Portal;
 use crate::request::{Body, PortalNow, RawRequest};
 use crate::response::{Content, EncodedResponse, Explanation, PortalResponse, Rejection};
 use crate::state::Changes;
 use script::{Script, Step};
-
-pub use crate::deprecated::in_fault::*;
 
 /// The default `Retry-After` for an error code that requires one.
 const RETRY_AFTER_SECONDS: u64 = 30;
@@ -64,12 +60,6 @@ pub struct RequestFaults {
     endpoint: Option<Endpoint>,
     /// The request target. Empty for typed requests.
     target: String,
-    /// The values that [`Self::faults`] lends, by rule name.
-    #[expect(
-        clippy::disallowed_types,
-        reason = "a wrapper returns references to them"
-    )]
-    pub(crate) released: OnceLock<BTreeMap<String, scenario::Fault>>,
 }
 
 /// The sender that a request claims. It is not authenticated.
@@ -152,7 +142,6 @@ impl Portal {
     }
 
     /// Selects the fault for a new connection from `from`: a TLS fault or a refused connection.
-    #[doc(hidden)]
     pub fn connection_fault(&self, from: IpAddr, now: PortalNow) -> Option<Fault> {
         if !self.has_faults.load(Relaxed) {
             return None;
@@ -174,7 +163,6 @@ impl Portal {
     }
 
     /// The rules that act on connections, including expired ones.
-    #[doc(hidden)]
     pub fn connection_rules(&self) -> Vec<ActiveRule> {
         let rules = self.fault_rules();
         let all = rules.rules().iter();
@@ -233,7 +221,6 @@ impl Portal {
             sender,
             endpoint,
             target: String::new(),
-            released: OnceLock::new(),
         })
     }
 
@@ -324,13 +311,11 @@ fn enroll_sender(body: &[u8]) -> Sender {
 
 impl RequestFaults {
     /// The faults, in the order of their rules.
-    #[doc(hidden)]
     pub fn applied_faults(&self) -> impl Iterator<Item = &Fault> {
         self.triggered.iter().map(|triggered| &triggered.rule.fault)
     }
 
     /// The sender that the request claims.
-    #[doc(hidden)]
     pub fn sender(&self) -> AgentIdentifiers<'_> {
         self.sender.identifiers()
     }

@@ -38,7 +38,6 @@ impl KnownSecrets {
     }
 
     /// Like [`Self::redact`], and also replaces `places`, which may overlap a secret.
-    #[doc(hidden)]
     pub fn redact_with(&self, text: &str, mut places: Vec<Range<usize>>) -> String {
         places.extend(self.lock().find(text));
         redaction::replace_ranges(text, places, REDACTED)

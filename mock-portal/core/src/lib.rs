@@ -24,24 +24,16 @@
 //! assert_eq!(response.code(), Some(protocol::problem::ProblemCode::BadSignature));
 //! ```
 
-pub mod clock;
+mod clock;
 pub mod control;
-#[expect(
-    clippy::disallowed_types,
-    clippy::disallowed_methods,
-    reason = "defines the facades"
-)]
-mod deprecated;
 pub mod fault;
-#[doc(hidden)]
-pub mod internal;
-pub mod known_secrets;
+mod known_secrets;
 pub mod manager;
-pub mod portal;
-pub mod request;
-pub mod response;
-pub mod snapshot;
-pub mod state;
+mod portal;
+mod request;
+mod response;
+mod snapshot;
+mod state;
 
 mod base_path;
 mod checks;
@@ -60,20 +52,12 @@ mod secret;
 mod sender_checks;
 mod shard;
 
-pub use control::{Control, ControlError};
-pub use fault::{FAULT_POLL_INTERVAL, RequestFaults};
+pub use crate::base_path::{CONTROL_BASE_PATH, lacks_base_path, unknown_call_detail};
 pub use known_secrets::KnownSecrets;
-pub use manager::Manager;
 pub use portal::{Portal, RateLimit, RateLimits, Settings};
 pub use releases::first_release;
 pub use request::{Body, PortalNow, RawRequest, TypedCall};
-pub use response::{
-    Content, EncodedResponse, Explanation, NearMiss, PortalResponse, Rejection,
-    SignatureExplanation,
-};
-pub use secret::{ClearOrSealed, ClearSecret};
+pub use response::{Content, EncodedResponse, Explanation, NearMiss, PortalResponse, Rejection};
 pub use shard::Shards;
 pub use snapshot::{ShardCountMismatch, Snapshot};
-pub use state::{Change, Changes};
-
-pub use crate::deprecated::in_root::*;
+pub use state::Changes;

@@ -15,28 +15,28 @@
 mod checks;
 mod faults;
 pub mod last_access;
-pub mod mail;
-pub mod site;
+mod mail;
+mod site;
 
 use core::net::IpAddr;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use protocol::checkin::{EntityTag, SiteId, Snapshot, VolumeId};
+use protocol::checkin::snapshot::Snapshot;
+use protocol::checkin::{EntityTag, SiteId, VolumeId};
 use protocol::hash::Sha256Hex;
 use protocol::time::Timestamp;
-use scenario::Profile;
+use scenario::fault::profile::Profile;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::internal::MailInput;
+pub use self::mail::config::{MailInput, MailView};
+pub use self::site::SiteInput;
 use crate::known_secrets::KnownSecrets;
 pub use checks::{ManagerRequest, ManagerResponse, ManagerRoute};
 pub use faults::CheckInResponse;
-use site::{InvalidSite, SiteInput};
-
-pub use crate::deprecated::in_manager::*;
+use site::InvalidSite;
 
 /// The length limit of a volume's message in the original's database.
 const MESSAGE_CHARS_MAX: usize = 2_000;
@@ -259,7 +259,6 @@ impl Manager {
     }
 
     /// Without TLS, a remote host does not get the mail configuration.
-    #[doc(hidden)]
     pub fn with_tls(self, has_tls: bool) -> Self {
         Self { has_tls, ..self }
     }

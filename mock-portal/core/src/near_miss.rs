@@ -4,9 +4,8 @@
 //! verified, at about 30 µs per attempt. A [`SearchBudget`] stops a flood of wrong signatures from
 //! exhausting the portal's CPU time.
 
-use protocol::dialect::{Dialect, SignedRequest};
+use protocol::dialect::{Dialect, SignatureExtras, SignedRequest};
 use protocol::hash::Sha256Hex;
-use protocol::internal::SignatureExtras;
 use protocol::limits::BODY_BYTES_MAX;
 use protocol::sign::{Signature, SigningPublicKey, VerifyingKey};
 use protocol::time::UnixSeconds;

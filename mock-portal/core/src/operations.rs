@@ -7,12 +7,11 @@
 use std::fmt;
 
 use protocol::id::{AgentId, ClusterId, NodeName, OperationId, ReleaseVersion};
-use protocol::internal::Params;
 use protocol::json::RawJson;
 use protocol::mutant;
 use protocol::pbx::operation::{
     Consent, EventState, EventsResponse, NoParams, OperationEvent, OperationEvents, OperationKind,
-    OperationOffer, ParamsError,
+    OperationOffer, Params, ParamsError,
 };
 use protocol::problem::ProblemCode;
 use protocol::seal::{OVERHEAD_BYTES, Sealed, SealingPublicKey};

@@ -26,7 +26,7 @@ use protocol::pbx::sync::{SyncReport, SyncResponse};
 use protocol::problem::ProblemCode;
 use protocol::time::Timestamp;
 use protocol::verified::{SignedManifest, sign_manifest};
-use scenario::internal::FaultRules;
+use scenario::fault::FaultRules;
 
 pub use self::settings::{RateLimit, RateLimits, Seal, Settings};
 use crate::checks::{self, BodyError, RoutedRequest, SignatureHeaders, VerifiedRequest};

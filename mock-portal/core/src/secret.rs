@@ -1,7 +1,7 @@
 //! Plaintext secrets from the operator, held until they are sealed for an agent.
 //!
 //! Their `Debug` output is redacted, no response type can contain one, and they do not implement
-//! `Serialize`. Only a persisted [`Change`](crate::Change) writes them, and it opts in explicitly
+//! `Serialize`. Only a persisted [`Change`](crate::state::Change) writes them, and it opts in explicitly
 //! with [`in_clear`].
 
 use std::collections::BTreeMap;

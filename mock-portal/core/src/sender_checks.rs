@@ -2,9 +2,8 @@
 
 use std::sync::Arc;
 
-use protocol::dialect::Message;
+use protocol::dialect::{Message, RequestValues};
 use protocol::id::{AgentId, EnrollmentToken};
-use protocol::internal::RequestValues;
 use protocol::pbx::call::Request;
 use protocol::pbx::enroll::EnrollRequest;
 

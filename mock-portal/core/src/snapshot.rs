@@ -12,8 +12,6 @@ use crate::identities::KeyRegistry;
 use crate::releases::Releases;
 use crate::state::ShardState;
 
-pub use crate::deprecated::in_snapshot::*;
-
 /// The portal's complete state. Its serialized form contains plaintext secrets, so write it only to
 /// the portal's own disk.
 pub struct Snapshot {

@@ -12,15 +12,12 @@ mod manager;
 mod releases;
 
 use axum::routing::MethodFilter;
-use portal_core::ControlError;
 use portal_core::control::{
-    AgentSummary, AgentsPage, AgentsState, ClockView, ClusterView, DesiredInput, DesiredSet,
-    DesiredView, FaultView, HetznerServer, OperationInput, OperationPosted, OperationView,
-    ReleasePublished, SignedReleasePublished, TokensInput, TokensMade,
+    AgentSummary, AgentsPage, AgentsState, ClockView, ClusterView, ControlError, DesiredInput,
+    DesiredSet, DesiredView, FaultView, HetznerServer, OperationInput, OperationPosted,
+    OperationView, ReleasePublished, SignedReleasePublished, TokensInput, TokensMade,
 };
-use portal_core::internal::{MailInput, MailView};
-use portal_core::manager::site::SiteInput;
-use portal_core::manager::{KeyInput, KeyMade, SiteView};
+use portal_core::manager::{KeyInput, KeyMade, MailInput, MailView, SiteInput, SiteView};
 use protocol::id::{AgentId, ClusterId, OperationId, ReleaseVersion, ServerId};
 use protocol::pbx::release::Manifest;
 use protocol::verified::SignedManifest;
@@ -29,8 +26,10 @@ use serde::Serialize;
 use serde_json::value::RawValue;
 use serde_json::{Map, Value};
 
-pub use self::counters::{ConnectionsView, CountersView};
-use super::{BASE_PATH, CallResult, ControlApi, ControlApiError, ControlRequest, json_response};
+pub use self::connection::ConnectionView;
+use self::counters::CountersView;
+use super::{BASE_PATH, CallResult, ControlApi, ControlRequest, json_response};
+use crate::control_api::error::ControlApiError;
 use crate::journal::export::{self, Format};
 use crate::journal::verify::MatchResult;
 use crate::journal::{Match, Page};
@@ -516,7 +515,7 @@ pub const CALLS: &[Call] = &[
         query: &[],
         body: Body::None,
         does: "shows the URL, the CA and the dialect that agents need",
-        answer: schema_of::<connection::ConnectionView>,
+        answer: schema_of::<ConnectionView>,
         handler: connection::connection,
     },
     Call {
@@ -661,7 +660,7 @@ fn openapi(api: &ControlApi, request: &ControlRequest) -> CallResult {
 
 impl ControlApi {
     /// Returns the portal's control interface at the current time.
-    pub(super) fn control(&self) -> portal_core::Control<'_> {
+    pub(super) fn control(&self) -> portal_core::control::Control<'_> {
         self.portal.control(self.clock.now())
     }
 }

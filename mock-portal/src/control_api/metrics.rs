@@ -15,9 +15,8 @@ use portal_core::control::AgentState;
 use protocol::endpoint::Endpoint;
 use record::catalogue::Metric;
 use record::exposition::Exposition;
-use record::fleet::Kind;
-use record::label::Label as _;
-use record::{ByLabel, Outcome};
+use record::population::Kind;
+use record::{ByLabel, Label as _, Outcome};
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::Serialize;
 

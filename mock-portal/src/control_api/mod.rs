@@ -5,7 +5,7 @@
 //! are implemented in `portal-core`.
 
 pub mod calls;
-mod error;
+pub(crate) mod error;
 mod guard;
 pub mod metrics;
 mod page;
@@ -25,7 +25,8 @@ use bytes::Bytes;
 use http::header::{ALLOW, CONTENT_TYPE};
 use http::{HeaderValue, Method};
 use http_body_util::{BodyExt as _, LengthLimitError, Limited};
-use portal_core::{Changes, Manager, Portal};
+use portal_core::manager::Manager;
+use portal_core::{Changes, Portal};
 use serde::Serialize;
 use tokio::time::timeout;
 
@@ -39,17 +40,14 @@ use crate::serve::Connections;
 use crate::store::{PersistError, Store};
 
 pub(crate) use error::schema as error_schema;
-pub use error::{Code, ControlApiError};
-pub use guard::{InvalidLabToken, LabToken};
+use error::{Code, ControlApiError, suggestion};
+pub use guard::LabToken;
 
 use calls::{CALLS, Call, Verb};
-use error::suggestion;
 use parse::Query;
 
-pub use crate::deprecated::in_control_api::*;
-
 /// The prefix of all control API paths.
-pub const BASE_PATH: &str = portal_core::internal::CONTROL_BASE_PATH;
+pub const BASE_PATH: &str = portal_core::CONTROL_BASE_PATH;
 /// The size limit of a request body. A desired-state document with all its plaintext secrets is far
 /// smaller.
 pub(crate) const BODY_BYTES_MAX: usize = 1024 * 1024;
@@ -212,7 +210,7 @@ impl Call {
 }
 
 fn unknown_call(request: ControlRequest) -> ControlApiError {
-    let detail = portal_core::internal::unknown_call_detail(request.method.as_str(), &request.path);
+    let detail = portal_core::unknown_call_detail(request.method.as_str(), &request.path);
     let paths = || {
         CALLS
             .iter()

@@ -8,7 +8,7 @@ use http::header::{CONTENT_LENGTH, CONTENT_SECURITY_POLICY, CONTENT_TYPE};
 use http::{HeaderValue, StatusCode};
 use protocol::hash::Sha256Hex;
 
-use super::ControlApiError;
+use crate::control_api::error::ControlApiError;
 
 const HTML: &str = include_str!("page/index.html");
 const SCRIPT: &str = include_str!("page/script.js");

@@ -1,9 +1,9 @@
 //! The control calls that `mock-portal proxy` accepts.
 
 use protocol::limits::CLOCK_SKEW_SECONDS_MAX;
-use scenario::internal::{Fault, Injection};
+use scenario::fault::{Fault, Injection};
 
-use super::ControlApiError;
+use crate::control_api::error::ControlApiError;
 
 /// Rejects calls that need the upstream's state, and faults that need the agents' keys.
 pub(super) fn allow(path: &str, body: &[u8]) -> Result<(), ControlApiError> {

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use hyper::body::{Body, Frame};
 use protocol::time::Timestamp;
 use record::Micros;
-use record::internal::{HarEntry, HarMessage};
+use record::traffic::{HarEntry, HarMessage};
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::Deserialize;
 use serde_json::{Value, json};

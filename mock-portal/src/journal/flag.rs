@@ -22,8 +22,6 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 use super::check_in::CheckInReport;
 
-pub use crate::deprecated::in_journal_flag::*;
-
 /// An anomaly of an accepted request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]

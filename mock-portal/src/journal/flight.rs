@@ -10,11 +10,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::request::Parts;
 use hyper::body::Body;
-use portal_core::{EncodedResponse, Explanation, PortalNow, PortalResponse, RequestFaults};
-use protocol::dialect::Dialect;
+use portal_core::fault::RequestFaults;
+use portal_core::{EncodedResponse, Explanation, PortalNow, PortalResponse};
+use protocol::dialect::{Dialect, HeaderField};
 use protocol::endpoint::Endpoint;
 use protocol::id::AgentId;
-use protocol::internal::HeaderField;
 use protocol::pbx::call::ResponseBody;
 use protocol::problem::ProblemCode;
 use protocol::time::Timestamp;
@@ -23,9 +23,11 @@ use tokio::sync::mpsc::OwnedPermit;
 use tokio::time::Instant;
 
 use super::flag::{BodyFields, RequestTiming, report_hash};
-use super::{Entry, Flag, Journal, Line, Match, Node, Page, Ring, StoredBody};
+use super::{Entry, Journal, Line, Match, Node, Page, Ring};
 use crate::agent_api::{Aborted, BODY_TIME_MAX, read_body};
 use crate::clock::Clock;
+use crate::journal::body::StoredBody;
+use crate::journal::flag::Flag;
 use crate::reset_gate::Pass;
 use crate::tap::{Capture, Messages, Tap};
 
@@ -314,7 +316,7 @@ impl Flight<'_> {
     pub(crate) fn refuse(mut self) {
         self.outcome = Some(Outcome::aborted("a `refuse` fault closed the connection"));
         if let Some(Tapped { messages, .. }) = self.tapped.as_deref_mut() {
-            messages.faults = vec![scenario::internal::Fault::Refuse];
+            messages.faults = vec![scenario::fault::Fault::Refuse];
         }
     }
 

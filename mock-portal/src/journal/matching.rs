@@ -11,10 +11,12 @@ use protocol::problem::ProblemCode;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::{Entry, EntryKind, Flag, StoredBody};
-use crate::control_api::ControlApiError;
+use super::{Entry, EntryKind};
 use crate::control_api::calls::{Parameter, parameter};
+use crate::control_api::error::ControlApiError;
 use crate::control_api::parse::{Fields, Query, Shape};
+use crate::journal::body::StoredBody;
+use crate::journal::flag::Flag;
 
 /// Declares [`Match`]. Each row has a condition's description, name, type, command-line value name
 /// and environment variable.

@@ -16,8 +16,6 @@ use super::flight::{IN_FLIGHT, OpenEntry};
 use super::matching::Mismatch;
 use super::{Entry, Journal, Line, Match, Ring};
 
-pub use crate::deprecated::in_journal_verify::*;
-
 /// The maximum number of sample entries in a result.
 const SAMPLES_MAX: usize = 5;
 /// How long a verification waits for requests in flight whose outcome could change its result.

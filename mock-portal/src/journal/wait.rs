@@ -21,8 +21,6 @@ use super::flight::OpenEntry;
 use super::verify::{EvictedEntries, ExpectedCount, MatchResult, VerificationError};
 use super::{Entry, Journal, Match};
 
-pub use crate::deprecated::in_journal_wait::*;
-
 /// How long a request must be in flight to count for a wait that has not timed out.
 const IN_FLIGHT_TIME_MIN: Duration = Duration::from_secs(1);
 const IN_FLIGHT_POLL_INTERVAL: Duration = Duration::from_millis(250);

@@ -4,13 +4,12 @@
 use protocol::dialect::{Dialect, Message};
 use protocol::endpoint::{Authentication, Endpoint};
 use protocol::id::{AgentId, OperationId, ReleaseVersion};
-use protocol::internal::Kind;
 use protocol::limits::{BODY_BYTES_MAX, CLOCK_SKEW_SECONDS_MAX};
 use protocol::pbx::enroll::{EnrollRequest, EnrollResponse};
 use protocol::pbx::operation::{
     AccessIssueParams, AccessIssueResult, AccessRevokeParams, AccessRevokeResult,
     AgentRotateKeyResult, ClusterRestoreParams, ClusterRestoreResult, ClusterUpgradeParams,
-    ClusterUpgradeResult, DiagCollectResult, DrainOptions, EventsResponse, EvictionOptions,
+    ClusterUpgradeResult, DiagCollectResult, DrainOptions, EventsResponse, EvictionOptions, Kind,
     NoParams, NodeDrainResult, NodeForgetResult, NodeParams, OperationEvents, S3VerifyResult,
     ServerRejoinParams, ServerRejoinResult, SnapshotSaveParams, SnapshotSaveResult,
 };

@@ -6,8 +6,9 @@ use serde_json::{Map, Value, json};
 
 use super::{content, document_header, generator, path_parameter};
 use crate::control_api::calls::{Body, CALLS, Call};
+use crate::control_api::error::Code;
 use crate::control_api::metrics::{HEALTH_PATH, METRICS_PATH, health_schema};
-use crate::control_api::{BASE_PATH, BODY_BYTES_MAX, Code, error_schema};
+use crate::control_api::{BASE_PATH, BODY_BYTES_MAX, error_schema};
 
 const DESCRIPTION: &str = "Configures and inspects the mock portal. Without a token, only loopback clients with a loopback `Host` are accepted. Writes \
  from a browser must be same-origin. Unknown body fields and query parameters are rejected, as is a fraction in place of an \

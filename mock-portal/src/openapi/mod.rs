@@ -10,16 +10,14 @@ mod adapter;
 mod agent;
 mod lab;
 
+pub use adapter::document as adapter;
+pub use agent::document as agent;
+pub use lab::document as lab;
 use schemars::generate::SchemaSettings;
 use schemars::transform::transform_subschemas;
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
-
-#[doc(hidden)]
-pub use adapter::document as adapter;
-pub use agent::document as agent;
-pub use lab::document as lab;
 
 /// The API to describe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, JsonSchema)]

@@ -8,11 +8,11 @@ use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
 use command_line::LogFormat;
-use mock_portal::agent_api::Profile;
 use mock_portal::control_api::LabToken;
 use mock_portal::journal::Match;
 use protocol::hash::Sha256Hex;
 use protocol::id::{ClusterId, NodeName};
+use scenario::fault::profile::Profile;
 
 use super::node::NodeOptions;
 use super::resources::{DocumentCommand, OperationCommand, ReleaseCommand};

@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
-use portal_core::internal::{CONTROL_BASE_PATH, lacks_base_path};
+use portal_core::{CONTROL_BASE_PATH, lacks_base_path};
 use reqwest::{Method, StatusCode};
 use serde::Serialize;
 use serde_json::Value;

@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 
 use anyhow::bail;
-use scenario::internal::RuleArguments;
+use scenario::fault::RuleArguments;
 use scenario::reference;
 use serde_json::{Value, json};
 
@@ -94,7 +94,8 @@ mod tests {
     use clap::Parser as _;
 
     use super::super::cli::{Cli, Command};
-    use super::{FaultCommand, reference, rule_json};
+    use super::{FaultCommand, rule_json};
+    use scenario::reference;
 
     #[test]
     fn commands_in_the_fault_reference_are_valid() {

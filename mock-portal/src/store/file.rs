@@ -15,8 +15,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::panic::{self, AssertUnwindSafe};
 use std::path::{Path, PathBuf};
 
-use portal_core::snapshot::{ShardCountMismatch, Snapshot};
-use portal_core::{Changes, Portal};
+use portal_core::{Changes, Portal, ShardCountMismatch, Snapshot};
 use protocol::id::KeyId;
 use protocol::sign::SigningKey;
 use redb::{

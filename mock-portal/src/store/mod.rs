@@ -31,8 +31,6 @@ pub use file::{DataError, SCHEMA};
 use file::{DataFile, Metadata};
 use writer::{WriteCommand, Writer};
 
-pub use crate::deprecated::in_store::*;
-
 const DEFAULT_CHECKPOINT_BYTES: u64 = 32 * 1024 * 1024;
 
 /// The options of a data file.

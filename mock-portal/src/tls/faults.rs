@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use rcgen::{SanType, date_time_ymd};
 use rustls::ServerConfig;
-use scenario::fault::kind::Tls;
+use scenario::fault::Tls;
 
 use super::{Authority, Certificate, CertificateTemplate, TlsError};
 

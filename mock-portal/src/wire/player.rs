@@ -8,7 +8,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::{Buf as _, Bytes};
-use portal_core::FAULT_POLL_INTERVAL;
+use portal_core::fault::FAULT_POLL_INTERVAL;
 use portal_core::fault::script::{End, Script, Step, Steps};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
@@ -173,8 +173,7 @@ mod tests {
     use std::sync::Arc;
 
     use http::Response;
-    use scenario::fault::kind::{Cut, ResponsePart, Slow};
-    use scenario::internal::Fault;
+    use scenario::fault::{Cut, Fault, ResponsePart, Slow};
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream};
 
     use super::super::{ConnectionTimeouts, MonitoredStream, Progress};

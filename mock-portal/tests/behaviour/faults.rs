@@ -1,7 +1,7 @@
 //! Tests of fault rules: adding them through the control API, triggering them over HTTP, listing
 //! and clearing them.
 
-use scenario::Profile;
+use scenario::fault::profile::Profile;
 use serde_json::{Value, json};
 use tokio::net::TcpStream;
 

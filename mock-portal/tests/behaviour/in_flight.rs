@@ -183,7 +183,7 @@ async fn verify_waits_for_outcomes_and_export_includes_held_requests() {
         ("1h", "ok", 409, "1 in flight may still match"),
     ];
     for (delay, code, expected_status, detail) in rows {
-        let harness = crate::agent_api::new_harness(scenario::Profile::Strict);
+        let harness = crate::agent_api::new_harness(scenario::fault::profile::Profile::Strict);
         let lab = crate::journal::lab(&harness);
         post_json(
             &lab,

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-use mock_portal::agent_api::Profile;
 use mock_portal::tls::{self, Certificate};
 use mock_portal::wire::ConnectionTimeouts;
 use mock_portal::{Config, RunningServer, Server, StartError};
@@ -15,6 +14,7 @@ use record::Outcome;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};
+use scenario::fault::profile::Profile;
 use serde_json::json;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;

@@ -17,13 +17,13 @@ use mock_portal::serve::{
     self, ClosedInterval, ConnectionFaults, Connections, ListenerConfig, Phase,
 };
 use mock_portal::tls::{self, Certificate, TlsFaults};
-use mock_portal::wire::{ConnectionTimeouts, Progress, Script};
+use mock_portal::wire::{ConnectionTimeouts, Progress};
+use portal_core::fault::script::Script;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{CertificateError, ClientConfig, RootCertStore};
 use scenario::Share;
-use scenario::fault::kind::{Bit, Cut, Framing, Http, ResponsePart, Slow, Tls};
-use scenario::internal::Fault;
+use scenario::fault::{Bit, Cut, Fault, Framing, Http, ResponsePart, Slow, Tls};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::sync::watch;

@@ -9,8 +9,6 @@ use super::snapshot::{RawSnapshot, SnapshotPartError};
 use super::{EntityTag, RESPONSE_BYTES_MAX};
 use crate::text::{describe_compression, describe_redirect};
 
-pub use crate::deprecated::in_checkin_reply::*;
-
 /// Error codes and messages are truncated to this length.
 const MESSAGE_CHARS_MAX: usize = 300;
 

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 
 use crate::checkin::{
-    self, Group, Seconds, Service, ServiceReport, SiteId, VolumeId, VolumeResult,
+    Group, Report, Seconds, Service, ServiceReport, SiteId, VolumeId, VolumeResult,
 };
 
 /// The `mailStatus` of a claim holder from which the Manager withholds the `mail` section, because
@@ -40,10 +40,10 @@ impl Daemon {
     }
 }
 
-/// A [`checkin::Report`] that can list any daemon.
+/// A [`Report`] and the daemons that are no service, in the form in which they are sent.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Report<'a> {
+struct Body<'a> {
     site_id: SiteId,
     hostname: &'a str,
     current_time: Seconds,
@@ -55,29 +55,24 @@ pub struct Report<'a> {
     volumes: &'a BTreeMap<VolumeId, VolumeResult>,
 }
 
-impl<'a> Report<'a> {
-    pub fn new(
-        report: &'a checkin::Report,
-        others: impl IntoIterator<Item = (Daemon, &'a ServiceReport)>,
-    ) -> Self {
-        let services = report
+impl Report {
+    /// Serializes the report as compact, deterministic JSON. `others` are listed among the services.
+    pub fn to_json(&self, others: &[(Daemon, ServiceReport)]) -> Vec<u8> {
+        let services = self
             .services
             .iter()
             .map(|(service, status)| (Daemon::of(*service), status));
-        Self {
-            site_id: report.site_id,
-            hostname: &report.hostname,
-            current_time: report.current_time,
-            ipv4_address: report.ipv4_address,
+        let others = others.iter().map(|(daemon, status)| (*daemon, status));
+        let body = Body {
+            site_id: self.site_id,
+            hostname: &self.hostname,
+            current_time: self.current_time,
+            ipv4_address: self.ipv4_address,
             services: services.chain(others).collect(),
-            enabled_services: &report.enabled_services,
-            missing_binaries: &report.missing_binaries,
-            volumes: &report.volumes,
-        }
-    }
-
-    /// Serializes the report as compact, deterministic JSON.
-    pub fn to_json(&self) -> Vec<u8> {
-        serde_json::to_vec(self).expect("a report's map keys are strings or integers")
+            enabled_services: &self.enabled_services,
+            missing_binaries: &self.missing_binaries,
+            volumes: &self.volumes,
+        };
+        serde_json::to_vec(&body).expect("a report's map keys are strings or integers")
     }
 }

@@ -12,8 +12,6 @@ use serde_json::value::RawValue;
 
 use super::{SiteId, VolumeId};
 
-pub use crate::deprecated::in_checkin_snapshot::*;
-
 /// A snapshot as the Manager builds it. Field order affects the entity tag (MGR-2).
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]

@@ -96,7 +96,6 @@ impl Message {
 
     /// The paths of the fields that hold a value or a list of values, except sealed and encoded
     /// content.
-    #[doc(hidden)]
     pub fn unsealed_value_paths(self) -> Vec<String> {
         let mut paths = Vec::new();
         visit(self.fields(), "", &mut |path, kind| {
@@ -108,7 +107,6 @@ impl Message {
     }
 
     /// The paths of the fields that hold a sealed box, or a map of them.
-    #[doc(hidden)]
     pub fn sealed_paths(self) -> Vec<String> {
         let mut paths = Vec::new();
         visit(self.fields(), "", &mut |path, kind| {
@@ -191,7 +189,10 @@ pub(super) fn enums() -> Vec<(&'static str, Vec<String>)> {
         ("error_code", values(ProblemCode::ALL)),
         ("event_state", values(EventState::ALL)),
         ("ingress_mode", values(IngressMode::KNOWN)),
-        ("operation_kind", values(crate::internal::Kind::ALL)),
+        (
+            "operation_kind",
+            values(crate::pbx::operation::kind::Kind::ALL),
+        ),
         ("operation_state", values(OperationState::ALL)),
         ("reason", values(Reason::KNOWN)),
         ("role", values(Role::ALL)),

@@ -189,14 +189,12 @@ impl Dialect {
     }
 
     /// Whether any request has added or omitted fields, the sender's names in its path, or a query.
-    #[doc(hidden)]
     pub fn shapes_requests(&self) -> bool {
         !self.0.shapes.is_empty()
     }
 
     /// Whether a request to this endpoint contains the sender's cluster or node name through a
     /// placeholder.
-    #[doc(hidden)]
     pub fn names_node(&self, endpoint: Endpoint) -> bool {
         let mut placeholders = self
             .shape(endpoint)
@@ -209,7 +207,6 @@ impl Dialect {
     ///
     /// # Errors
     /// If a label that a template uses is missing, or does not fit its place.
-    #[doc(hidden)]
     pub fn with_labels(&self, labels: &BTreeMap<String, String>) -> Result<Self, LabelError> {
         let mut used = BTreeMap::new();
         for shape in &self.0.shapes {
@@ -250,7 +247,6 @@ impl Dialect {
     }
 
     /// The path and query to request and sign, relative to the base URL (SIGN-2).
-    #[doc(hidden)]
     pub fn request_target(&self, route: &Route, values: &RequestValues<'_>) -> String {
         let Some(shape) = self.shape(route.endpoint) else {
             return route.path(self);
@@ -269,7 +265,6 @@ impl Dialect {
     }
 
     /// The body to send and sign: [`Self::request_to_wire`] with the added fields.
-    #[doc(hidden)]
     pub fn request_body(
         &self,
         endpoint: Endpoint,
@@ -284,21 +279,18 @@ impl Dialect {
     }
 
     /// Whether the field at a canonical path is not sent, because it or its parent is omitted.
-    #[doc(hidden)]
     pub fn omits(&self, message: Message, path: &str) -> bool {
         self.body_shape(message)
             .is_some_and(|it| it.omissions.covers(path))
     }
 
     /// The canonical paths that `[omit]` lists for a message.
-    #[doc(hidden)]
     pub fn omitted_fields(&self, message: Message) -> &[String] {
         let paths = self.0.file.omit.get(message.name());
         paths.map_or(&[], Vec::as_slice)
     }
 
     /// A canonical body without the omitted fields.
-    #[doc(hidden)]
     pub fn without_omitted(&self, message: Message, canonical: Vec<u8>) -> Vec<u8> {
         match self.body_shape(message) {
             Some(shape) => shape.omissions.remove(canonical),
@@ -307,7 +299,6 @@ impl Dialect {
     }
 
     /// The default dialect, except that it omits the same fields as this one.
-    #[doc(hidden)]
     #[must_use]
     pub fn only_omissions(&self) -> Self {
         let file = DialectFile {
@@ -318,13 +309,11 @@ impl Dialect {
     }
 
     /// The values of `[labels]`.
-    #[doc(hidden)]
     pub fn labels(&self) -> &BTreeMap<String, String> {
         &self.0.file.labels
     }
 
     /// Each string and number in `[add]` and `[query]`.
-    #[doc(hidden)]
     pub fn added_values(&self) -> Vec<AddedValue<'_>> {
         let file = &self.0.file;
         let tables = file.add.values().chain(file.query.values());
@@ -363,7 +352,6 @@ impl Dialect {
 /// Receiving requests.
 impl Dialect {
     /// The names of an endpoint's query parameters.
-    #[doc(hidden)]
     pub fn query_names(&self, endpoint: Endpoint) -> Vec<&str> {
         let shape = self.shape(endpoint);
         shape.into_iter().flat_map(|it| it.query.names()).collect()
@@ -384,7 +372,6 @@ impl Dialect {
     ///
     /// # Errors
     /// If the path names another sender than `values`, or the query is not the dialect's.
-    #[doc(hidden)]
     pub fn check_target(
         &self,
         endpoint: Endpoint,
@@ -408,7 +395,6 @@ impl Dialect {
     ///
     /// # Errors
     /// If one is missing, or has a value that a sender with `values` would not have written.
-    #[doc(hidden)]
     pub fn check_added_fields(
         &self,
         endpoint: Endpoint,
@@ -420,7 +406,6 @@ impl Dialect {
     }
 
     /// A canonical request body as a receiver reads it, with substitutes for the omitted fields.
-    #[doc(hidden)]
     pub fn as_received<'a>(&self, message: Message, canonical: &'a [u8]) -> Cow<'a, [u8]> {
         let restored = self.body_shape(message).and_then(|shape| {
             let sent = shape.omissions.remove(canonical.to_vec());

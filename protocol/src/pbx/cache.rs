@@ -102,7 +102,6 @@ fn parse_with_cached_document(document: &RawJson, body: &[u8]) -> Option<SyncRes
 
 /// Serializes one agent's requests. Most reports repeat the previous one, whose JSON is then
 /// reused.
-#[doc(hidden)]
 #[derive(Debug, Clone, Default)]
 pub struct RequestWriter {
     /// The last report, and its JSON after the sequence number.

@@ -26,8 +26,6 @@ use crate::limits::BODY_BYTES_MAX;
 use crate::seal::{SecretPaths, find_unsealed_secret};
 use crate::verified::SignedManifest;
 
-pub use crate::deprecated::in_pbx_call::*;
-
 /// A request of the portal protocol. Cloning is cheap.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Request {

@@ -16,8 +16,6 @@ use crate::seal::{Sealed, SealingPublicKey, SecretPaths};
 use crate::sign::SigningPublicKey;
 use crate::time::Timestamp;
 
-pub use crate::deprecated::in_pbx_enroll::*;
-
 /// An enrollment request (ENR-3).
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 pub struct EnrollRequest {

@@ -27,9 +27,7 @@ use crate::string_enum::schema;
 use crate::time::Timestamp;
 use crate::verified::base64_text;
 
-pub use crate::deprecated::in_pbx_operation::*;
-#[expect(clippy::disallowed_types, reason = "released path")]
-pub use crate::deprecated::operation::{OperationResult, Params};
+pub use self::kind::{DrainParams, Kind, OperationResult, Params};
 
 crate::string_enum! {
     /// The type of an operation. An unknown kind is reported as `unsupported` (OPS-5, WIRE-5).

@@ -7,8 +7,6 @@ use crate::id::KeyId;
 use crate::seal::SealingPublicKey;
 use crate::sign::{Signature, SigningPublicKey};
 
-pub use crate::deprecated::in_pbx_rotate::*;
-
 /// New public keys, with proof of possession of the new signing key.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 pub struct RotateKeyRequest {

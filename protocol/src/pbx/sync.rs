@@ -28,8 +28,6 @@ use crate::seal::{Sealed, SecretPaths, find_unsealed_secret};
 use crate::string_enum::{schema, serde_as_string};
 use crate::time::Timestamp;
 
-pub use crate::deprecated::in_pbx_sync::*;
-
 /// An agent's status report. A retry after a 400 is byte-identical.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 pub struct SyncReport {
@@ -426,14 +424,12 @@ impl DesiredState {
     }
 
     /// Like [`Self::read`], but names the field of a document that does not fit the dialect.
-    #[doc(hidden)]
     pub fn of(raw: &RawJson) -> Result<Self, DocumentError> {
         let (text, translation) = raw.translation();
         Self::read_translated(text, translation)
     }
 
     /// Like [`Self::read`], with the outcome of the document's translation.
-    #[doc(hidden)]
     pub fn read_translated(
         raw: &RawValue,
         translation: Result<(), JsonError>,

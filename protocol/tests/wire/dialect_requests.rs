@@ -7,9 +7,8 @@
 
 use std::collections::BTreeMap;
 
-use protocol::dialect::{Dialect, Message, SignedRequest};
+use protocol::dialect::{Dialect, Message, RequestValues, SignedRequest};
 use protocol::endpoint::{Endpoint, Route, RouteError, route};
-use protocol::internal::RequestValues;
 use protocol::json;
 use protocol::pbx::enroll::EnrollRequest;
 use protocol::pbx::operation::OperationEvents;

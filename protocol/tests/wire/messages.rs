@@ -4,11 +4,6 @@
 //! `replies.rs` tests response parsing, including statuses and headers.
 
 #![expect(
-    clippy::disallowed_types,
-    clippy::disallowed_methods,
-    reason = "also covers the facades"
-)]
-#![expect(
     clippy::unwrap_used,
     reason = "a failed unwrap reports the offending line"
 )]
@@ -543,10 +538,9 @@ fn params_and_results_round_trip_for_every_kind() {
     let listed: Vec<_> = kinds.iter().map(|(kind, ..)| kind.clone()).collect();
     assert_eq!(listed, OperationKind::KNOWN);
     for (kind, params, result) in kinds {
-        let parsed = read_offer(kind.as_str(), params.clone())
-            .params()
+        let parsed = Params::of(&read_offer(kind.as_str(), params.clone()))
             .unwrap_or_else(|error| panic!("{kind}: {error}"));
-        assert_eq!(parsed.kind(), kind);
+        assert_eq!(parsed.kind().as_str(), kind.as_str());
         assert_eq!(serde_json::to_value(parsed.to_raw()).unwrap(), params);
         let parsed = OperationResult::read(&kind, &to_raw_value(&result).unwrap())
             .unwrap()
@@ -554,7 +548,7 @@ fn params_and_results_round_trip_for_every_kind() {
         assert_eq!(serde_json::to_value(parsed.to_raw()).unwrap(), result);
         // An array or a number is a shape error, both as parameters and as a result.
         for invalid in [json!([]), json!(1)] {
-            let result = read_offer(kind.as_str(), invalid.clone()).params();
+            let result = Params::of(&read_offer(kind.as_str(), invalid.clone()));
             assert!(
                 matches!(result, Err(ParamsError::Shape { .. })),
                 "{kind}: {result:?}"
@@ -574,7 +568,7 @@ fn unknown_kind_parses_as_unsupported_ops_5_wire_5() {
     let offer = read_offer("shell.run", json!(["rm", "-rf", "/"]));
     assert_eq!(offer.kind, OperationKind::Unknown("shell.run".into()));
     assert_eq!(
-        offer.params(),
+        Params::of(&offer),
         Err(ParamsError::Unsupported {
             kind: "shell.run".into()
         })
@@ -597,7 +591,7 @@ fn plaintext_secret_rejects_operation_ops_10() {
             &["token"],
         ),
     ] {
-        let valid = read_offer(kind, params.clone()).params().unwrap();
+        let valid = Params::of(&read_offer(kind, params.clone())).unwrap();
         let listed: Vec<_> = valid
             .sealed_values()
             .into_iter()
@@ -609,7 +603,7 @@ fn plaintext_secret_rejects_operation_ops_10() {
             plaintext[field] = json!("canary");
             plaintext["server_url"] = json!(7);
             plaintext["bucket"] = json!(7);
-            let result = read_offer(kind, plaintext).params();
+            let result = Params::of(&read_offer(kind, plaintext));
             assert_eq!(
                 result,
                 Err(ParamsError::UnsealedSecret {
@@ -632,7 +626,7 @@ fn plaintext_secret_rejects_operation_ops_10() {
 
 #[test]
 fn every_kind_lists_the_secrets_that_it_declares() {
-    use protocol::internal::{Kind, Params};
+    use protocol::pbx::operation::{Kind, Params};
 
     let mut tested = Vec::new();
     for (kind, params, _) in kinds() {
@@ -647,7 +641,7 @@ fn every_kind_lists_the_secrets_that_it_declares() {
 
 #[test]
 fn revoke_requires_either_subject_or_everyone() {
-    let read = |params: Value| read_offer("access.revoke", params).params().ok();
+    let read = |params: Value| Params::of(&read_offer("access.revoke", params)).ok();
     assert_eq!(
         read(json!({"everyone": true})),
         Some(Params::AccessRevoke(AccessRevokeParams::Everyone))

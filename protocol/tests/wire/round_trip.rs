@@ -1,11 +1,6 @@
 //! Property tests: every message survives serialization and parsing, with any content.
 
 #![expect(
-    clippy::disallowed_types,
-    clippy::disallowed_methods,
-    reason = "also covers the facades"
-)]
-#![expect(
     clippy::unwrap_used,
     reason = "a failed unwrap reports the offending line"
 )]
@@ -33,10 +28,11 @@ use protocol::pbx::enroll::{
 use protocol::pbx::operation::{
     AccessIssueParams, AccessIssueResult, AccessRevokeParams, AccessRevokeResult,
     AgentRotateKeyResult, Bundle, ClusterRestoreParams, ClusterRestoreResult, ClusterUpgradeParams,
-    ClusterUpgradeResult, Consent, DiagCollectResult, EventState, EventsResponse, NoParams,
-    NodeDrainResult, NodeForgetResult, NodeParams, OperationEvent, OperationEvents, OperationKind,
-    OperationOffer, OperationResult, Params, Reason, Role, S3VerifyResult, ServerRejoinParams,
-    ServerRejoinResult, SnapshotSaveParams, SnapshotSaveResult, SnapshotSource, Step,
+    ClusterUpgradeResult, Consent, DiagCollectResult, DrainParams, EventState, EventsResponse,
+    NoParams, NodeDrainResult, NodeForgetResult, NodeParams, OperationEvent, OperationEvents,
+    OperationKind, OperationOffer, OperationResult, Params, Reason, Role, S3VerifyResult,
+    ServerRejoinParams, ServerRejoinResult, SnapshotSaveParams, SnapshotSaveResult, SnapshotSource,
+    Step,
 };
 use protocol::pbx::release::{
     AddonTemplate, AgentArtifact, AgentRelease, DeploymentRef, HealthCheck, ImageArtifact,
@@ -171,11 +167,11 @@ proptest! {
     #[test]
     fn operation_round_trips(params in params(), result in result(), id in id(), target in name(), consent in of(consent())) {
         let kind = params.kind();
-        let offer = OperationOffer { id, kind, target, params: params.to_raw(), consent };
+        let offer = OperationOffer { id, kind: kind.as_str().into(), target, params: params.to_raw(), consent };
         assert_round_trip(&offer)?;
         assert_dialect_round_trip(Message::SyncResponse, &serde_json::json!({"operation": offer}))?;
         assert_dialect_round_trip(Message::EventsRequest, &serde_json::json!({"events": [{"result": result.1.to_raw()}]}))?;
-        prop_assert_eq!(offer.params(), Ok(params));
+        prop_assert_eq!(Params::of(&offer), Ok(params));
         let (kind, result) = result;
         prop_assert_eq!(OperationResult::read(&kind, &result.to_raw()), Ok(Some(result)));
     }
@@ -547,7 +543,11 @@ fn params() -> impl Strategy<Value = Params> {
         s3().prop_map(Params::S3Verify),
         Just(Params::DiagCollect(NoParams {})),
         rejoin.prop_map(Params::ServerRejoin),
-        node().prop_map(Params::NodeDrain),
+        node().prop_map(|NodeParams { node }| Params::NodeDrain(DrainParams {
+            node,
+            options: Default::default(),
+            eviction: Default::default()
+        })),
         node().prop_map(Params::NodeForget),
     ]
 }

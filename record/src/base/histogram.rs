@@ -193,7 +193,6 @@ impl Histogram {
     }
 
     /// The samples above `limit`, to three significant digits.
-    #[doc(hidden)]
     #[must_use]
     pub fn above(&self, limit: Micros) -> Self {
         let mut above = Self::new();

@@ -8,7 +8,7 @@ use std::fmt;
 use std::marker::PhantomData;
 use std::ops::{Index, IndexMut};
 
-use protocol::internal::StringEnum;
+use protocol::StringEnum;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::de::{self, Deserialize, Deserializer, MapAccess, Visitor};
 use serde::ser::{Serialize, SerializeMap, Serializer};
@@ -239,7 +239,7 @@ impl<K: Label, V: JsonSchema> JsonSchema for ByLabel<K, V> {
 }
 
 /// Serializes a label as its name, for use in `#[serde(with = "…")]`.
-pub mod as_name {
+pub(crate) mod as_name {
     use serde::de::{self, Deserialize, Deserializer};
     use serde::ser::Serializer;
 

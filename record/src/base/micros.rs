@@ -149,7 +149,6 @@ impl fmt::Display for Micros {
 
 impl Micros {
     /// Like [`Self::format_elapsed`], always with tenths of a second: `2 min 5.3 s`.
-    #[doc(hidden)]
     pub fn format_precisely(self) -> String {
         let seconds = self.0 / 1_000_000;
         let tenths = self.0 / 100_000 % 10;
@@ -166,13 +165,11 @@ impl Micros {
     }
 
     /// Like [`Self::format_elapsed`], rounded down as on a clock: `30 s`, `2 min 5 s`.
-    #[doc(hidden)]
     pub fn format_whole_seconds(self) -> String {
         Self::from_seconds(self.0 / 1_000_000).format_elapsed()
     }
 
     /// Like `Display`, with days and years for a long time.
-    #[doc(hidden)]
     pub fn format_span(self) -> String {
         let days = self.as_seconds() / 86_400.0;
         match days {
@@ -197,7 +194,6 @@ impl Micros {
 }
 
 /// A clock's offset, as `10 min 28 s ahead` or `3 days behind`.
-#[doc(hidden)]
 pub fn describe_offset(ms: i64) -> String {
     let size = Micros(ms.unsigned_abs().saturating_mul(1_000));
     format!(

@@ -26,7 +26,7 @@ mod symptom_series;
 use std::collections::BTreeMap;
 
 use protocol::endpoint::Endpoint;
-use protocol::internal::string_enum;
+use protocol::string_enum;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

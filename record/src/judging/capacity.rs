@@ -1,6 +1,6 @@
 //! The measurements and the result of a capacity search.
 
-use protocol::internal::string_enum;
+use protocol::string_enum;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

@@ -96,7 +96,7 @@ impl ContentViolations {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::internal::Invariant;
+    use crate::judging::invariant::table::Invariant;
 
     const DOCUMENTS: Invariant = Invariant::DocumentContent;
     const OWNERS: Invariant = Invariant::SecretOwners;

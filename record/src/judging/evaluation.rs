@@ -305,7 +305,6 @@ impl fmt::Display for ViolationDetails {
 
 impl Evaluation {
     /// Makes the message of a failure start with `duty`.
-    #[doc(hidden)]
     pub fn name_duty(&mut self, duty: String) {
         let unknown = || ViolationDetails {
             at: None,
@@ -319,20 +318,17 @@ impl Evaluation {
 
     /// Removes the agents, their histories and the duty, for a failure that the generator itself
     /// may have caused.
-    #[doc(hidden)]
     pub fn withdraw_blame(&mut self) {
         let at = self.broke.as_ref().and_then(|details| details.at);
         self.broke = ViolationDetails::new(at, (Vec::new(), 0));
     }
 
     /// The duty that a failure violated, if the scenario names one.
-    #[doc(hidden)]
     pub fn violated_duty(&self) -> Option<&str> {
         self.broke.as_ref()?.duty.as_deref()
     }
 
     /// The description, after the violated duty if the scenario names one.
-    #[doc(hidden)]
     pub fn headline(&self) -> String {
         match self.violated_duty() {
             Some(duty) => format!("{duty}; expected: {}", self.text),
@@ -341,7 +337,6 @@ impl Evaluation {
     }
 
     /// The details, if they say when or by whom it was violated.
-    #[doc(hidden)]
     pub fn violation(&self) -> Option<&ViolationDetails> {
         self.broke
             .as_ref()
@@ -349,7 +344,6 @@ impl Evaluation {
     }
 
     /// The same evaluation, which names agents only if they are all of those that were affected.
-    #[doc(hidden)]
     #[must_use]
     pub fn naming_few(&self) -> Self {
         let mut evaluation = self.clone();
@@ -374,13 +368,11 @@ impl Evaluation {
     }
 
     /// Why it was violated, if the scenario and the result show that.
-    #[doc(hidden)]
     pub fn cause(&self) -> Option<&str> {
         self.broke.as_ref()?.cause.as_deref()
     }
 
     /// When it was first violated, and by whom if they are few: `first at 74 s, by n-7`.
-    #[doc(hidden)]
     pub fn time_and_agents(&self) -> Option<String> {
         let mut short = self.naming_few();
         short.broke.as_mut()?.cause = None;
@@ -388,7 +380,6 @@ impl Evaluation {
     }
 
     /// When it was first violated, if that is known.
-    #[doc(hidden)]
     pub fn violated_at(&self) -> Option<Micros> {
         self.broke.as_ref()?.at
     }
@@ -413,13 +404,11 @@ impl Evaluation {
     }
 
     /// The evaluation's line without its verdict.
-    #[doc(hidden)]
     pub fn message(&self) -> String {
         self.message_with_value(None)
     }
 
     /// Like [`Self::message`]. Any `value` replaces the usual form of the measured value.
-    #[doc(hidden)]
     pub fn message_with_value(&self, value: Option<String>) -> String {
         if self.verdict == Verdict::Skipped {
             return format!("{} ({})", self.text, self.place);

@@ -3,7 +3,8 @@
 pub(crate) mod report;
 pub(crate) mod table;
 
-use self::table::{Invariant, Scope};
+pub use self::report::InvariantReport;
+pub use self::table::{Definition, Invariant, Precondition, Scope};
 
 /// The names of invariants 1 to 13. [`name`] also knows the others.
 pub const NAMES: [&str; 13] = {
@@ -18,7 +19,6 @@ pub const NAMES: [&str; 13] = {
 };
 
 /// The number of `no-flood`.
-#[doc(hidden)]
 pub const FLOOD: u8 = Invariant::NoFlood.number();
 
 /// The start of a note about content that a run could not check.
@@ -30,7 +30,6 @@ pub fn name(number: u8) -> &'static str {
 }
 
 /// Whether the invariant is about the portal's content, and not about an agent.
-#[doc(hidden)]
 pub const fn is_about_portal(number: u8) -> bool {
     match Invariant::from_number(number) {
         Some(invariant) => matches!(invariant.definition().scope, Scope::Portal),

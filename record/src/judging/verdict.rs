@@ -3,7 +3,7 @@
 //! Other crates find the problems of a run. The worst of them, by the precedence here, gives its
 //! exit status.
 
-use protocol::internal::string_enum;
+use protocol::string_enum;
 
 string_enum! {
     /// The result of a run or of one expectation.
@@ -69,7 +69,6 @@ impl Exit {
     }
 
     /// The status of a run whose problems have these statuses.
-    #[doc(hidden)]
     pub fn worst(exits: impl IntoIterator<Item = Self>) -> Self {
         let exits: Vec<_> = exits.into_iter().collect();
         let worst = PRECEDENCE.into_iter().find(|exit| exits.contains(exit));
@@ -186,7 +185,6 @@ impl Findings {
     }
 
     /// Adds a message that leads to `exit`. A pass is only counted.
-    #[doc(hidden)]
     pub fn push(&mut self, exit: Exit, message: String) {
         let messages = match exit {
             Exit::Held => {

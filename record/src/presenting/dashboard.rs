@@ -17,7 +17,7 @@ use crate::recording::traffic::samples::Samples;
 use crate::recording::traffic::sent::WrongResponses;
 use crate::recording::traffic::waiting::Waiting;
 use crate::result_file::details::{Details, Traffic};
-use crate::result_file::result::complete::CompleteResult;
+use crate::result_file::result::RunResult;
 
 /// What the dashboard shows besides a snapshot.
 #[derive(Debug, Clone, Default)]
@@ -58,7 +58,7 @@ impl Dashboard {
     }
 
     /// For the replay of a finished run.
-    pub fn of_result(result: &CompleteResult) -> Self {
+    pub fn of_result(result: &RunResult) -> Self {
         let sent = &result.details.sent;
         Self {
             wrong_responses_over_time: sent.wrong_responses_over_time(result.run.window.until),

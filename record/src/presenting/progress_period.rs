@@ -45,7 +45,7 @@ impl ProgressPeriod {
         std::mem::replace(self, next)
     }
 
-    /// Like [`progress_line`](crate::progress_line), with the rate and the times of the whole
+    /// Like [`progress_line`](crate::presenting::snapshot::progress_line), with the rate and the times of the whole
     /// period.
     pub fn line(&self, snapshot: &Snapshot) -> String {
         let rates = self.requests.rates();
@@ -67,11 +67,11 @@ impl ProgressPeriod {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Endpoint;
     use crate::base::micros::Window;
     use crate::base::outcome::Outcome;
     use crate::recording::traffic::recorder::Recorder;
     use crate::recording::traffic::samples::Sample;
+    use protocol::endpoint::Endpoint;
 
     /// The metrics of successful syncs with these response times.
     fn syncs(response_ms: &[u64]) -> RecentMetrics {
@@ -95,7 +95,7 @@ mod tests {
 
     #[test]
     fn line_starts_with_the_worst_lateness_and_its_cause() {
-        use crate::internal::{CpuPressure, CpuUsage};
+        use crate::recording::run::cpu_pressure::{CpuPressure, CpuUsage};
 
         let status = |ms: Option<u64>, generator| {
             let usage = CpuUsage {
@@ -131,7 +131,7 @@ mod tests {
 
     #[test]
     fn line_has_the_real_status() {
-        use crate::internal::ErrorStatuses;
+        use crate::recording::traffic::error_statuses::ErrorStatuses;
         use crate::recording::traffic::responses::{ErrorKind, Occurrences, Responses};
 
         let mut snapshot = Snapshot::default();

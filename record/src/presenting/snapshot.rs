@@ -22,7 +22,6 @@ use crate::recording::traffic::error_statuses::{ErrorStatuses, RequestError};
 use crate::recording::traffic::latencies::CompactBins;
 use crate::recording::traffic::series::Gauge;
 
-pub use crate::deprecated::in_snapshot::*;
 pub use crate::recording::traffic::recent::{Percentiles, Rate, RecentMetrics};
 
 /// The state of a run at one second.

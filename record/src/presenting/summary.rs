@@ -3,8 +3,6 @@
 //!
 //! Lines can contain text from the target. The caller removes control characters before printing
 //! them.
-
-#[doc(hidden)]
 pub mod compact;
 mod injected;
 
@@ -17,13 +15,11 @@ use crate::diagnosis::Finding;
 use crate::judging::evaluation::{Evaluation, Quantity};
 use crate::judging::verdict::Verdict;
 use crate::presenting::requests::{Row, has_warm_up, measured, whole_run};
+pub use crate::presenting::sparkline::sparklines;
 use crate::recording::population::history::{AgentHistory, HistoryEvent};
 use crate::recording::traffic::error_statuses::error_name;
 use crate::recording::traffic::responses::{ErrorCount, Occurrences, Violation};
-use crate::result_file::result::{RunResult, complete};
-
-#[doc(hidden)]
-pub use crate::presenting::sparkline::sparklines;
+use crate::result_file::result::RunResult;
 
 /// Error kinds listed under each heading. The result file has the rest.
 const ERRORS_SHOWN: usize = 12;
@@ -81,7 +77,6 @@ pub fn requests(result: &RunResult) -> Vec<String> {
 }
 
 /// [`requests`] without the errors.
-#[doc(hidden)]
 pub fn request_tables(result: &RunResult) -> Vec<String> {
     let mut lines = table(result, &whole_run(result), usize::MAX);
     let measured = measured(result);
@@ -99,8 +94,7 @@ pub fn errors(result: &RunResult) -> Vec<String> {
 }
 
 /// Like [`errors`], with the whole response where the example is only a part of it.
-#[doc(hidden)]
-pub fn whole_errors(result: &complete::CompleteResult) -> Vec<String> {
+pub fn whole_errors(result: &RunResult) -> Vec<String> {
     error_lists(&result.errors_with_whole_responses())
 }
 
@@ -186,7 +180,6 @@ fn error_list(title: &str, mut errors: Vec<&ErrorCount>, shown: usize) -> Vec<St
 }
 
 /// The name of a finding's pattern in lower case, such as `drift or fleet growth`.
-#[doc(hidden)]
 pub fn finding_title(finding: &Finding) -> String {
     let kinds = std::iter::once(finding.kind).chain(finding.alternative);
     let names: Vec<_> = kinds.map(|it| it.label().replace('_', " ")).collect();
@@ -200,8 +193,6 @@ pub fn violations(result: &RunResult) -> Vec<String> {
         .map(|(rule, occurrences)| violation(*rule, occurrences))
         .collect()
 }
-
-#[doc(hidden)]
 pub fn violation(rule: Violation, occurrences: &Occurrences) -> String {
     format!(
         "{}: {} (count: {})",
@@ -213,8 +204,7 @@ pub fn violation(rule: Violation, occurrences: &Occurrences) -> String {
 
 /// One line for each expectation. None fails in an overloaded run, whose own lateness may be the
 /// cause.
-#[doc(hidden)]
-pub fn expectations(result: &complete::CompleteResult) -> Vec<String> {
+pub fn expectations(result: &RunResult) -> Vec<String> {
     let line = |(index, evaluation): (usize, &Evaluation)| {
         let verdict = shown_verdict(result, evaluation);
         if let Some(sentence) = result.details.sentence_of(index) {

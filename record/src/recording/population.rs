@@ -5,13 +5,26 @@
 //!
 //! These modules may use `base` and `traffic`.
 
-pub mod agents;
+pub(crate) mod agents;
 pub(crate) mod composition;
 pub(crate) mod effects;
-pub mod fleet;
-pub mod history;
+pub(crate) mod fleet;
+pub(crate) mod history;
 pub(crate) mod history_store;
-pub mod offenders;
+pub(crate) mod offenders;
 pub(crate) mod population_part;
 pub(crate) mod reactions;
-pub mod worst;
+pub(crate) mod worst;
+
+pub use self::agents::{AgentEvent, AgentLog, AgentName, AgentPage, AgentQuery, AgentRow, IdleWhy};
+pub use self::composition::{ClockOffset, Composition, GroupSizes};
+pub use self::effects::{NodeEffects, StepTasks};
+pub use self::fleet::{Fleet, Kind, OperationEnd, PopulationMetrics, Recovery, Syncs};
+pub use self::history::{
+    AgentHistory, HISTORIES_MAX, HistoryEvent, HistoryEventKind, visit_rankings,
+};
+pub use self::history_store::{Event, Histories, Wait};
+pub use self::offenders::{Offenders, Period, ViolationKind, ViolationRule};
+pub use self::population_part::{IndexRange, PopulationPart, Protocol};
+pub use self::reactions::Reactions;
+pub use self::worst::WorstAgents;

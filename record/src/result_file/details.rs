@@ -1,4 +1,4 @@
-//! Measurements that the released result has no fields for.
+//! The object `details` of a result file.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -22,11 +22,10 @@
 //! | `struck` | How often a fault was injected |
 //! | `became`, `meant` | A timeline step's status, and the number of its targets |
 
-pub(crate) mod complete;
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use schemars::generate::SchemaSettings;
 use schemars::{JsonSchema, Schema};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -38,18 +37,20 @@ use protocol::time::Timestamp;
 use crate::base::micros::Window;
 use crate::judging::capacity::Capacity;
 use crate::judging::evaluation::Evaluation;
+use crate::judging::invariant::UNCHECKED;
 use crate::judging::statistics::Statistics;
 use crate::judging::verdict::{Decision, Exit, Verdict};
 use crate::recording::population::fleet::Fleet;
 use crate::recording::run::timeline::{self, Step, Unavailable};
 use crate::recording::traffic::counters::{CounterMismatch, PortalCounters, RequestCounters};
 use crate::recording::traffic::recorder::RequestMetrics;
+use crate::recording::traffic::responses::ErrorCount;
 use crate::recording::traffic::samples::{Samples, WindowMetrics};
 use crate::recording::traffic::series::Series;
 use crate::result_file::consistency::{Contradiction, contradictions};
+use crate::result_file::details::Details;
 use crate::result_file::shard::ShardInfo;
 
-pub use crate::deprecated::in_result::*;
 pub use crate::judging::invariant::report::InvariantReport;
 pub use crate::recording::population::population_part::{IndexRange, PopulationPart, Protocol};
 
@@ -58,6 +59,9 @@ pub const SCHEMA: u32 = 1;
 
 /// Maximum number of violation examples stored per invariant. All violations are counted.
 pub const VIOLATION_EXAMPLES_MAX: usize = 20;
+
+/// The start of a run in virtual time, in every release. It lies in the past.
+pub const VIRTUAL_START: Timestamp = Timestamp::from_unix_ms(1_796_000_523_000);
 
 /// The result of a run.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -121,6 +125,13 @@ pub struct RunResult {
     pub capacity: Option<Capacity>,
     /// Warnings and remarks.
     pub notes: BTreeSet<String>,
+    /// Whether some of the portal's content could not be checked. The notes say which.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub unchecked_content: bool,
+    // `Self::schema` describes it.
+    #[schemars(skip)]
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub details: Details,
 }
 
 /// The scenario, times and hosts of the run.
@@ -248,11 +259,6 @@ fn format_contradictions(contradictions: &[Contradiction]) -> String {
     lines.concat()
 }
 
-/// The JSON Schema of a result file.
-pub fn schema() -> Schema {
-    schemars::schema_for!(RunResult)
-}
-
 impl RunResult {
     /// Creates an empty result.
     pub fn new(run: RunInfo, populations: Vec<PopulationPart>) -> Self {
@@ -280,7 +286,37 @@ impl RunResult {
             shard: None,
             capacity: None,
             notes: BTreeSet::new(),
+            unchecked_content: false,
+            details: Details::default(),
         }
+    }
+
+    /// The JSON Schema of a result file.
+    pub fn schema() -> Schema {
+        let mut schema = schemars::schema_for!(Self);
+        let inlined = SchemaSettings::default().with(|it| it.inline_subschemas = true);
+        schema.ensure_object()["properties"]["details"] =
+            inlined.into_generator().subschema_for::<Details>().into();
+        schema
+    }
+
+    /// Results up to version 0.7.0 show virtual time only by their start.
+    pub fn is_virtual(&self) -> bool {
+        self.details
+            .virtual_time
+            .unwrap_or(self.run.started_at == VIRTUAL_START)
+    }
+
+    /// The failed requests by kind. The example of a 4xx response of up to 1 KiB is all of it.
+    pub fn errors_with_whole_responses(&self) -> Vec<ErrorCount> {
+        let responses = &self.fleet.responses;
+        self.details.whole_responses.errors_of(responses)
+    }
+
+    /// Adds a note that is no news about this run.
+    pub fn add_routine_note(&mut self, note: String) {
+        self.details.routine_notes.insert(note.clone());
+        self.notes.insert(note);
     }
 
     /// Stores the workers' metrics and the fleet's counters, and computes the statistics.
@@ -337,6 +373,8 @@ impl RunResult {
         timeline::add(&mut self.timeline, other.timeline);
         self.notes.extend(other.notes);
         self.unavailable.extend(other.unavailable);
+        self.unchecked_content |= other.unchecked_content;
+        self.details.add(other.details);
         match (&mut self.portal, other.portal) {
             (Some(ours), Some(theirs)) => ours.add(&theirs),
             (ours @ None, theirs) => *ours = theirs,
@@ -369,7 +407,9 @@ impl RunResult {
         if schema != u64::from(SCHEMA) {
             return Err(ReadError::Schema { found: schema });
         }
-        let result: RunResult = parse(text)?;
+        let mut result: RunResult = parse(text)?;
+        // Version 0.2.0 recorded unchecked content only in the notes.
+        result.unchecked_content |= result.notes.iter().any(|it| it.contains(UNCHECKED));
         match contradictions(&result) {
             errors if errors.is_empty() => Ok(result),
             errors => Err(ReadError::Contradictory(errors)),
@@ -829,7 +869,7 @@ pub(crate) mod tests {
 
     #[test]
     fn schema_describes_every_field() {
-        let schema = schema();
+        let schema = RunResult::schema();
         let properties = schema.get("properties").unwrap().as_object().unwrap();
         let text = shard_result(0, 10, &[]).to_text();
         let serialized: serde_json::Value = serde_json::from_str(&text).unwrap();

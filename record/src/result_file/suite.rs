@@ -27,7 +27,7 @@ pub struct Suite {
 pub struct SuiteRun {
     /// The name of the run's scenario, which no other scenario of the suite has.
     pub name: String,
-    /// As in [`Details::parameters`](crate::internal::Details::parameters).
+    /// As in [`Details::parameters`](crate::result_file::details::Details::parameters).
     #[serde(default)]
     pub parameters: BTreeMap<String, String>,
     /// `Interrupted` until the run has ended, so that a killed suite is no PASS.

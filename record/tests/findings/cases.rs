@@ -1,7 +1,8 @@
 //! The figures that findings state, and the situations in which there must be none.
 
-use record::internal::{Cause, Finding, FindingKind, Origin};
-use record::micros::Window;
+use record::Window;
+use record::diagnosis::{Cause, Finding, FindingKind};
+use record::traffic::Origin;
 
 use crate::model::{Model, Routing, micros};
 

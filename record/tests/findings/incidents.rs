@@ -1,13 +1,13 @@
 //! The incidents of runs in which 60 agents send ten syncs in each of 120 seconds.
 
+use protocol::endpoint::Endpoint;
 use protocol::time::Timestamp;
-use record::agents::AgentName;
-use record::internal::{
-    Breakdown, ContentKind, Diagnosis, Ending, FailedExpectation, Measure, Observed, Occurrence,
-    Origin, Recovery, Sender, SentRecorder, Symptom, diagnose,
+use record::diagnosis::{Diagnosis, FailedExpectation, Measure, Observed, Recovery, diagnose};
+use record::population::AgentName;
+use record::traffic::{
+    Breakdown, ContentKind, Ending, Occurrence, Origin, Sender, SentRecorder, Series, Symptom,
 };
-use record::micros::Window;
-use record::{Endpoint, Micros, Outcome, Series};
+use record::{Micros, Outcome, Window};
 
 use self::Reply::{AbortedAfterMs, Hang, Ms, Reconnect, Status, WrongDocument};
 use crate::model::population;

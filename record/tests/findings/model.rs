@@ -4,15 +4,14 @@
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
-use record::agents::AgentName;
-use record::internal::{
-    AgentPace, Breakdown, Cause, Ending, Finding, Incident, Observed, Origin, ResponseSource,
-    Sender, SentRecorder, diagnose,
+use protocol::endpoint::Endpoint;
+use record::diagnosis::{Cause, Finding, Incident, Observed, diagnose};
+use record::population::{AgentName, IndexRange, PopulationPart, Protocol};
+use record::traffic::{
+    AgentPace, Breakdown, ConnectTimes, Ending, Gauge, Origin, Recorder, ResponseSource, Sample,
+    Sender, SentRecorder, TlsTimes,
 };
-use record::micros::Window;
-use record::result::{IndexRange, PopulationPart, Protocol};
-use record::series::Gauge;
-use record::{ConnectTimes, Endpoint, Micros, Outcome, Recorder, Sample, TlsTimes};
+use record::{Micros, Outcome, Window};
 
 /// SplitMix64.
 pub(crate) struct Random(pub(crate) u64);

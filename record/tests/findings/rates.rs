@@ -5,7 +5,7 @@
 
 #![expect(clippy::print_stdout, reason = "`--nocapture` shows the rates")]
 
-use record::internal::FindingKind;
+use record::diagnosis::FindingKind;
 use record::{Class, Outcome};
 
 use crate::model::{Model, Random, Routing, Run};

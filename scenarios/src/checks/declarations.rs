@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use record::internal::{Declaration, Declarations};
+use record::{Declaration, Declarations};
 
 use crate::format::form::{FromToml as _, Located, Reader, Slot, form, syntax};
 use crate::format::validation::{Suggestion, ValidationErrors, describe_invisible};

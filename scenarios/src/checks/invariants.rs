@@ -7,9 +7,10 @@
 use std::cell::LazyCell;
 use std::collections::BTreeSet;
 
-use record::internal::{Invariant, Precondition};
-use record::result::{Protocol, RunResult};
-use record::timeline::Capability;
+use record::RunResult;
+use record::invariant::{Invariant, Precondition};
+use record::population::Protocol;
+use record::run::Capability;
 use serde_json::{Value, json};
 use toml::de::DeValue;
 
@@ -65,8 +66,6 @@ impl FromToml for InvariantId {
         json!({"anyOf": [{"type": "string", "enum": names}, Number::schema()]})
     }
 }
-
-#[doc(hidden)]
 impl From<Invariant> for InvariantId {
     fn from(invariant: Invariant) -> Self {
         Self(invariant)
@@ -224,12 +223,8 @@ impl Scenario {
             return false;
         };
         written.timeline.retain(|it| !self.is_added(&it.action));
-        // The released API offers earlier versions of some scenarios.
-        let earlier = crate::shipped::SHIPPED
+        shipped::SHIPPED
             .iter()
-            .filter(|it| !shipped::SHIPPED.contains(it));
-        let originals = shipped::SHIPPED.iter().chain(earlier);
-        originals
             .filter_map(|it| Scenario::parse(it.name, it.text).ok())
             .filter(|original| original.referees == self.referees)
             // Both timelines must have their secrets redacted.
@@ -340,7 +335,10 @@ mod tests {
 
     #[test]
     fn list_of_a_shipped_scenario_is_recognized_under_any_name() {
-        for original in shipped::SHIPPED.iter().chain(crate::shipped::SHIPPED) {
+        for original in shipped::SHIPPED
+            .iter()
+            .chain(crate::shipped::current::SHIPPED)
+        {
             let name = format!("name = \"{}\"", original.name);
             let copy = original.text.replacen(&name, "name = \"copy\"", 1);
             assert_ne!(copy, original.text);

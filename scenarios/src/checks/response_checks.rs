@@ -14,10 +14,8 @@ use std::sync::Arc;
 use minijinja::Value;
 use minijinja::value::{Enumerator, Object, Serde};
 use protocol::endpoint::Endpoint;
-use record::Verdict;
-use record::evaluation::{Bound, Evaluation, Quantity, ViolationDetails};
-use record::internal::CheckCounts;
-use record::internal::Invariant;
+use record::invariant::Invariant;
+use record::{Bound, CheckCounts, Evaluation, Quantity, Verdict, ViolationDetails};
 
 use self::evaluate::is_true;
 use self::syntax::{ExpressionError, Node, Parser};
@@ -315,7 +313,7 @@ impl CompiledChecks {
 
 #[cfg(test)]
 mod tests {
-    use crate::internal::Scenario;
+    use crate::scenario::validated::Scenario;
 
     use super::*;
 

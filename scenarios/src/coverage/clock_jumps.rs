@@ -1,6 +1,6 @@
 //! A clock that jumps before the agents have started is only a constant offset to them.
 
-use record::series::Gauge;
+use record::traffic::Gauge;
 use record::{Micros, RunResult};
 
 use crate::expect::from_start;
@@ -17,7 +17,7 @@ pub(crate) struct PrematureJump {
 impl Scenario {
     /// A fault from the very start is none of them, because it is meant as a constant offset.
     pub(crate) fn premature_jumps(&self, result: &RunResult) -> Vec<PrematureJump> {
-        let jump = |(entry, step): (&TimelineEntry, &record::timeline::Step)| {
+        let jump = |(entry, step): (&TimelineEntry, &record::run::Step)| {
             let Action::Inject(injection) = &entry.action else {
                 return None;
             };

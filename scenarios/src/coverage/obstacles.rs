@@ -6,15 +6,16 @@ use std::fmt;
 use protocol::id::AgentVersion;
 use protocol::pbx::operation::OperationKind;
 use protocol::problem::ProblemCode;
-use record::internal::pluralize;
-use record::result::Protocol;
-use record::series::Gauge;
-use record::timeline::Unavailable;
+use record::pluralize;
+use record::population::Protocol;
+use record::run::Unavailable;
+use record::traffic::Gauge;
 
 use crate::checks::invariants::PortalKind;
 use crate::coverage::skip::selection::Skips;
+use crate::expect::Limit;
 use crate::expect::expectation::{Expectation, Expected};
-use crate::expect::{Headcount, Limit};
+use crate::expect::limit::Headcount;
 use crate::fault::catalog::Fault;
 use crate::fault::properties::ResponseChange;
 use crate::format::form::leaf::duration_text;
@@ -364,8 +365,8 @@ fn demands(fault: &Fault, release: &ReleaseSpec) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::internal::shipped::{self, SHIPPED};
     use crate::scenario::Overrides;
+    use crate::shipped::current::SHIPPED;
 
     const RELEASE: &str =
         "{ at = '10s', do.release = { version = '2026.12.1', agent_version = '1.5.0' } }";
@@ -469,9 +470,12 @@ mod tests {
                 agents: Some(agents),
                 ..Overrides::default()
             };
-            let scenario =
-                Scenario::parse_with("s", shipped::find("portal-outage").unwrap().text, overrides)
-                    .unwrap();
+            let scenario = Scenario::parse_with(
+                "s",
+                crate::shipped::current::find("portal-outage").unwrap().text,
+                overrides,
+            )
+            .unwrap();
             reasons(&scenario, PortalKind::Embedded)
         };
         assert!(with(6).contains("pass --agents 10 or more"), "{}", with(6));

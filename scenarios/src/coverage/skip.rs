@@ -5,7 +5,3 @@ pub(crate) mod overruns;
 pub(crate) mod processes;
 mod rollbacks;
 pub(crate) mod selection;
-
-pub use self::selection::Skip;
-#[expect(clippy::disallowed_types, reason = "released path")]
-pub use crate::deprecated::scenario::Skips;

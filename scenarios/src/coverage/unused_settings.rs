@@ -6,9 +6,10 @@
 use std::fmt;
 
 use protocol::pbx::operation::{OperationKind, Step};
-use record::internal::{HttpClient, NodeEffects, StepTasks, pluralize};
-use record::result::{Protocol, RunResult};
-use record::timeline::StepStatus;
+use record::population::{NodeEffects, Protocol, StepTasks};
+use record::run::StepStatus;
+use record::traffic::HttpClient;
+use record::{RunResult, pluralize};
 
 use crate::checks::invariants::PortalKind;
 use crate::coverage::skip::selection::Skips;

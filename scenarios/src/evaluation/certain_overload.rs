@@ -1,10 +1,7 @@
 //! Recognizes a run in progress that can only end as OVERLOADED.
 
-use record::counters::EndpointCounters;
-use record::evaluation::grouped;
-use record::histogram::Histogram;
-use record::micros::Micros;
-use record::outcome::Outcome;
+use record::traffic::EndpointCounters;
+use record::{Histogram, Micros, Outcome, grouped};
 
 use crate::expect::RATE_MARGIN;
 use crate::scenario::validated::Scenario;

@@ -10,7 +10,8 @@ pub(crate) mod qualification;
 pub(crate) mod tested_failures;
 
 use record::Exit;
-use record::internal::{Invariant, Origin};
+use record::invariant::Invariant;
+use record::traffic::Origin;
 
 use self::failure::Failure;
 use self::problem::Problem;

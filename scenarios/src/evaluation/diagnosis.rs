@@ -7,9 +7,9 @@ mod side_effects;
 use std::time::Duration;
 
 use protocol::problem::ProblemCode;
-use record::internal::{Cause, Details, Incident, Observed, Origin, diagnose};
-use record::micros::Window;
-use record::{Micros, RunResult};
+use record::diagnosis::{Cause, Incident, Observed, diagnose};
+use record::traffic::Origin;
+use record::{Details, Micros, RunResult, Window};
 
 use self::related::{Source, TracedIncident};
 use super::decide::overloads::Overload;

@@ -10,9 +10,10 @@ mod stored_agents;
 pub(super) mod timeline;
 mod unexplained_errors;
 
-use record::RunResult;
-use record::internal::{CompleteResult, Declarations};
-use record::timeline::{StepStatus, Unavailable};
+use std::mem;
+
+use record::run::{StepStatus, Unavailable};
+use record::{Declarations, RunResult};
 
 use self::failed_checks::FailedChecks;
 use self::requirements::Requirement;
@@ -34,11 +35,12 @@ impl<'a> Measurements<'a> {
     pub(super) fn take(
         scenario: &'a Scenario,
         declarations: &'a Declarations,
-        complete: &mut CompleteResult,
+        result: &mut RunResult,
         clock: Clock,
     ) -> Self {
-        let result = &mut complete.released;
-        let details = &mut complete.details;
+        // Taken out, so that each step can borrow the details and the rest separately.
+        let mut taken = mem::take(&mut result.details);
+        let details = &mut taken;
         let mut failed_checks = FailedChecks::new(declarations, details);
         let expected_to_fail = failed_checks.record_invariants(result);
 
@@ -62,13 +64,14 @@ impl<'a> Measurements<'a> {
             scenario.require_invariants(result, portal_kind_of(result), skips, &expected_to_fail);
         diagnosis::add_findings(scenario, result, details, &mut requirements, clock);
         failed_checks.store_unexplained_errors(result, details);
+        result.details = taken;
 
         Self {
             requirements,
             failed_checks,
             unchecked_invariants,
             timeline,
-            has_unchecked_content: complete.unchecked_content,
+            has_unchecked_content: result.unchecked_content,
         }
     }
 }

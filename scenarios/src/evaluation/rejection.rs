@@ -4,10 +4,8 @@
 use std::cmp::Reverse;
 
 use protocol::endpoint::Endpoint;
-use record::internal::Details;
-use record::responses::ErrorCount;
-use record::series::Gauge;
-use record::{Evaluation, Exit, Outcome, RunResult, Verdict};
+use record::traffic::{ErrorCount, Gauge};
+use record::{Details, Evaluation, Exit, Outcome, RunResult, Verdict};
 
 use super::FinishedRun;
 use super::measure::requirements::Requirement;
@@ -28,7 +26,6 @@ enum Forecast {
 impl Scenario {
     /// Whether a run whose Manager rejects every host cannot pass, and gets the same exit code if
     /// it stops now.
-    #[doc(hidden)]
     pub fn is_decided_by_rejected_keys(
         &self,
         skips: Skips<'_, '_>,

@@ -13,9 +13,11 @@ pub(crate) mod qualification;
 mod quit;
 mod rejection;
 
-use record::internal::{Caption, CompleteResult, Conclusion, FailedCheck, Invariant, pluralize};
-use record::verdict::{Findings, decide};
-use record::{Decision, Evaluation, Exit, Verdict};
+use record::invariant::Invariant;
+use record::{
+    Caption, Conclusion, Decision, Evaluation, Exit, FailedCheck, Findings, RunResult, Verdict,
+    decide, pluralize,
+};
 
 use super::decide::Assessment;
 use super::decide::overloads::late_warm_up;
@@ -84,7 +86,7 @@ impl Texts {
     pub(super) fn store(
         self,
         scenario: &Scenario,
-        result: &mut CompleteResult,
+        result: &mut RunResult,
     ) -> (Decision, Vec<String>) {
         let details = &mut result.details;
         scenario.word_reactions(details, &self.evaluations);

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use record::evaluation::{Evaluation, Quantity, grouped};
+use record::{Evaluation, Quantity, grouped};
 
 use super::Evidence;
 use super::expectation::{Expectation, Expected};

@@ -3,8 +3,7 @@
 //! An expectation about a share has an error budget: the failures that it allows in the whole
 //! measurement window. A run that has exceeded it fails even if every remaining request succeeds.
 
-use record::micros::Micros;
-use record::verdict::Verdict;
+use record::{Micros, Verdict};
 
 use super::expectation::{Expectation, Expected};
 use super::measure::completed;

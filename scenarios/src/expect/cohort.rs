@@ -4,9 +4,9 @@
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
-use record::fleet::PopulationMetrics;
-use record::outcome::Outcome;
-use record::series::Gauge;
+use record::Outcome;
+use record::population::PopulationMetrics;
+use record::traffic::Gauge;
 
 use super::expectation::{Expectation, Expected, Outcomes};
 use super::{Evidence, Limit, from_start};

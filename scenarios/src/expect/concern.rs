@@ -1,11 +1,10 @@
 //! Says what each failed expectation measures, so that the diagnosis can find the incident that
 //! explains it.
 
-use record::evaluation::{Bound, Quantity};
-use record::internal::{FailedExpectation, Measure};
-use record::micros::Window;
-use record::series::Gauge;
-use record::{Endpoint, Evaluation, Micros, Outcome};
+use protocol::endpoint::Endpoint;
+use record::diagnosis::{FailedExpectation, Measure};
+use record::traffic::Gauge;
+use record::{Bound, Evaluation, Micros, Outcome, Quantity, Window};
 
 use super::Time;
 use super::expectation::{Expectation, Expected, Outcomes};

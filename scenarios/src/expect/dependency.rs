@@ -2,7 +2,7 @@
 
 use protocol::endpoint::Endpoint;
 use protocol::pbx::operation::OperationKind;
-use record::series::Gauge;
+use record::traffic::Gauge;
 
 use super::each_agent::EachAgent;
 use super::expectation::{Expectation, Expected};

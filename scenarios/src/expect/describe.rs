@@ -1,13 +1,11 @@
 //! Human-readable descriptions of an expectation, its limit and the period that it covers.
 
 use protocol::endpoint::Endpoint;
-use record::evaluation::{Quantity, grouped};
-use record::label::Label as _;
-use record::micros::Micros;
-use record::outcome::Outcome;
+use record::{Label as _, Micros, Outcome, Quantity, grouped};
 
 use super::expectation::{Coverage, Expected, Outcomes};
-use super::{Evidence, Headcount, Limit, PeakLimit, Time};
+use super::{Evidence, Limit, PeakLimit, Time};
+use crate::expect::limit::Headcount;
 use crate::setup::share::Share;
 
 impl Expected {

@@ -21,7 +21,7 @@ mod faults;
 mod monitor;
 mod needs;
 pub(crate) mod parse;
-mod pattern;
+pub(crate) mod pattern;
 mod standing;
 mod subject;
 
@@ -31,10 +31,11 @@ use record::Micros;
 
 pub use self::evaluate::Stage;
 pub use self::monitor::{AgentMonitor, Reaction, StopCause};
-pub use self::pattern::{EndedRequest, RequestContent, RequestPattern};
+use self::pattern::RequestPattern;
+pub use self::pattern::{EndedRequest, RequestContent};
 pub use self::standing::{Observation, Standing};
 pub use self::subject::{DocumentStatus, StepDocument, Subject};
-use super::TimeRange;
+use crate::expect::time_range::TimeRange;
 use crate::setup::share::Share;
 
 /// An expectation about each agent that meets a trigger.

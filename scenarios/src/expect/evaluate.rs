@@ -2,10 +2,8 @@
 
 use protocol::endpoint::Endpoint;
 use protocol::limits::REQUEST_SECONDS_MAX;
-use record::evaluation::{Bound, Evaluation, Quantity, grouped};
-use record::fleet::{Fleet, Kind, OperationEnd, PopulationMetrics};
-use record::micros::Micros;
-use record::verdict::Verdict;
+use record::population::{Fleet, Kind, OperationEnd, PopulationMetrics};
+use record::{Bound, Evaluation, Micros, Quantity, Verdict, grouped};
 
 use super::expectation::{Expectation, Expected};
 use super::{Evidence, Limit, PeakLimit};

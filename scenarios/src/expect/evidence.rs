@@ -1,11 +1,8 @@
 //! The recorded metrics of a run, as the input of an evaluation.
 
-use record::counters::RequestCounters;
-use record::fleet::{Fleet, PopulationMetrics};
-use record::micros::Window;
-use record::result::{Protocol, RunResult};
-use record::samples::{Samples, WindowMetrics};
-use record::series::Series;
+use record::population::{Fleet, PopulationMetrics, Protocol};
+use record::traffic::{RequestCounters, Samples, Series, WindowMetrics};
+use record::{RunResult, Window};
 
 /// The metrics on which expectations are evaluated.
 #[derive(Debug, Clone, Copy)]

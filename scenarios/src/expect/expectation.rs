@@ -5,13 +5,15 @@ use std::time::Duration;
 use protocol::endpoint::Endpoint;
 use protocol::id::AgentVersion;
 use protocol::pbx::operation::OperationKind;
-use record::fleet::OperationEnd;
-use record::series::Gauge;
+use record::population::OperationEnd;
+use record::traffic::Gauge;
 
 use super::each_agent::EachAgent;
 use super::metric::Metric;
 pub(crate) use super::outcomes::Outcomes;
-use super::{Headcount, Limit, PeakLimit, TimeRange};
+use super::{Limit, PeakLimit};
+use crate::expect::limit::Headcount;
+use crate::expect::time_range::TimeRange;
 use crate::setup::share::Share;
 use crate::setup::version::VersionRange;
 

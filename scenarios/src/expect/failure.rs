@@ -4,9 +4,9 @@
 //! are at most five, all are named in the order in which they failed, except that
 //! `at_most_per_agent` always starts with the worst. An overloaded run names no agents.
 
-use record::evaluation::{Bound, Quantity};
-use record::internal::{pluralize, request_noun};
-use record::{Endpoint, Evaluation, Label as _, Micros, Outcome};
+use protocol::endpoint::Endpoint;
+use record::diagnosis::request_noun;
+use record::{Bound, Evaluation, Label as _, Micros, Outcome, Quantity, pluralize};
 
 use super::concern::{is_too_low, number};
 use super::expectation::{Expectation, Expected, Outcomes};

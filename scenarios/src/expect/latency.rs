@@ -5,10 +5,8 @@
 //! limit applies to several, and the worst one decides.
 
 use protocol::endpoint::Endpoint;
-use record::histogram::Histogram;
-use record::micros::Micros;
-use record::outcome::{Class, Outcome};
-use record::samples::Samples;
+use record::traffic::Samples;
+use record::{Class, Histogram, Micros, Outcome};
 
 use super::expectation::Expected;
 use super::{Evidence, Time};

@@ -1,8 +1,8 @@
 //! The limits that an expectation sets on a measured value.
 
-use record::evaluation::{Bound, Quantity};
+use record::{Bound, Quantity};
 
-use super::TimeRange;
+use crate::expect::time_range::TimeRange;
 use crate::setup::share::Share;
 
 /// The limit on the number of requests in the busiest second.

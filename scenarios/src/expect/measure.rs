@@ -9,19 +9,14 @@ use std::time::Duration;
 
 use protocol::endpoint::Endpoint;
 use protocol::id::AgentVersion;
-use record::agents::AgentName;
-use record::counters::EndpointCounters;
-use record::evaluation::{Bound, Quantity, ViolationDetails, grouped};
-use record::fleet::{Kind, OperationEnd, Recovery, Syncs};
-use record::label::ByLabel;
-use record::latencies::{LatencyKind, are_distinguishable};
-use record::micros::{Micros, Window};
-use record::offenders::{Period, ViolationKind, ViolationRule};
-use record::outcome::Outcome;
-use record::samples::{Samples, WindowMetrics};
-use record::series::Gauge;
-use record::statistics::Peak;
-use record::worst::WorstAgents;
+use record::population::{
+    AgentName, Kind, OperationEnd, Period, Recovery, Syncs, ViolationKind, ViolationRule,
+    WorstAgents,
+};
+use record::traffic::{
+    EndpointCounters, Gauge, LatencyKind, Samples, WindowMetrics, are_distinguishable,
+};
+use record::{Bound, ByLabel, Micros, Outcome, Peak, Quantity, ViolationDetails, Window, grouped};
 
 use super::expectation::{Coverage, Expected, Outcomes};
 use super::significance::BusiestSecond;

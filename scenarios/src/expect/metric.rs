@@ -6,22 +6,21 @@
 //! - `decide`: whether the reads show a pass, a failure or neither.
 //! - `wording`: the evaluation and its sentences.
 
-mod decide;
+pub(crate) mod decide;
 pub(crate) mod parse;
-mod selector;
+pub(crate) mod selector;
 mod wording;
 
-use record::Micros;
-use record::internal::{MetricLimit, MetricReads, ObservedMetrics};
-use record::micros::Window;
+use record::run::{MetricLimit, MetricReads, ObservedMetrics};
+use record::{Micros, Window};
 
+pub use self::decide::LATEST_READ;
 use self::decide::{Finding, Missing};
-pub use self::decide::{LATEST_READ, LIMIT_RANGE_MIN};
 pub use self::selector::Selector;
 pub use self::wording::MetricOutcome;
-use super::TimeRange;
 use super::each_agent::Stage;
 use super::expectation::{Expectation, Expected};
+use crate::expect::time_range::TimeRange;
 use crate::scenario::validated::Scenario;
 
 /// Why a `metric` expectation is skipped if `optional` lists `observe`.

@@ -1,7 +1,7 @@
 //! Says why an expectation had nothing to measure, and what to change.
 
 use protocol::endpoint::Endpoint;
-use record::series::Gauge;
+use record::traffic::Gauge;
 use record::{Evaluation, Verdict};
 
 use super::describe::request;

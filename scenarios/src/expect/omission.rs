@@ -2,9 +2,8 @@
 
 use std::fmt;
 
-use record::evaluation::{Evaluation, Quantity, grouped};
-use record::fleet::{Kind, OperationEnd};
-use record::verdict::Verdict;
+use record::population::{Kind, OperationEnd};
+use record::{Evaluation, Quantity, Verdict, grouped};
 
 use super::expectation::{Expectation, Expected, Outcomes};
 use super::{Evidence, Limit};

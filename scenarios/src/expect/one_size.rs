@@ -1,10 +1,8 @@
 //! Evaluates an expectation on one window of a capacity search.
 
 use protocol::endpoint::Endpoint;
-use record::Micros;
-use record::counters::{EndpointCounters, RequestCounters};
-use record::evaluation::Evaluation;
-use record::samples::Samples;
+use record::traffic::{EndpointCounters, RequestCounters, Samples};
+use record::{Evaluation, Micros};
 
 use super::Evidence;
 use super::expectation::{Expectation, Expected};

@@ -7,8 +7,7 @@
 
 use std::fmt;
 
-use record::label::{ByLabel, Label as _};
-use record::outcome::Outcome;
+use record::{ByLabel, Label as _, Outcome};
 use serde_json::{Value, json};
 use toml::de::DeValue;
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use protocol::endpoint::Endpoint;
-use record::series::FULL_RESOLUTION_MAX;
+use record::traffic::FULL_RESOLUTION_MAX;
 
 use super::expectation::{Expectation, Expected, Outcomes};
 use super::parse_limit::{
@@ -12,7 +12,8 @@ use super::parse_limit::{
 use super::shared_keys::SharedKeys;
 use super::time_range::report_after_end;
 use super::written::WrittenExpectation;
-use super::{Limit, PeakLimit, Time, TimeRange};
+use super::{Limit, PeakLimit, Time};
+use crate::expect::time_range::TimeRange;
 use crate::format::form::leaf::{Count, Percentile, Positive, Span, duration_text, impl_keyword};
 use crate::format::form::{Located, Reader, Slot};
 use crate::format::raw;

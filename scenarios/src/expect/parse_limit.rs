@@ -3,7 +3,8 @@
 use serde_json::{Value, json};
 use toml::de::DeValue;
 
-use super::{Headcount, Limit};
+use super::Limit;
+use crate::expect::limit::Headcount;
 use crate::format::form::leaf::Rate;
 use crate::format::form::{FromToml, Located, Node, Reader, Slot, join_alternatives};
 use crate::format::raw;

@@ -1,7 +1,6 @@
 //! An expectation that must hold after each repetition of a step.
 
-use record::evaluation::Quantity;
-use record::{Evaluation, Verdict};
+use record::{Evaluation, Quantity, Verdict};
 
 use super::expectation::{Expectation, Expected};
 

@@ -8,9 +8,7 @@
 //! If a peak limit allows fewer than 16 requests in a second, the binomial distribution replaces
 //! the allowance of four standard deviations.
 
-use record::evaluation::{Bound, Evaluation, Quantity};
-use record::micros::Window;
-use record::verdict::Verdict;
+use record::{Bound, Evaluation, Quantity, Verdict, Window};
 
 use super::expectation::{Expectation, Expected};
 use super::measure::completed;

@@ -10,9 +10,8 @@
 use std::time::Duration;
 
 use protocol::endpoint::Endpoint;
-use record::agents::AgentName;
-use record::internal::pluralize;
-use record::{Evaluation, Micros, Verdict};
+use record::population::AgentName;
+use record::{Evaluation, Micros, Verdict, pluralize};
 
 use super::each_agent::{Timing, Trigger};
 use super::expectation::{Expectation, Expected};

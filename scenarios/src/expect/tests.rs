@@ -5,19 +5,14 @@ use std::time::Duration;
 use protocol::endpoint::Endpoint;
 use protocol::pbx::operation::OperationKind;
 use protocol::problem::ProblemCode;
-use record::Evaluation;
-use record::agents::AgentName;
-use record::fleet::{Fleet, Kind, OperationEnd};
-use record::micros::{Micros, Window};
-use record::offenders::Offenders;
-use record::outcome::Outcome;
-use record::recorder::Recorder;
-use record::samples::Sample;
-use record::series::Gauge;
-use record::verdict::Verdict;
+use record::population::{AgentName, Fleet, Kind, Offenders, OperationEnd};
+use record::traffic::{Gauge, Recorder, Sample};
+use record::{Evaluation, Micros, Outcome, Verdict, Window};
 
 use super::expectation::{Expectation, Expected};
-use super::{Evidence, Headcount, Limit, Time, TimeRange};
+use super::{Evidence, Limit, Time};
+use crate::expect::limit::Headcount;
+use crate::expect::time_range::TimeRange;
 use crate::setup::share::Share;
 
 const WINDOW: Window = Window {

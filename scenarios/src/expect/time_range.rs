@@ -3,7 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use record::micros::{Micros, Window};
+use record::{Micros, Window};
 
 use crate::format::form::leaf::duration_text;
 use crate::format::form::time::{EndTime, StartTime};

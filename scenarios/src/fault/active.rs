@@ -19,7 +19,8 @@ use twox_hash::XxHash3_64;
 
 use super::catalog::Fault;
 use super::rule::{FaultRule, Injection, When};
-use super::{FaultSite, NamePatterns, RuleDuration};
+use super::{FaultSite, RuleDuration};
+use crate::fault::pattern::NamePatterns;
 use crate::setup::share::Share;
 
 /// The maximum number of stored rules, including expired ones.

@@ -3,8 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use record::micros::Window;
-use record::{Micros, Outcome, RunResult};
+use record::{Micros, Outcome, RunResult, Window};
 
 use super::lifetime::{Ending, Lifetime, lifetimes};
 use super::names::FleetNames;

@@ -6,8 +6,8 @@ use std::time::Duration;
 use toml::de::DeValue;
 
 use protocol::id::ReleaseVersion;
-use protocol::internal::string_enum;
 use protocol::problem::ProblemCode;
+use protocol::string_enum;
 use serde_json::{Value, json};
 
 use crate::format::form::leaf::{

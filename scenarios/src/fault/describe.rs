@@ -3,10 +3,9 @@
 
 use std::time::Duration;
 
-use record::Micros;
-use record::evaluation::grouped;
-use record::internal::{describe_offset, pluralize};
+use record::{Micros, describe_offset, grouped, pluralize};
 
+use super::FaultSite;
 use super::catalog::Fault;
 use super::catalog::{
     Bit, Clock, Cut, Disk, Document, Fetch, K3s, Manifest, Nginx, Operation, Problem, ResponsePart,
@@ -14,7 +13,7 @@ use super::catalog::{
 };
 use super::pattern::Pattern;
 use super::rule::FaultRule;
-use super::{FaultSite, NamePatterns};
+use crate::fault::pattern::NamePatterns;
 use crate::format::validation::sanitize;
 use crate::setup::node::Cost;
 

@@ -6,9 +6,9 @@
 
 use std::time::Duration;
 
-use record::agents::AgentName;
-use record::micros::Window;
-use record::{Class, Micros, Outcome, Sample};
+use record::population::AgentName;
+use record::traffic::Sample;
+use record::{Class, Micros, Outcome, Window};
 
 use super::effects::Silence;
 use super::lifetime::lifetimes;

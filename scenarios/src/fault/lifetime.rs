@@ -2,8 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use record::Micros;
-use record::micros::Window;
+use record::{Micros, Window};
 
 use super::RuleDuration;
 use super::rule::{FaultRule, Injection, UNTIL_CLEARED};

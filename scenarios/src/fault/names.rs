@@ -2,12 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use record::agents::AgentName;
-use record::result::Protocol;
+use record::population::{AgentName, Protocol};
 
-use super::NamePatterns;
 use super::pattern::Pattern;
 use super::rule::FaultRule;
+use crate::fault::pattern::NamePatterns;
 use crate::format::validation::sanitize;
 use crate::scenario::validated::Scenario;
 use crate::setup::population::Population;

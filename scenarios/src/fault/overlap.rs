@@ -4,15 +4,16 @@
 use std::collections::BTreeMap;
 
 use protocol::endpoint::Endpoint;
-use record::micros::Window;
+use record::Window;
 
+use super::FaultSite;
 use super::active::RULES_MAX;
 use super::catalog::Fault;
 use super::catalog::{Document, Operation};
 use super::lifetime::Lifetime;
 use super::pattern::Pattern;
 use super::rule::FaultRule;
-use super::{FaultSite, NamePatterns};
+use crate::fault::pattern::NamePatterns;
 use crate::setup::population::Population;
 use crate::setup::version::VersionRange;
 

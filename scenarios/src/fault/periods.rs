@@ -1,7 +1,6 @@
 //! The periods of a finished run in which a fault was active.
 
-use record::micros::Window;
-use record::{Micros, RunResult};
+use record::{Micros, RunResult, Window};
 
 use crate::fault::catalog::Fault;
 use crate::fault::lifetime::lifetimes;

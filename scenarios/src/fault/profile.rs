@@ -3,14 +3,12 @@
 //! `strict`, `friendly` and `faithful` have no rules. The others are TOML files in `profile/`. They
 //! use the public rule format, so users can copy and adapt them.
 
-use protocol::internal::string_enum;
+use protocol::string_enum;
 use serde_json::Value;
 
 use super::rule::Injection;
 use crate::format::form::leaf::impl_keyword;
 use crate::format::form::{FromToml as _, Located, form, syntax, values};
-
-pub use crate::deprecated::in_fault_profile::*;
 
 string_enum! {
     /// A portal's behaviour profile.
@@ -52,7 +50,6 @@ form! {
 impl Profile {
     /// The rules with which a portal of this profile starts. Random ones are omitted unless
     /// `include_random` is set.
-    #[doc(hidden)]
     pub fn initial_rules(self, include_random: bool) -> Vec<Injection> {
         let text = match self {
             Self::Strict | Self::Friendly | Self::Faithful => return Vec::new(),

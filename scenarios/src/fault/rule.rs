@@ -7,7 +7,7 @@ use std::time::Duration;
 use protocol::endpoint::Endpoint;
 use protocol::id::AgentId;
 use protocol::pbx::operation::Step;
-use record::result::Protocol;
+use record::population::Protocol;
 use serde_json::{Value, json};
 use toml::de::DeValue;
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use protocol::endpoint::Endpoint;
 use protocol::problem::ProblemCode;
-use record::result::Protocol;
+use record::population::Protocol;
 
 use super::catalog::Fault;
 use super::properties::{Endpoints, FaultSite};

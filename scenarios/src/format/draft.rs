@@ -29,7 +29,6 @@ impl Draft {
     ///
     /// # Errors
     /// If `source` is not TOML.
-    #[doc(hidden)]
     pub fn from_source(scenario: &Scenario, source: &str) -> Result<Self, toml::de::Error> {
         // Only a text that is no scenario has errors here, and `to_scenario` reports them.
         let parameters = Parameters::resolve(&scenario.name, source, &[]);
@@ -58,7 +57,6 @@ impl Draft {
     ///
     /// # Errors
     /// If it is not a valid scenario.
-    #[doc(hidden)]
     pub fn to_scenario(&self) -> Result<Scenario, ValidationErrors> {
         Scenario::parse("generated scenario", &self.to_string())
     }
@@ -227,12 +225,11 @@ fn inline(value: &Value) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::internal::shipped;
     use crate::scenario::validated::Overrides;
 
     #[test]
     fn shipped_scenarios_survive_rendering_with_their_overrides() {
-        for shipped in shipped::shipped() {
+        for shipped in crate::shipped::current::shipped() {
             let overrides = Overrides {
                 agents: Some(200),
                 seed: Some(9),

@@ -7,19 +7,18 @@ use protocol::endpoint::Endpoint;
 use protocol::id::{AddonName, AgentVersion, ReleaseVersion};
 use protocol::pbx::operation::{OperationKind, Step};
 use protocol::pbx::sync::{IngressMode, TimeOfDay, Weekday};
-use record::fleet::OperationEnd;
-use record::internal::HttpClient;
-use record::result::Protocol;
-use record::series::Gauge;
+use record::population::{OperationEnd, Protocol};
+use record::traffic::{Gauge, HttpClient};
 
 use crate::coverage::skip::selection::OptionalPart;
+use crate::expect::Time;
 use crate::expect::each_agent::parse::EachAgentForm;
+use crate::expect::limit::Headcount;
 use crate::expect::metric::parse::MetricForm;
 use crate::expect::outcomes::{Outcomes, OutcomesOrAll};
 use crate::expect::shared_keys::{expectation_choice, expectation_form};
 use crate::expect::written::WrittenExpectation;
-use crate::expect::{Headcount, Time};
-use crate::fault::Profile;
+use crate::fault::profile::Profile;
 use crate::format::form::leaf::{
     ByKeyword, ByName, Count, JsonTable, Name, Percentile, Positive, Rate, Ratio, Span,
 };
@@ -34,10 +33,10 @@ use crate::setup::portal::{AddonSpec, SecretsSpec};
 use crate::setup::share::Share;
 use crate::setup::version::VersionRange;
 use crate::timeline::document_change::{DocumentChange, WholeDocument};
-use crate::timeline::entry::Condition;
+use crate::timeline::entry::{Condition, ConsentSpec};
 use crate::timeline::inject::Inject;
 use crate::timeline::scope::Scoped;
-use crate::timeline::{ConsentSpec, Defect, ServerSelector};
+use crate::timeline::{Defect, ServerSelector};
 
 /// A non-negative count.
 pub(crate) type Number = Count<0, { i64::MAX }>;

@@ -11,8 +11,9 @@ use super::client::CLIENT;
 use super::ramp::RAMP;
 use super::real_pace::REAL_PACE;
 use super::validated::Scenario;
+use crate::expect::PeakLimit;
 use crate::expect::expectation::Expected;
-use crate::expect::{PeakLimit, TimeRange};
+use crate::expect::time_range::TimeRange;
 use crate::fault::RuleDuration;
 use crate::fault::catalog::RetryAfter;
 use crate::fault::properties::TimeParameter;
@@ -447,7 +448,7 @@ impl Stretch {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::internal::shipped::SHIPPED;
+    use crate::shipped::current::SHIPPED;
 
     /// A scenario whose times are `n` times those at a tempo of 0.2.
     fn scenario(n: u32, version: &str) -> Scenario {

@@ -185,13 +185,18 @@ fn round_down(time: Duration) -> Duration {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::internal::{Adjustments, shipped};
+    use crate::Adjustments;
     use crate::scenario::validated::Overrides;
 
     fn steady(ramp: Option<&str>, real_pace: bool) -> Scenario {
         let ramp = ramp.map(|it| it.parse().unwrap());
         let adjustments = Adjustments::new(Overrides::default(), ramp).with_real_pace(real_pace);
-        Scenario::parse_with("s", shipped::find("steady").unwrap().text, adjustments).unwrap()
+        Scenario::parse_with(
+            "s",
+            crate::shipped::current::find("steady").unwrap().text,
+            adjustments,
+        )
+        .unwrap()
     }
 
     fn add(scenario: Scenario, values: &[&str]) -> Result<Scenario, ValidationErrors> {
@@ -262,7 +267,7 @@ mod tests {
 
     #[test]
     fn every_shipped_scenario_takes_a_fault_and_keeps_its_invariants() {
-        for shipped in shipped::shipped() {
+        for shipped in crate::shipped::current::shipped() {
             let original = Scenario::parse(shipped.name, shipped.text).unwrap();
             assert_eq!(add(original.clone(), &[]).unwrap(), original);
             let changed = add(original, &["503"]).unwrap();

@@ -3,9 +3,8 @@
 
 use std::time::Duration;
 
-use record::Micros;
-use record::result::RunInfo;
-use record::timeline::Unavailable;
+use record::run::Unavailable;
+use record::{Micros, RunInfo};
 use serde_json::json;
 
 use super::added_faults::{InvalidChange, fault_name};
@@ -146,14 +145,19 @@ impl Repetition {
 mod tests {
     use protocol::hash::Sha256Hex;
     use protocol::time::Timestamp;
-    use record::micros::Window;
+    use record::Window;
 
     use super::*;
-    use crate::internal::{Adjustments, shipped};
+    use crate::Adjustments;
     use crate::scenario::validated::Overrides;
 
     fn parse(name: &str, adjustments: Adjustments) -> Scenario {
-        Scenario::parse_with(name, shipped::find(name).unwrap().text, adjustments).unwrap()
+        Scenario::parse_with(
+            name,
+            crate::shipped::current::find(name).unwrap().text,
+            adjustments,
+        )
+        .unwrap()
     }
 
     fn add(scenario: &Scenario, value: &str, ms: u64) -> Result<Scenario, InvalidChange> {
@@ -270,7 +274,7 @@ mod tests {
 
     #[test]
     fn repetition_keeps_the_later_steps_of_every_scenario() {
-        for shipped in shipped::shipped() {
+        for shipped in crate::shipped::current::shipped() {
             let changed = add(&parse(shipped.name, Adjustments::default()), "503", 0).unwrap();
             let (repetition, repeated) = repeat(&changed, 1_500);
             assert_eq!(repetition.duration, repeated.duration, "{}", shipped.name);

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use record::internal::HttpClient;
+use record::traffic::HttpClient;
 
 use super::validated::Scenario;
 use crate::format::raw;
@@ -79,7 +79,7 @@ impl Scenario {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::internal::Adjustments;
+    use crate::Adjustments;
 
     const TEXT: &str = "name = 's'\nduration = '1m'\nexpect = [{ enrolled.exactly = 'all' }]\n\
                         population = [{ name = 'a', count = 1 }, { name = 'b', count = 1, client = 'go' }]";

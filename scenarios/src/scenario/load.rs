@@ -1,6 +1,6 @@
 //! Compares the load that two runs were asked to generate, however their files spell it.
 
-use record::result::RunInfo;
+use record::RunInfo;
 
 use super::ramp::RAMP;
 use super::secret_labels::hidden_as_in;

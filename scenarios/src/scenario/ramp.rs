@@ -177,10 +177,9 @@ fn periods(arrival: &mut Slot<raw::Arrival>) -> Vec<&mut Duration> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::Adjustments;
     use crate::format::validation::ValidationErrors;
-    use crate::internal::shipped;
-    use crate::internal::{Adjustments, Scenario};
-    use crate::scenario::validated::Overrides;
+    use crate::scenario::validated::{Overrides, Scenario};
 
     fn with_ramp(
         text: &str,
@@ -196,7 +195,7 @@ mod tests {
     }
 
     fn large_fleet() -> &'static str {
-        shipped::find("large-fleet").unwrap().text
+        crate::shipped::current::find("large-fleet").unwrap().text
     }
 
     /// The ramp, the warm-up and the duration, in seconds.
@@ -269,7 +268,7 @@ mod tests {
 
     #[test]
     fn every_shipped_scenario_takes_a_longer_ramp_and_stores_it() {
-        for shipped in shipped::shipped() {
+        for shipped in crate::shipped::current::shipped() {
             let scenario = with_ramp(shipped.text, "30m", None)
                 .unwrap_or_else(|error| panic!("{}: {error}", shipped.name));
             assert_eq!(times(&scenario)[0], 1800, "{}", shipped.name);

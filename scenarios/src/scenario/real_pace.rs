@@ -114,8 +114,8 @@ impl Scenario {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::Adjustments;
     use crate::format::validation::ValidationErrors;
-    use crate::internal::{Adjustments, shipped};
     use crate::scenario::validated::Overrides;
 
     fn parse(
@@ -132,7 +132,7 @@ mod tests {
     }
 
     fn text_of(name: &str) -> &'static str {
-        shipped::find(name).unwrap().text
+        crate::shipped::current::find(name).unwrap().text
     }
 
     /// The ramp, the warm-up and the duration, in seconds.

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use record::result::RunInfo;
+use record::RunInfo;
 use toml::de::{DeTable, DeValue};
 
 use super::validated::Scenario;
@@ -32,7 +32,6 @@ pub fn is_hidden_label(value: &str) -> bool {
 
 impl Scenario {
     /// Whether a secret of a document or an operation is the placeholder of a stored scenario.
-    #[doc(hidden)]
     pub fn has_masked_secret(&self) -> bool {
         let in_document = |document: &DocumentSpec| {
             let mut secrets = document.plaintext_secrets();
@@ -54,7 +53,6 @@ impl Scenario {
     }
 
     /// The text with placeholders for the values of the labels whose names `is_secret` selects.
-    #[doc(hidden)]
     pub fn text_without_labels(&self, is_secret: impl Fn(&str) -> bool) -> String {
         let mut replacements = Replacements::new();
         let labels = self.populations.iter().flat_map(|it| &it.labels);

@@ -7,8 +7,8 @@
 
 use std::time::Duration;
 
-use protocol::internal::Kind;
-use record::timeline::Unavailable;
+use protocol::pbx::operation::Kind;
+use record::run::Unavailable;
 
 use super::tempo::Tempo;
 use super::validated::{Adjustments, DURATION, Scenario};
@@ -253,7 +253,7 @@ fn seconds_text(seconds: u64) -> String {
 
 #[cfg(test)]
 mod tests {
-    use record::timeline::Capability;
+    use record::run::Capability;
 
     use super::*;
     use crate::scenario::validated::Overrides;

@@ -3,8 +3,8 @@
 use std::fmt;
 use std::str::FromStr;
 
-use record::internal::pluralize;
-use record::result::Protocol;
+use record::pluralize;
+use record::population::Protocol;
 use serde::{Deserialize, Serialize};
 
 use super::validated::Scenario;
@@ -144,7 +144,7 @@ impl Scenario {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::internal::shipped::find;
+    use crate::shipped::current::find;
 
     #[test]
     fn invalid_values_name_the_remedy() {

@@ -1,7 +1,7 @@
 //! The validated scenario, and what a run needs to know about it.
 
 mod cross_checks;
-mod overrides;
+pub(crate) mod overrides;
 mod parse;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,11 +9,9 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use record::internal::Declarations;
-use record::micros::{Micros, Window};
-use record::offenders::ViolationRule;
-use record::result::Protocol;
-use record::timeline::Capability;
+use record::population::{Protocol, ViolationRule};
+use record::run::Capability;
+use record::{Declarations, Micros, Window};
 
 pub(super) use self::overrides::{AGENTS, DURATION, SEED, from_option, report_option};
 pub use self::overrides::{Adjustments, Overrides};
@@ -34,7 +32,7 @@ use crate::format::parameters::errors::LabelUses;
 use crate::format::parameters::schema::with_parameters;
 use crate::format::raw;
 use crate::format::short_forms::schema::with_short_forms;
-use crate::search::capacity::SearchScope;
+use crate::search::capacity::scope::SearchScope;
 use crate::setup::population::Population;
 use crate::setup::portal::PortalSpec;
 use crate::setup::share::Share;
@@ -89,7 +87,7 @@ pub struct Scenario {
     /// The value of each parameter, for the result. [`Self::with_parameters`] sets them; `text` has
     /// them filled in.
     pub parameters: BTreeMap<String, String>,
-    /// See [`Details::written_load`](record::internal::Details::written_load).
+    /// See [`Details::written_load`](record::Details::written_load).
     pub written_load: BTreeMap<String, String>,
     /// Set by [`Self::for_capacity`].
     pub search_scope: Option<SearchScope>,

@@ -9,26 +9,25 @@ mod explanation;
 mod history;
 mod median;
 mod sample_size;
-mod scope;
+pub(crate) mod scope;
 mod search;
 mod settling;
 
+use std::mem;
 use std::time::Duration;
 
 use record::capacity::{Capacity, LimitedBy, Measurement, Purpose};
-use record::evaluation::{Bound, Evaluation, Quantity, grouped};
-use record::internal::{Caption, Conclusion, CpuPressure, Details, Wording};
-use record::outcome::Outcome;
-use record::series::Gauge;
-use record::statistics::Distribution;
-use record::verdict::{Decision, Exit, Verdict, decide};
-use record::{Histogram, Micros, RunResult, invariant};
+use record::run::CpuPressure;
+use record::traffic::Gauge;
+use record::{
+    Bound, Caption, Conclusion, Decision, Details, Distribution, Evaluation, Exit, Histogram,
+    Micros, Outcome, Quantity, RunResult, Verdict, Wording, decide, grouped, invariant,
+};
 use serde::{Deserialize, Serialize};
 
 use self::ascent::LatencyLimit;
 use self::history::{Condition, History};
 use self::sample_size::SmallSteps;
-pub use self::scope::SearchScope;
 pub use self::search::Search;
 pub use self::settling::Settling;
 use crate::evaluation::decide::problem::Problem;
@@ -38,7 +37,8 @@ use crate::evaluation::measure::requirements::Requirement;
 use crate::evaluation::{FinishedRun, wording};
 use crate::expect::each_agent::Stage;
 use crate::expect::expectation::{Expectation, Expected};
-use crate::expect::{Evidence, Headcount, Limit, Time};
+use crate::expect::limit::Headcount;
+use crate::expect::{Evidence, Limit, Time};
 use crate::scenario::validated::Scenario;
 use crate::setup::share::Share;
 
@@ -230,23 +230,16 @@ impl Scenario {
     }
 
     /// Writes the search, the `evaluations` of its deciding step and the verdict into `result`.
-    pub fn evaluate_capacity(
-        &self,
-        result: &mut RunResult,
-        capacity: Capacity,
-        evaluations: Vec<Evaluation>,
-    ) -> Decision {
-        self.evaluate_search(result, &mut Details::default(), capacity, evaluations)
-    }
-
-    /// Like [`Self::evaluate_capacity`], with the scenario's own checks and the declarations.
     pub fn evaluate_search(
         &self,
         result: &mut RunResult,
-        details: &mut Details,
         capacity: Capacity,
         mut evaluations: Vec<Evaluation>,
     ) -> Decision {
+        // Taken out, so that each step can borrow the details and the rest separately.
+        let mut taken = mem::take(&mut result.details);
+        let details = &mut taken;
+
         // Probes overload the machine on purpose, so timing invariants would blame the agents
         // wrongly.
         result
@@ -361,6 +354,7 @@ impl Scenario {
         details.failures = wording::declarations::stored_failures(&failed_checks);
         failed_checks.store_unexplained_errors(result, details);
         details.conclusion = Some(conclusion);
+        result.details = taken;
         result.capacity = Some(capacity);
         result.expectations = evaluations;
         result.set_decision(&decision);
@@ -370,7 +364,6 @@ impl Scenario {
 
 /// The index of the step whose expectations the result lists: the last pass of its size, or without
 /// a size, the failure that gives the verdict.
-#[doc(hidden)]
 pub fn deciding_step(capacity: &Capacity) -> Option<usize> {
     let failure = History::new(&capacity.steps).failure();
     capacity

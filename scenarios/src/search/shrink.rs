@@ -15,8 +15,8 @@ mod time;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use record::internal::Invariant;
 use record::invariant;
+use record::invariant::Invariant;
 use serde_json::{Value, json};
 
 use self::edit::Edit;
@@ -224,7 +224,7 @@ impl<R: Runner> Shrinker<'_, R> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::internal::Scenario;
+    use crate::scenario::validated::Scenario;
 
     const SOURCE: &str = r#"
         name = "t"

@@ -19,8 +19,6 @@ use crate::format::raw;
 use crate::format::validation::Suggestion;
 use crate::setup::share::Share;
 
-pub use crate::deprecated::in_node::*;
-
 /// The timing, failure rates and clock errors of a simulated node.
 #[derive(Debug, Clone, PartialEq)]
 pub struct NodeModel {

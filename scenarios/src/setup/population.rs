@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use protocol::endpoint::Endpoint;
-use record::result::Protocol;
+use record::population::Protocol;
 
 pub(crate) use self::index::PopulationIndex;
 use crate::format::form::leaf::{Count, duration_text};

@@ -12,7 +12,7 @@ use serde_json::{Map, Value, json};
 use protocol::id::{AddonName, AgentVersion, ReleaseVersion};
 use protocol::pbx::sync::{HostConfig, IngressMode, MaintenanceWindow, Weekday};
 
-use crate::fault::Profile;
+use crate::fault::profile::Profile;
 use crate::format::form::leaf::{ByName, Count, JsonTable};
 use crate::format::form::{table, values};
 use crate::format::raw;
@@ -94,10 +94,7 @@ impl SiteSpec {
         } else {
             ""
         };
-        format!(
-            "{}{broken}",
-            record::internal::pluralize(self.services, "service")
-        )
+        format!("{}{broken}", record::pluralize(self.services, "service"))
     }
 }
 

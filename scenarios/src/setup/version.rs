@@ -181,8 +181,8 @@ fn ordered(bound: Slot<AgentVersion>, reader: &mut Reader) -> Slot<AgentVersion>
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::fault::rule::Injection;
     use crate::format::validation::ValidationErrors;
-    use crate::internal::Injection;
 
     fn range(written: &str) -> Result<VersionRange, ValidationErrors> {
         let rule = format!("name = 'r'\nfault = 'pause'\nwhen.agent_version = {written}");

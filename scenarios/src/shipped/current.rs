@@ -215,7 +215,7 @@ mod tests {
                 .unwrap()
                 .timeline
             {
-                if let crate::internal::Action::Release(release) = step.action {
+                if let crate::timeline::entry::Action::Release(release) = step.action {
                     let first = releases
                         .entry(release.version.clone())
                         .or_insert_with(|| release.clone());

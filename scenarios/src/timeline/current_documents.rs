@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
-use record::result::Protocol;
+use record::population::Protocol;
 
 use super::document_change::{DocumentChange, InvalidChange};
 use super::entry::{Action, Condition, TimelineEntry};

@@ -1,19 +1,19 @@
 //! A step of the timeline, with its condition and its action.
 
-mod condition;
+pub(crate) mod condition;
 mod params;
 
 use std::rc::Rc;
 use std::time::Duration;
 
-use protocol::internal::string_enum;
+use protocol::string_enum;
 use serde_json::{Map, Value};
 
 use protocol::id::{AddonName, AgentVersion, ReleaseVersion};
 use protocol::pbx::operation::OperationKind;
-use record::result::Protocol;
+use record::population::Protocol;
 
-pub use self::condition::{AgentsCondition, Condition, RequestsCondition};
+pub use self::condition::Condition;
 use self::params::check_params;
 use super::current_documents::{WrittenAction, WrittenStep};
 use super::document_change::RELEASE_KEY;

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use record::history::{AgentHistory, HistoryEvent, HistoryEventKind};
+use record::population::{AgentHistory, HistoryEvent, HistoryEventKind};
 use record::{Micros, RunResult};
 
 use super::entry::Action;

@@ -7,15 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use protocol::hash::Sha256Hex;
 use protocol::time::Timestamp;
 use record::capacity::{Capacity, LimitedBy, Measurement, Purpose};
-use record::internal::{Details, Finding, FindingKind};
-use record::micros::Window;
-use record::result::RunInfo;
-use record::series::Gauge;
-use record::statistics::Distribution;
-use record::{Decision, Exit, Micros, RunResult, Verdict};
-use scenario::Evidence;
+use record::diagnosis::{Finding, FindingKind};
+use record::traffic::Gauge;
+use record::{Decision, Details, Distribution, Exit, Micros, RunInfo, RunResult, Verdict, Window};
+use scenario::Scenario;
 use scenario::capacity::Search;
-use scenario::internal::Scenario;
+use scenario::expect::Evidence;
 
 const SCENARIO: &str = r#"
     name = "s"
@@ -171,13 +168,11 @@ fn empty_result(scenario: &Scenario) -> RunResult {
 
 fn evaluate(scenario: &Scenario, capacity: Capacity) -> Outcome {
     let mut result = empty_result(scenario);
-    let mut details = Details::default();
-    let decision =
-        scenario.evaluate_search(&mut result, &mut details, capacity.clone(), Vec::new());
+    let decision = scenario.evaluate_search(&mut result, capacity.clone(), Vec::new());
     Outcome {
         capacity,
         decision,
-        findings: details.findings,
+        findings: result.details.findings,
     }
 }
 

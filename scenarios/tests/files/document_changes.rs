@@ -1,6 +1,7 @@
 //! The documents that `change_document` steps result in.
 
-use scenario::internal::{Action, Scenario};
+use scenario::Scenario;
+use scenario::timeline::Action;
 use serde_json::{Value, json};
 
 const FIRST: &str = "portal.document = { release = '2026.11.1', agent_version = '1.4.0', addons = [{ name = 'shop' }] }";
@@ -206,12 +207,4 @@ fn set_document_points_to_the_change_only_if_it_merely_lacks_keys() {
         let error = parse(FIRST, &[&step]).map(drop).unwrap_err();
         assert_eq!(error.contains("`change_document`"), has_advice, "{error}");
     }
-}
-
-#[test]
-#[expect(clippy::disallowed_types, reason = "tests the facade")]
-fn released_scenario_keeps_a_change() {
-    let scenario = parse(FIRST, &[&format!("at = '1m', {CHANGE}")]).unwrap();
-    let released = scenario::Scenario::parse("s", &scenario.text).unwrap();
-    assert_eq!(released.successor().unwrap().timeline, scenario.timeline);
 }

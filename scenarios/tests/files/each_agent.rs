@@ -1,6 +1,6 @@
 //! The wording of `each_agent` expectations, and the errors for near misses.
 
-use scenario::internal::Scenario;
+use scenario::Scenario;
 
 fn parse(expectation: &str) -> Result<Scenario, String> {
     let text = format!(

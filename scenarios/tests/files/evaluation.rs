@@ -8,19 +8,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use protocol::endpoint::Endpoint;
 use protocol::hash::Sha256Hex;
 use protocol::time::Timestamp;
-use record::agents::AgentName;
-use record::fleet::{Fleet, Recovery};
-use record::internal::{CompleteResult, Invariant};
-use record::micros::Micros;
-use record::offenders::Offenders;
-use record::outcome::Outcome;
-use record::recorder::Recorder;
-use record::result::{IndexRange, InvariantReport, PopulationPart, Protocol, RunInfo};
-use record::samples::Sample;
-use record::timeline::Capability;
-use record::verdict::Verdict;
-use scenario::internal::Scenario;
-use scenario::{Evidence, Overrides};
+use record::invariant::{Invariant, InvariantReport};
+use record::population::{
+    AgentName, Fleet, IndexRange, Offenders, PopulationPart, Protocol, Recovery,
+};
+use record::run::Capability;
+use record::traffic::{Recorder, Sample};
+use record::{Micros, Outcome, RunInfo, RunResult, Verdict};
+use scenario::expect::Evidence;
+use scenario::{Overrides, Scenario};
 
 const TEXT: &str = r#"
 name = "small"
@@ -65,7 +61,7 @@ fn request(recorder: &mut Recorder, second: u64, late_ms: u64, outcome: Outcome)
 
 /// A run of ten agents and a hundred syncs. `change` returns the lateness in milliseconds and the
 /// outcome for each second.
-fn run(change: impl Fn(u64) -> (u64, Outcome)) -> CompleteResult {
+fn run(change: impl Fn(u64) -> (u64, Outcome)) -> RunResult {
     let scenario = scenario();
     let info = RunInfo {
         scenario: scenario.name.clone(),
@@ -90,7 +86,7 @@ fn run(change: impl Fn(u64) -> (u64, Outcome)) -> CompleteResult {
             count: 10,
         }],
     };
-    let mut result = CompleteResult::new(info, vec![nodes]);
+    let mut result = RunResult::new(info, vec![nodes]);
     let mut recorder = Recorder::new(scenario.window());
     for second in 0..100 {
         let (late_ms, outcome) = change(second);
@@ -135,7 +131,7 @@ fn name(agent: u64) -> AgentName {
 
 /// Two syncs per second, which fail from second 40. In seconds 60 and 61 the agents return in a
 /// burst of late requests.
-fn outage_run(scenario: &Scenario) -> CompleteResult {
+fn outage_run(scenario: &Scenario) -> RunResult {
     let mut result = run(on_time);
     let mut recorder = Recorder::new(result.run.window).with_windows(scenario.excerpts());
     for second in 0..100 {
@@ -186,7 +182,7 @@ fn outage_run(scenario: &Scenario) -> CompleteResult {
 
 /// Evaluates a run, and checks the verdict line and the exit code in both the decision and the
 /// result.
-fn check(result: &mut CompleteResult, code: u8, line: &str) {
+fn check(result: &mut RunResult, code: u8, line: &str) {
     let decision = scenario().evaluate(result);
     assert_eq!(decision.line().as_deref(), Some(line));
     assert_eq!(decision.exit.code(), code, "{line}");
@@ -355,7 +351,7 @@ fn final_state_expectations_are_pending_during_run() {
     ]);
     let mut result = run(on_time);
     result.fleet.enrolled = 3;
-    let evidence = Evidence::from(&*result);
+    let evidence = Evidence::from(&result);
     let so_far: Vec<Verdict> = scenario
         .expect
         .iter()
@@ -390,7 +386,7 @@ fn running_expectation_fails_only_when_unrecoverable() {
         r#"count = { outcome = "reset", exactly = 0 }"#,
     ]);
     let result = outage_run(&scenario);
-    let evidence = Evidence::from(&*result);
+    let evidence = Evidence::from(&result);
     for (expectation, so_far) in scenario
         .expect
         .iter()
@@ -496,7 +492,7 @@ fn outage_is_evaluated_by_time_range() {
 }
 
 /// A hundred agents send twenty syncs per second, and `count` in second 50.
-fn with_busy_second(count: u64) -> CompleteResult {
+fn with_busy_second(count: u64) -> RunResult {
     let mut result = run(on_time);
     let mut recorder = Recorder::new(result.run.window);
     for second in 0..100 {
@@ -552,7 +548,7 @@ fn unrecorded_time_range_does_not_pass() {
     fleet.remove("recoveries");
     fleet["results"]["once"] = 0.into();
     fleet["results"]["missing"] = 0.into();
-    let old = CompleteResult::from(serde_json::from_value::<record::RunResult>(file).unwrap());
+    let old = serde_json::from_value::<record::RunResult>(file).unwrap();
     let ranged = OUTAGE_CASES.iter().map(|(passing, ..)| *passing);
     // Exclude peaks, because request starts per second have always been recorded.
     let ranged = ranged.filter(|entry| {
@@ -628,7 +624,7 @@ fn future_time_range_is_pending() {
     ]);
     let mut result = outage_run(&scenario);
     result.run.window.until = Micros::from_seconds(70);
-    let evidence = Evidence::from(&*result);
+    let evidence = Evidence::from(&result);
     let evaluations = scenario
         .expect
         .iter()
@@ -691,7 +687,7 @@ fn invariant_violation_overrides_passed_expectations() {
 // task until its Lease expired.
 #[test]
 fn late_generator_explains_timing_violation() {
-    let leaders = |mut result: CompleteResult| {
+    let leaders = |mut result: RunResult| {
         let first = result.referees[0].clone();
         result.referees.push(InvariantReport {
             number: 13,
@@ -756,7 +752,7 @@ fn interrupted_run_is_evaluated_but_never_passes() {
     );
     assert_eq!(result.expectations[0].verdict, Verdict::Fail);
     assert_eq!(result.expectations[1].verdict, Verdict::Pass);
-    let reloaded = CompleteResult::read(result.to_text().as_bytes()).unwrap();
+    let reloaded = RunResult::read(result.to_text().as_bytes()).unwrap();
     assert!(reloaded.interrupted);
 }
 
@@ -794,7 +790,7 @@ fn random_variation_does_not_fail_reduced_fleet() {
         let decision = small.evaluate(&mut result);
         assert_eq!(decision.line().as_deref(), Some(line));
         assert_eq!(decision.exit.code(), code);
-        let reloaded = CompleteResult::read(result.to_text().as_bytes());
+        let reloaded = RunResult::read(result.to_text().as_bytes());
         assert!(reloaded.is_ok(), "{reloaded:?}");
         // If the file itself specifies ten agents, there is no allowance.
         assert_eq!(scenario().evaluate(&mut result).exit.code(), 1);
@@ -845,7 +841,7 @@ fn run_that_stopped_itself_is_not_advised_to_finish() {
 fn rate_of_a_run_that_ended_in_its_warm_up_covers_the_time_that_it_ran() {
     let mut result = run(on_time);
     result.run.window.until = result.run.window.from;
-    result.series = record::series::Series::new();
+    result.series = record::traffic::Series::new();
     let last_second = Micros::from_seconds(3);
     result.series.planned(Endpoint::Sync, last_second);
     let rows = record::requests::whole_run(&result);
@@ -1036,7 +1032,7 @@ fn expected_failure_can_be_declared_in_the_former_wording() {
     ] {
         let file = format!("expected_failure = [{{ check = '{name}', reason = 'known' }}]");
         let mut result = run(on_time);
-        result.details.declarations = scenario::internal::parse_declarations("d", &file).unwrap();
+        result.details.declarations = scenario::parse_declarations("d", &file).unwrap();
         assert_eq!(scenario.evaluate(&mut result).exit.code(), code, "{name}");
     }
 }
@@ -1045,7 +1041,7 @@ fn expected_failure_can_be_declared_in_the_former_wording() {
 fn window_that_has_not_begun_shows_its_start() {
     let mut result = run(on_time);
     result.run.window.until = Micros::from_seconds(5);
-    let evaluation = scenario().expect[1].evaluate_so_far(&Evidence::from(&result.released));
+    let evaluation = scenario().expect[1].evaluate_so_far(&Evidence::from(&result));
     assert_eq!(evaluation.place, "starts at 10 s");
     assert_eq!(evaluation.verdict, Verdict::SoFar);
 }

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use record::internal::{Invariant, Scope};
+use record::invariant::{Invariant, Scope};
 
 const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/rules.md");
 const MARKER: &str = "<!-- The rest is generated from record/src/judging/invariant/table.rs. -->\n";

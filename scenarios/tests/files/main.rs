@@ -8,7 +8,6 @@ mod invariants_page;
 mod parameters;
 mod parsing;
 mod populations;
-mod released;
 mod response_checks;
 mod schedule;
 mod short_forms;

@@ -6,8 +6,7 @@
     reason = "a panic in a helper fails the calling test"
 )]
 
-use scenario::internal::{Adjustments, Assignment, Parameters, Scenario, shipped};
-use scenario::{Overrides, ValidationErrors};
+use scenario::{Adjustments, Assignment, Overrides, Parameters, Scenario, ValidationErrors};
 use serde_json::Value;
 
 const TEXT: &str = r#"name = "s"
@@ -291,7 +290,7 @@ fn filled_in_text_has_the_size_limit() {
 #[test]
 fn latency_limit_stores_the_text_of_a_file_without_parameters() {
     for (name, default) in [("steady", "\"250ms\""), ("smoke", "\"1s\"")] {
-        let text = shipped::find(name).unwrap().text;
+        let text = scenario::shipped::find(name).unwrap().text;
         let (before, table_onwards) = text.split_once("[parameters]").unwrap();
         let (_, after) = table_onwards.split_once("\n\n").unwrap();
         let plain = |limit| format!("{before}{after}").replace("\"${latency_limit}\"", limit);
@@ -324,7 +323,7 @@ fn scalars(value: &Value, pointer: &str) -> Vec<String> {
 #[test]
 fn schema_accepts_a_parameter_for_every_value() {
     let schema = jsonschema::validator_for(&scenario::schema()).unwrap();
-    for shipped in shipped::shipped() {
+    for shipped in scenario::shipped::shipped() {
         let written: Value = toml::from_str(shipped.text).unwrap();
         for pointer in scalars(&written, "") {
             let mut changed = written.clone();

@@ -11,10 +11,11 @@ use std::time::Duration;
 
 use protocol::pbx::sync::DesiredState;
 use protocol::seal::Sealed;
-use record::micros::Micros;
-use scenario::internal::shipped::{find, shipped};
-use scenario::internal::{Action, Scenario};
-use scenario::{Arrival, InvariantId, Overrides, PortalKind, Profile, schema};
+use record::Micros;
+use scenario::fault::profile::Profile;
+use scenario::shipped::{find, shipped};
+use scenario::timeline::Action;
+use scenario::{Arrival, InvariantId, Overrides, PortalKind, Scenario, schema};
 use serde_json::Value;
 
 fn parse(text: &str) -> Scenario {

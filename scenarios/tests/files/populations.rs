@@ -1,7 +1,7 @@
 //! Steps that are limited to a population.
 
-use scenario::internal::{Action, Scenario};
-use scenario::scenario::BYTES_MAX;
+use scenario::timeline::Action;
+use scenario::{BYTES_MAX, Scenario};
 
 pub(crate) const TEXT: &str = r#"
 name = "limited"

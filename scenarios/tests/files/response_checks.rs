@@ -2,7 +2,7 @@
 //! the run.
 
 use protocol::endpoint::Endpoint;
-use scenario::internal::{CheckedResponse, CompiledChecks, Scenario};
+use scenario::{CheckedResponse, CompiledChecks, Scenario};
 
 fn outcome(expression: &str) -> String {
     let text = format!(

@@ -8,9 +8,9 @@
 
 use std::time::Duration;
 
-use scenario::internal::Expected;
-use scenario::internal::{Action, Scenario};
-use scenario::{Overrides, ValidationErrors};
+use scenario::expect::Expected;
+use scenario::timeline::Action;
+use scenario::{Overrides, Scenario, ValidationErrors};
 
 fn text(steps: &str, expect: &str) -> String {
     format!(
@@ -20,7 +20,7 @@ population = [{{ name = "core", count = 90 }}, {{ name = "edge", count = 10 }}, 
 timeline = [{steps}]
 expect = [{{ {expect} }}]
 "#,
-        record::result::Protocol::CheckIn
+        record::population::Protocol::CheckIn
     )
 }
 
@@ -376,7 +376,7 @@ fn every_error_of_a_long_line_has_its_column() {
     );
     let errors = Scenario::parse("s.toml", &text).unwrap_err();
     assert_eq!(errors.len(), 50_000);
-    let last = scenario::validation::SourceLocation::File {
+    let last = scenario::SourceLocation::File {
         line: 1,
         column: 9 * 50_000,
     };

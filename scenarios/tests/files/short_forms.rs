@@ -3,8 +3,9 @@
 #![expect(clippy::panic, reason = "a panic in a helper fails the calling test")]
 
 use protocol::hash::Sha256Hex;
+use scenario::Scenario;
 use scenario::draft::Draft;
-use scenario::internal::{FaultRule, Injection, Scenario, shipped};
+use scenario::fault::{FaultRule, Injection};
 use serde_json::{Value, json};
 
 const HEADER: &str = "name = 's'\nduration = '1m'\n";
@@ -195,7 +196,7 @@ fn errors_have_the_position_in_the_written_text() {
 /// `loadgen compare` identifies a scenario by this hash.
 #[test]
 fn shipped_scenario_with_short_forms_has_a_stable_hash() {
-    let text = shipped::find("steady").unwrap().text;
+    let text = scenario::shipped::find("steady").unwrap().text;
     assert!(text.contains("p99 = ") && text.contains("\"99.9%\""));
     assert_eq!(
         Sha256Hex::of(parse(text).text.as_bytes()).to_string(),

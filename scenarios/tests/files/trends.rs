@@ -4,13 +4,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use protocol::endpoint::Endpoint;
 use protocol::hash::Sha256Hex;
 use protocol::time::Timestamp;
-use record::internal::{CompleteResult, FindingKind};
-use record::result::RunInfo;
-use record::series::Gauge;
-use record::{Endpoint, Fleet, Micros, Outcome, Recorder, Sample, Verdict};
-use scenario::internal::Scenario;
+use record::diagnosis::FindingKind;
+use record::population::Fleet;
+use record::traffic::{Gauge, Recorder, Sample};
+use record::{Micros, Outcome, RunInfo, RunResult, Verdict};
+use scenario::Scenario;
 
 const TEXT: &str = r#"
 name = "trend"
@@ -23,7 +24,7 @@ expect = [{ latency = { of = "response", endpoint = "sync", percentile = 50, at_
 
 const PLAIN: &str = "1 expectation passed";
 
-fn empty() -> (Scenario, CompleteResult) {
+fn empty() -> (Scenario, RunResult) {
     let scenario = Scenario::parse("trend.toml", TEXT).unwrap();
     let info = RunInfo {
         scenario: scenario.name.clone(),
@@ -39,7 +40,7 @@ fn empty() -> (Scenario, CompleteResult) {
         ended_at: Timestamp::from_unix_ms(140_000),
         hosts: BTreeSet::new(),
     };
-    (scenario, CompleteResult::new(info, Vec::new()))
+    (scenario, RunResult::new(info, Vec::new()))
 }
 
 /// One second of a run.
@@ -60,7 +61,7 @@ fn with_service_ms(service_ms: u64) -> Second {
     }
 }
 
-fn run(mut at: impl FnMut(u64) -> Second) -> CompleteResult {
+fn run(mut at: impl FnMut(u64) -> Second) -> RunResult {
     let (scenario, mut result) = empty();
     let mut recorder = Recorder::new(scenario.window());
     for second in 0..140 {

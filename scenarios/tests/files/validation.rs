@@ -2,9 +2,7 @@
 
 #![expect(clippy::panic, reason = "a panic in a helper fails the calling test")]
 
-use scenario::Overrides;
-use scenario::internal::Scenario;
-use scenario::scenario::BYTES_MAX;
+use scenario::{BYTES_MAX, Overrides, Scenario};
 
 /// A valid scenario that uses every section, as the base for invalid variants.
 const VALID: &str = r#"# Everything, and right.
@@ -796,7 +794,7 @@ fn mutated_input_never_panics_and_locations_are_in_range() {
             return;
         };
         for error in errors.iter() {
-            if let scenario::validation::SourceLocation::File { line, column } = error.place {
+            if let scenario::SourceLocation::File { line, column } = error.place {
                 assert!(
                     (1..=lines + 2).contains(&line),
                     "{error} at {line}:{column}"

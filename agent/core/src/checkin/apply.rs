@@ -23,7 +23,8 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use protocol::checkin::{LastApply, RawSnapshot, Service};
+use protocol::checkin::snapshot::RawSnapshot;
+use protocol::checkin::{LastApply, Service};
 use protocol::hash::Sha256Hex;
 
 use super::backoff::Backoff;

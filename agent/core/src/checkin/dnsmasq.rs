@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use protocol::checkin::RawSnapshot;
+use protocol::checkin::snapshot::RawSnapshot;
 use serde_json::json;
 
 use super::facts::BootFacts;

@@ -6,17 +6,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use protocol::checkin::{
-    EntityTag, LastApply, RawSnapshot, Seconds, Service, VolumeId, VolumeResult,
-};
+use protocol::checkin::snapshot::RawSnapshot;
+use protocol::checkin::{EntityTag, LastApply, Seconds, Service, VolumeId, VolumeResult};
 use protocol::hash::Sha256Hex;
 use serde::{Deserialize, Serialize};
 
 use super::installed::Installed;
 use super::task::FileReplacement;
 use crate::journal::{Ledger, StepRecord};
-
-pub use crate::deprecated::in_checkin_durable::*;
 
 /// The time in [`Retry::at`] with which the operator asks for an attempt.
 pub(super) const REQUESTED: Seconds = Seconds(0);
@@ -118,7 +115,6 @@ impl Ledger for Durable {
 
 impl Durable {
     /// Lets the next run try every failed service and volume again.
-    #[doc(hidden)]
     pub fn make_retries_due(&mut self) {
         let services = self.services.values_mut().map(|it| &mut it.retry);
         let volumes = self.volumes.values_mut().map(|it| &mut it.retry);

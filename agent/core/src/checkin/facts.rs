@@ -3,7 +3,8 @@
 use core::net::Ipv4Addr;
 use std::collections::BTreeMap;
 
-use protocol::checkin::{Group, Service, SiteId, UnitState};
+use protocol::checkin::{Group, Service, SiteId};
+use protocol::pbx::sync::UnitState;
 
 use super::mail_settings::MailSettings;
 

@@ -3,8 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use protocol::checkin::RawSnapshot;
-use protocol::checkin::snapshot::SnapshotPartError;
+use protocol::checkin::snapshot::{RawSnapshot, SnapshotPartError};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 

@@ -7,7 +7,8 @@
 use core::net::SocketAddr;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use protocol::checkin::{RawSnapshot, Seconds};
+use protocol::checkin::Seconds;
+use protocol::checkin::snapshot::RawSnapshot;
 use serde::{Deserialize, Serialize};
 
 use super::nginx::entries::Entries;
@@ -102,7 +103,6 @@ impl ReportSchedule {
     }
 
     /// Whether services wait for their report, also during the pause after a failure.
-    #[doc(hidden)]
     pub fn has_pending(&self) -> bool {
         !self.pending.is_empty()
     }

@@ -2,9 +2,8 @@
 
 use std::fmt;
 
-use protocol::checkin::{
-    CheckInErrorResponse, EntityTag, LastApply, MailStatus, Service, VolumeId,
-};
+use protocol::checkin::snapshot::MailStatus;
+use protocol::checkin::{CheckInErrorResponse, EntityTag, LastApply, Service, VolumeId};
 
 use crate::severity::Severity;
 

@@ -22,8 +22,8 @@ pub mod relay_outage;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use protocol::checkin::snapshot::Mail;
-use protocol::checkin::{RawSnapshot, Service};
+use protocol::checkin::Service;
+use protocol::checkin::snapshot::{Mail, RawSnapshot};
 use serde_json::json;
 
 use self::certificates::{Certificates, candidates, chain_path};
@@ -112,7 +112,6 @@ pub(super) fn inspect_request(
 }
 
 /// The check that a service must pass once it runs (MAIL-8).
-#[doc(hidden)]
 pub fn health_probe(
     service: Service,
     facts: &BootFacts,
@@ -138,7 +137,6 @@ pub(super) fn probes_after_loading(desired: &[File], host_state: &HostState) -> 
 }
 
 /// The path of a service's socket, if it is a milter.
-#[doc(hidden)]
 pub fn milter_socket(service: Service, facts: &BootFacts) -> Option<String> {
     match service {
         Service::Opendkim => Some(format!("{}/opendkim.sock", facts.mail.opendkim_socket)),
@@ -297,7 +295,6 @@ pub(super) fn opendkim(
 const SOCKET_DIR_MODE: u32 = 0o2750;
 
 /// Escapes a value for double quotes in Dovecot 2.4, where `%{` starts a variable.
-#[doc(hidden)]
 pub fn dovecot_escape(text: &str) -> String {
     text.replace('\\', r"\\")
         .replace('"', "\\\"")

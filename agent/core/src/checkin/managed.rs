@@ -1,6 +1,7 @@
 //! The table of managed services. Each has one entry and its templates (SVC-9).
 
-use protocol::checkin::{RawSnapshot, Service};
+use protocol::checkin::Service;
+use protocol::checkin::snapshot::RawSnapshot;
 
 use super::facts::BootFacts;
 use super::host_task::{HostState, InspectRequest};

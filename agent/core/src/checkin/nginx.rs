@@ -18,15 +18,19 @@ pub(crate) mod workers;
 
 use std::collections::BTreeMap;
 
-use protocol::checkin::RawSnapshot;
+use protocol::checkin::snapshot::RawSnapshot;
 use serde::Serialize;
 
 use self::capacity::Capacity;
+pub use self::capacity::{FullCounter, UDP_DROP_MINUTES, UDP_LIMIT_LOG, UdpDrop};
 use self::context::Inputs;
 use self::entries::Entries;
+pub use self::includes::{IncludedFile, follow_includes};
 use self::merge::{Merged, merge};
 use self::own_settings::OwnSettings;
+pub use self::own_settings::own_http_directives;
 use self::ports::open_ports;
+pub use self::workers::{IncompleteReload, MissingWorkers, WorkerCount};
 pub use super::certificate::certificate_files;
 use super::facts::BootFacts;
 use super::host_task::{HostState, InspectRequest};

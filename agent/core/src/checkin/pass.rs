@@ -13,12 +13,12 @@ use std::convert::Infallible;
 use std::mem;
 use std::sync::Arc;
 
-use protocol::checkin::snapshot::ListedVolume;
+use protocol::checkin::snapshot::{ListedVolume, MailStatus, RawSnapshot};
 use protocol::checkin::{
-    CheckIn, CheckInErrorResponse, Group, LastApply, MailStatus, RawSnapshot, Reply, Seconds,
-    Service, UnitState, VolumeId,
+    CheckIn, CheckInErrorResponse, Group, LastApply, Reply, Seconds, Service, VolumeId,
 };
 use protocol::hash::Sha256Hex;
+use protocol::pbx::sync::UnitState;
 
 use super::apply::{self, Apply, Findings};
 use super::durable::{Durable, Work};

@@ -41,7 +41,6 @@ pub enum Probe {
 }
 
 /// Why a [`Probe`] failed.
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct ProbeFailure {
@@ -50,7 +49,6 @@ pub struct ProbeFailure {
 }
 
 /// The causes that the agent distinguishes.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ProbeCause {
     /// The database has no view for forwarding. MySQL also reports a missing grant in this way.

@@ -50,5 +50,5 @@ pub fn add_failure(entry: &mut ServiceReport, message: &str) {
 }
 
 pub fn fits_into_request(report: &Report) -> bool {
-    report.to_json().len() + POSTSRSD_BYTES_MAX <= REPORT_BYTES_MAX
+    report.to_json(&[]).len() + POSTSRSD_BYTES_MAX <= REPORT_BYTES_MAX
 }

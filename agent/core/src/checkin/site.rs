@@ -1,6 +1,6 @@
 //! Checks that a snapshot is for this host's site.
 
-use protocol::checkin::RawSnapshot;
+use protocol::checkin::snapshot::RawSnapshot;
 
 use super::facts::BootFacts;
 

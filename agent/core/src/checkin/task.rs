@@ -6,10 +6,6 @@ use std::fmt;
 use protocol::hash::Sha256Hex;
 use serde::{Deserialize, Serialize};
 
-#[expect(clippy::disallowed_types, reason = "released path")]
-pub use crate::deprecated::checkin::{HostState, InspectRequest, Task, TaskOutput};
-pub use crate::deprecated::in_checkin_task::*;
-
 /// The owner string that stands for the agent's own user and group, regardless of their real names.
 pub const AGENT: &str = "root:root";
 

@@ -6,8 +6,6 @@ use core::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use protocol::text::mask_urls;
 
-pub use crate::deprecated::in_checkin_values::*;
-
 /// The length at which an error truncates the value.
 const SHOWN_CHARS_MAX: usize = 80;
 /// The limits of DNS for one label and for a whole name.

@@ -7,8 +7,6 @@
 
 use protocol::checkin::snapshot::Volume;
 
-pub use crate::deprecated::in_checkin_volumes::*;
-
 /// The length at which an error truncates an invalid path.
 const SHOWN_PATH_CHARS_MAX: usize = 200;
 

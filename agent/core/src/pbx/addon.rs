@@ -18,12 +18,10 @@ pub mod object;
 pub mod observed;
 mod order;
 mod plan;
-pub mod render;
+pub(crate) mod render;
 mod table;
 mod wait;
 
 pub(super) use deployments::AddonDeployments;
 pub(super) use order::Requirements;
 pub(super) use plan::AddonReconciler;
-
-pub use crate::deprecated::in_pbx_addon::*;

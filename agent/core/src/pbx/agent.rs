@@ -23,7 +23,7 @@ mod replies;
 mod results;
 mod schedule;
 mod slots;
-mod state;
+pub(crate) mod state;
 mod store_retry;
 
 use std::sync::Arc;
@@ -344,47 +344,6 @@ mod tests {
         let reply = Reply::Done(ResponseBody::Sync(Arc::new(response)));
         agent.handle(Input::Reply(ticket, Ok(reply)), now);
         while agent.poll_action().is_some() {}
-    }
-
-    #[test]
-    fn released_agent_acts_like_its_successor() {
-        /// The actions of an enrollment whose tasks fail.
-        fn actions<M: Machine<Durable = Durable, Facts = BootFacts>>() -> Vec<String> {
-            let mut facts = agent().shared.facts;
-            facts.config.token = Some(
-                "pbx_enroll_0123456789abcdef0123456789abcdef"
-                    .parse()
-                    .unwrap(),
-            );
-            let mut agent = M::boot(Arc::default(), facts, Seed(1), NOW);
-            let mut actions = Vec::new();
-            while let Some(action) = agent.poll_action() {
-                actions.push(match action {
-                    Action::Store(ticket, state) => {
-                        agent.handle(Input::Stored(ticket, Ok(())), NOW);
-                        format!("{state:?}")
-                    }
-                    Action::Perform(ticket, task, deadline) => {
-                        let failure = crate::machine::TaskFailure {
-                            message: "disk full".to_owned(),
-                            log_tail: Vec::new(),
-                        };
-                        agent.handle(Input::Performed(ticket, Err(failure)), NOW);
-                        format!("{task:?} {deadline:?}")
-                    }
-                    Action::Note(event) => event.to_string(),
-                    _ => continue,
-                });
-            }
-            actions.push(format!("{:?}", agent.poll_wake()));
-            actions
-        }
-        let released = actions::<crate::pbx::Agent>();
-        assert!(
-            released.iter().any(|it| it.contains("disk full")),
-            "{released:?}"
-        );
-        assert_eq!(released, actions::<Agent>());
     }
 
     #[test]

@@ -21,6 +21,6 @@ pub(crate) mod host_task;
 pub mod k3s;
 pub(crate) mod k3s_status;
 pub mod lease;
-pub(crate) mod resolution;
+pub mod resolution;
 pub mod task;
 pub(super) mod uid;

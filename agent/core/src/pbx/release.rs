@@ -12,3 +12,6 @@
 pub(crate) mod manifest;
 pub(crate) mod uki;
 pub(super) mod update;
+
+pub use self::manifest::{PROGRAM_BYTES_MAX, boot_entry};
+pub use self::uki::{UKI_HEADER_BYTES_MAX, UkiDefect, check_uki};

@@ -6,12 +6,11 @@
 
 use std::sync::Arc;
 
-use agent_core::internal::pbx::PlatformLookupFailure;
-use agent_core::internal::pbx::Task;
 use agent_core::pbx::addon::object::{Content, Object};
 use agent_core::pbx::addon::observed::{Fingerprint, Release, Status};
 use agent_core::pbx::durable::Durable;
 use agent_core::pbx::task::Uid;
+use agent_core::pbx::{PlatformLookupFailure, Task};
 use protocol::pbx::call::ResponseBody;
 use protocol::pbx::release::{AddonTemplate, DeploymentRef, HealthCheck, Manifest, TemplateEngine};
 use protocol::pbx::sync::{AddonSpec, AddonState, DesiredState, DocumentResult};

@@ -4,16 +4,15 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use agent_core::internal::pbx::{Task, TaskOutput};
 use agent_core::journal::Work;
 use agent_core::machine::WakeReason;
 use agent_core::pbx::task::Secrets;
+use agent_core::pbx::{Task, TaskOutput};
 use protocol::endpoint::Endpoint;
 use protocol::id::Generation;
-use protocol::internal::Params;
 use protocol::json::RawJson;
 use protocol::pbx::call::{Reply, Request, ResponseBody};
-use protocol::pbx::operation::SnapshotSaveParams;
+use protocol::pbx::operation::{Params, SnapshotSaveParams};
 use protocol::pbx::release::Manifest;
 use protocol::pbx::sync::{DesiredState, DocumentReport, DocumentResult, IngressMode};
 use protocol::problem::ProblemCode;

@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use agent_core::internal::pbx::{Task, TaskOutput};
 use agent_core::journal::Work;
 use agent_core::log_event::LogEvent;
 use agent_core::machine::WakeReason;
 use agent_core::pbx::durable::{Durable, EnrollStep, IdleReason};
 use agent_core::pbx::task::Secrets;
+use agent_core::pbx::{Task, TaskOutput};
 use protocol::endpoint::Endpoint;
 use protocol::id::{Arch, ServerId};
 use protocol::pbx::ProtocolVersion;

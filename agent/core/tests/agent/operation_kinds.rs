@@ -3,17 +3,16 @@
 
 use std::sync::Arc;
 
-use agent_core::internal::pbx::{Task, TaskOutput};
 use agent_core::limits::{FINISHED_RESULT_BYTES_MAX, Limits};
 use agent_core::machine::{Evidence, LogLine};
 use agent_core::pbx::diagnostics::{Section, bundle};
 use agent_core::pbx::task::{Account, AccountName, StopReason, SubjectHash, Uid};
+use agent_core::pbx::{Task, TaskOutput};
 use protocol::id::OperationId;
-use protocol::internal::{DrainParams, OperationResult, Params};
 use protocol::pbx::operation::{
-    AccessIssueParams, AccessRevokeParams, ClusterRestoreParams, Consent, EventState, NoParams,
-    NodeParams, OperationEvent, OperationOffer, Reason, Role, ServerRejoinParams, SnapshotSource,
-    Step,
+    AccessIssueParams, AccessRevokeParams, ClusterRestoreParams, Consent, DrainParams, EventState,
+    NoParams, NodeParams, OperationEvent, OperationOffer, OperationResult, Params, Reason, Role,
+    ServerRejoinParams, SnapshotSource, Step,
 };
 use protocol::seal::{SealingPublicKey, SealingSecretKey};
 use protocol::time::Timestamp;

@@ -1,17 +1,16 @@
 //! The execution of operations (OPS-1 to OPS-10, OP-1, OP-2, FAIL-3).
 
-use agent_core::internal::pbx::{Task, TaskOutput};
 use agent_core::journal::Work;
 use agent_core::log_event::LogEvent;
 use agent_core::machine::{Evidence, Input, LogLine, WakeReason};
 use agent_core::pbx::task::{Bucket, RestoreSource, StopReason};
+use agent_core::pbx::{Task, TaskOutput};
 use protocol::endpoint::Endpoint;
 use protocol::hash::Sha256Hex;
-use protocol::internal::{OperationResult, Params};
 use protocol::pbx::enroll::S3Access;
 use protocol::pbx::operation::{
     ClusterRestoreParams, EventState, NoParams, OperationEvent, OperationKind, OperationOffer,
-    Reason, SnapshotSaveParams, SnapshotSource, Step,
+    OperationResult, Params, Reason, SnapshotSaveParams, SnapshotSource, Step,
 };
 use protocol::pbx::sync::{OperationState, UnitState};
 

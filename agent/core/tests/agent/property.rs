@@ -4,17 +4,17 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use agent_core::internal::pbx::TaskOutput;
 use agent_core::machine::{Evidence, Unreachable};
+use agent_core::pbx::TaskOutput;
 use agent_core::seed::{Purpose, Seed, SeededRng};
 use agent_core::time::Monotonic;
 use protocol::dialect::Dialect;
 use protocol::endpoint::Endpoint;
-use protocol::internal::Params;
 use protocol::json::RawJson;
 use protocol::pbx::call::{ErrorResponse, Reply, Request, ResponseBody, RetryAfter};
 use protocol::pbx::operation::{
-    ClusterRestoreParams, EventsResponse, NoParams, OperationKind, OperationOffer, SnapshotSource,
+    ClusterRestoreParams, EventsResponse, NoParams, OperationKind, OperationOffer, Params,
+    SnapshotSource,
 };
 use protocol::pbx::rotate::RotateKeyResponse;
 use protocol::pbx::sync::{DesiredState, SyncResponse};

@@ -3,16 +3,15 @@
 
 use std::sync::Arc;
 
-use agent_core::internal::pbx::Task;
 use agent_core::log_event::LogEvent;
 use agent_core::machine::KeyHandle;
+use agent_core::pbx::Task;
 use agent_core::pbx::task::KeySlot;
 use protocol::endpoint::Endpoint;
-use protocol::internal::Params;
 use protocol::json::RawJson;
 use protocol::pbx::call::{ErrorResponse, Reply, Request, ResponseBody};
 use protocol::pbx::operation::{
-    EventState, EventsResponse, NoParams, OperationEvent, OperationOffer, Step,
+    EventState, EventsResponse, NoParams, OperationEvent, OperationOffer, Params, Step,
 };
 use protocol::pbx::rotate::RotateKeyResponse;
 use protocol::pbx::sync::DesiredState;

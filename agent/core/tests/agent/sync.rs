@@ -5,8 +5,7 @@ use std::sync::Arc;
 use agent_core::limits::Limits;
 use agent_core::machine::{Input, WakeReason};
 use protocol::endpoint::Endpoint;
-use protocol::internal::Params;
-use protocol::pbx::operation::SnapshotSaveParams;
+use protocol::pbx::operation::{Params, SnapshotSaveParams};
 use protocol::pbx::sync::{ApiState, DocumentResult};
 
 use crate::world::{World, api_down, enrolled, facts, offer};

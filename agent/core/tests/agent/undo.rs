@@ -1,9 +1,10 @@
 //! The undo of a restore that fails (OP-13, OP-14). The crash matrix of `fleet-sim` interrupts it
 //! at every point.
 
-use agent_core::internal::pbx::{Reversal, TaskOutput, Undone};
 use agent_core::limits::RESUMES_MAX;
 use agent_core::machine::Evidence;
+use agent_core::pbx::TaskOutput;
+use agent_core::pbx::resolution::{Reversal, Undone};
 use protocol::pbx::operation::{EventState, Reason, SnapshotSource, Step};
 use protocol::problem::ProblemCode;
 

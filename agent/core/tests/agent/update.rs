@@ -3,10 +3,10 @@
 
 use std::sync::Arc;
 
-use agent_core::internal::pbx::{Task, TaskOutput};
 use agent_core::log_event::LogEvent;
 use agent_core::machine::{Machine as _, TaskFailure, WakeReason};
 use agent_core::pbx::durable::{BanReason, SCHEMA, UpdateStep};
+use agent_core::pbx::{Task, TaskOutput};
 use protocol::endpoint::Endpoint;
 use protocol::hash::Sha256Hex;
 use protocol::id::Arch;

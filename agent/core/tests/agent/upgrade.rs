@@ -2,16 +2,15 @@
 
 use std::sync::Arc;
 
-use agent_core::internal::pbx::{Task, TaskOutput};
 use agent_core::machine::{Evidence, WakeReason};
 use agent_core::pbx::boot::{BootId, Booted};
+use agent_core::pbx::{Task, TaskOutput};
 use protocol::endpoint::Endpoint;
 use protocol::hash::Sha256Hex;
 use protocol::id::Arch;
-use protocol::internal::Params;
 use protocol::pbx::call::{Request, ResponseBody};
 use protocol::pbx::operation::{
-    ClusterUpgradeParams, EventState, OperationEvent, OperationOffer, Reason, Step,
+    ClusterUpgradeParams, EventState, OperationEvent, OperationOffer, Params, Reason, Step,
 };
 use protocol::pbx::release::{ImageArtifact, Manifest};
 use protocol::problem::ProblemCode;

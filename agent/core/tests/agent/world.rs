@@ -9,9 +9,6 @@
 use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
 
-use agent_core::internal::pbx::{
-    Agent, ClusterStatus, K3sStatus, PlatformLookupFailure, Task, TaskOutput,
-};
 use agent_core::journal::{Ledger, Recorded};
 use agent_core::limits::Limits;
 use agent_core::log_event::LogEvent;
@@ -29,17 +26,17 @@ use agent_core::pbx::durable::{Durable, Identity, KeyPairs};
 use agent_core::pbx::facts::{BootFacts, Config, Observation};
 use agent_core::pbx::lease::{Lease, LeaseCall, LeaseReply, ResourceVersion, Servers};
 use agent_core::pbx::task::{Account, DeletionTarget, KeySlot, Uid};
+use agent_core::pbx::{Agent, ClusterStatus, K3sStatus, PlatformLookupFailure, Task, TaskOutput};
 use agent_core::seed::Seed;
 use agent_core::time::{Monotonic, Now, Wall};
 use protocol::dialect::Dialect;
 use protocol::endpoint::Endpoint;
 use protocol::hash::Sha256Hex;
 use protocol::id::{AgentId, Arch, Generation, ServerId};
-use protocol::internal::Params;
 use protocol::json::RawJson;
 use protocol::pbx::call::{BrokenBody, ErrorResponse, Reply, Request, ResponseBody, RetryAfter};
 use protocol::pbx::enroll::{BootstrapSecrets, EnrollResponse, K3sBootstrap, S3Access};
-use protocol::pbx::operation::{OperationEvent, OperationOffer};
+use protocol::pbx::operation::{OperationEvent, OperationOffer, Params};
 use protocol::pbx::release::{AgentRelease, ImageRelease, Manifest, TemplateEngine};
 use protocol::pbx::sync::{
     ApiState, BootReport, DesiredState, HostConfig, IngressMode, K3sReport, MaintenanceWindow,

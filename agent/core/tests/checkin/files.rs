@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use agent_core::checkin::nginx::LIMITS;
-use agent_core::checkin::services::DesiredFiles;
 use agent_core::checkin::task::File;
-use agent_core::internal::checkin::{HostState, LocalSettings, ManagedService};
-use protocol::checkin::{RawSnapshot, Service};
+use agent_core::checkin::{DesiredFiles, HostState, LocalSettings, ManagedService};
+use protocol::checkin::Service;
+use protocol::checkin::snapshot::RawSnapshot;
 use serde_json::value::RawValue;
 
 use crate::world::facts;

@@ -3,13 +3,14 @@
 use std::collections::BTreeMap;
 
 use agent_core::checkin::log_event::RunOutcome;
-use agent_core::checkin::probe::Probe;
+use agent_core::checkin::mail::forwarding::POSTSRSD_UNIT;
+use agent_core::checkin::probe::{Probe, ProbeFailure};
 use agent_core::checkin::task::File;
-use agent_core::internal::checkin::{
-    Activity, CertificateDetails, Enablement, HostState, ManagedService, POSTSRSD_UNIT,
-    ProbeFailure, UnitStatus,
+use agent_core::checkin::{
+    Activity, CertificateDetails, Enablement, HostState, ManagedService, UnitStatus,
 };
-use protocol::checkin::{Group, RawSnapshot, Service, VolumeId};
+use protocol::checkin::snapshot::RawSnapshot;
+use protocol::checkin::{Group, Service, VolumeId};
 use protocol::time::Timestamp;
 use serde_json::{Value, json};
 

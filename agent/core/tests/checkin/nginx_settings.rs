@@ -1,12 +1,11 @@
 //! The operator's nginx settings, and the servers that nginx reaches by URL.
 
+use agent_core::checkin::nginx::{IncludedFile, follow_includes};
 use agent_core::checkin::probe::Probe;
-use agent_core::checkin::services::DesiredFiles;
 use agent_core::checkin::task::File;
-use agent_core::internal::checkin::{
-    HostState, IncludedFile, LocalSettings, ManagedService, follow_includes,
-};
-use protocol::checkin::{RawSnapshot, Service};
+use agent_core::checkin::{DesiredFiles, HostState, LocalSettings, ManagedService};
+use protocol::checkin::Service;
+use protocol::checkin::snapshot::RawSnapshot;
 use serde_json::value::RawValue;
 
 use crate::files::{SITE, host_state, nginx};

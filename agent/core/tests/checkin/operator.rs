@@ -1,6 +1,6 @@
 //! Units that are down: which the agent starts, and which it leaves to the operator.
 
-use agent_core::internal::checkin::{Activity, Enablement};
+use agent_core::checkin::{Activity, Enablement};
 use protocol::checkin::{Group, Service};
 
 use crate::mail::site;

@@ -1,8 +1,7 @@
 //! The agent never gives up on a change, and does not interrupt a daemon more often than necessary.
 
-use agent_core::checkin::dnsmasq;
 use agent_core::checkin::task::File;
-use agent_core::internal::checkin::{Activity, Enablement};
+use agent_core::checkin::{Activity, Enablement, dnsmasq};
 use protocol::checkin::{Seconds, Service};
 
 use crate::mail::site;

@@ -475,7 +475,7 @@ fn vol_3_splits_results_across_check_ins() {
         world.run();
     }
     let reports = || world.requests.iter().map(|it| &it.report);
-    assert!(reports().all(|it| it.to_json().len() <= REPORT_BYTES_MAX));
+    assert!(reports().all(|it| it.to_json(&[]).len() <= REPORT_BYTES_MAX));
     let reported: Vec<VolumeId> = reports()
         .flat_map(|it| it.volumes.keys().copied())
         .collect();

@@ -1,7 +1,6 @@
 //! An nginx that could not start all of its workers.
 
-use agent_core::checkin::nginx::PATH;
-use agent_core::internal::checkin::{MissingWorkers, WorkerCount};
+use agent_core::checkin::nginx::{MissingWorkers, PATH, WorkerCount};
 use protocol::checkin::Service;
 
 use crate::operator::converged;

@@ -4,24 +4,24 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use agent_core::checkin::dnsmasq;
 use agent_core::checkin::durable::{Durable, Work};
 use agent_core::checkin::facts::{BootFacts, Observation};
 use agent_core::checkin::log_event::{LogEvent, RunOutcome};
 use agent_core::checkin::mail::MailSettings;
 use agent_core::checkin::mailboxes::MailboxScan;
+use agent_core::checkin::nginx::MissingWorkers;
 use agent_core::checkin::task::{File, FileState, Load};
-use agent_core::internal::checkin::{
-    Activity, Agent, Enablement, HostState, InspectRequest, MANAGED, ManagedService,
-    MissingWorkers, Task, TaskOutput, UnitStatus,
+use agent_core::checkin::{
+    Activity, Agent, Enablement, HostState, InspectRequest, MANAGED, ManagedService, Task,
+    TaskOutput, UnitStatus, dnsmasq,
 };
 use agent_core::journal::Recorded;
 use agent_core::machine::{Action, Input, Machine as _, StoreFailure, TaskFailure, Unreachable};
 use agent_core::seed::Seed;
 use agent_core::time::{Monotonic, Now, Wall};
-use protocol::checkin::{
-    CheckIn, CheckInErrorResponse, Group, RawSnapshot, Reply, Service, SiteId, UnitState,
-};
+use protocol::checkin::snapshot::RawSnapshot;
+use protocol::checkin::{CheckIn, CheckInErrorResponse, Group, Reply, Service, SiteId};
+use protocol::pbx::sync::UnitState;
 use serde_json::value::RawValue;
 
 /// A simulated host and its Manager.

@@ -88,7 +88,7 @@ pub(super) fn in_header(value: &str) -> Vec<String> {
         let long = password
             .into_iter()
             .chain([word])
-            .filter(|it| it.len() >= super::VALUE_BYTES_MIN);
+            .filter(|it| it.len() >= redaction::VALUE_BYTES_MIN);
         parts.extend(long.map(str::to_owned));
     }
     if scheme.eq_ignore_ascii_case("basic")
@@ -220,7 +220,7 @@ fn in_script(script: &str) -> Vec<String> {
                 || script.contains("\\ ");
             if is_whole && is_credential(name, value) {
                 values.push(value);
-                values.extend(Some(first).filter(|it| it.len() >= super::VALUE_BYTES_MIN));
+                values.extend(Some(first).filter(|it| it.len() >= redaction::VALUE_BYTES_MIN));
             }
         }
 

@@ -2,13 +2,12 @@
 
 use http::HeaderValue;
 use http::header::{CONTENT_ENCODING, CONTENT_LENGTH};
-use record::internal::{HttpClient, HttpVersion};
+use record::traffic::{HttpClient, HttpVersion};
 
 use super::RawResponse;
 use super::go::GZIP;
 
 /// The facts about a request that its response does not show.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ConnectionUsage {
@@ -28,7 +27,6 @@ pub struct ConnectionUsage {
 }
 
 /// A response body as it was received.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CompressedBody {
     pub bytes: usize,

@@ -15,8 +15,7 @@ use agent_core::pbx::durable::EnrollStep;
 use agent_core::port::{Clock, Host, Portal, Store, Watch};
 use agent_core::seed::Seed;
 use agent_core::time::{Monotonic, Now};
-use agent_drive::driver::ExitReason;
-use agent_drive::{Driver, SystemClock, World};
+use agent_drive::{Driver, ExitReason, SystemClock, World};
 use protocol::seal::Sealed;
 
 /// An action that the scripted machine takes in response to an event.

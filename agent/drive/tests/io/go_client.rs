@@ -6,7 +6,8 @@
 use std::io::Write as _;
 use std::time::Duration;
 
-use agent_drive::{Connection, Exchange, Failure, Observer, RawResponse, TimeoutMode, Timeouts};
+use agent_drive::transport::{Connection, Exchange, RawResponse, TimeoutMode, Timeouts};
+use agent_drive::{Failure, Observer};
 use bytes::Bytes;
 use flate2::Compression;
 use flate2::write::GzEncoder;
@@ -14,7 +15,7 @@ use h2::Reason;
 use http::{HeaderMap, HeaderValue, Method};
 use protocol::limits::BODY_BYTES_MAX;
 use record::Outcome;
-use record::internal::{HttpClient, HttpVersion};
+use record::traffic::{HttpClient, HttpVersion};
 use tokio::join;
 use tokio::time::Instant;
 

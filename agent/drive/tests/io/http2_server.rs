@@ -5,11 +5,12 @@
 
 use std::sync::Arc;
 
+use agent_drive::BaseUrl;
 use agent_drive::tls::{Trust, client_config};
-use agent_drive::{BaseUrl, Settings, Timeouts, Transport};
+use agent_drive::transport::{Settings, Timeouts, Transport};
 use h2::Reason;
 use protocol::dialect::Dialect;
-use record::internal::HttpClient;
+use record::traffic::HttpClient;
 use rustls::ServerConfig;
 use rustls::pki_types::PrivateKeyDer;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};

@@ -10,8 +10,9 @@ use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use agent_drive::BaseUrl;
 use agent_drive::tls::{Trust, client_config};
-use agent_drive::{BaseUrl, Settings, Timeouts, Transport};
+use agent_drive::transport::{Settings, Timeouts, Transport};
 use protocol::dialect::Dialect;
 use rustls::ServerConfig;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};

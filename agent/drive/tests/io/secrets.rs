@@ -3,11 +3,11 @@
 
 use agent_drive::client::{ClientOptions, ControlHeaders, read_headers};
 use agent_drive::secrets::{
-    SecretSet, add, add_command, add_credential, mask_command, redact, redact_known, redact_start,
-    scrub,
+    add, add_command, add_credential, mask_command, redact, redact_known, redact_start, scrub,
 };
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
+use redaction::SecretSet;
 
 #[test]
 fn secret_is_found_in_each_encoding() {

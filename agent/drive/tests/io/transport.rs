@@ -5,10 +5,10 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use crate::portal::{Server, ServerAction, http_response, ok};
-use agent_drive::{
-    BaseUrl, Connection, Exchange, Failure, Observer, RawResponse, Settings, TimeoutMode, Timeouts,
-    Transport,
+use agent_drive::transport::{
+    Connection, Exchange, RawResponse, Settings, TimeoutMode, Timeouts, Transport,
 };
+use agent_drive::{BaseUrl, Failure, Observer};
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method};
 use protocol::dialect::Dialect;

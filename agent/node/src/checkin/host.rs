@@ -32,14 +32,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use std::{fs, io};
 
-use agent_core::checkin;
 use agent_core::checkin::durable::{Durable, Work};
 use agent_core::checkin::facts::{BootFacts, Observation};
-use agent_core::internal::checkin::{
+use agent_core::checkin::mail::dovecot_escape;
+use agent_core::checkin::{
     Activity, Agent, HostState, InspectRequest, MANAGED, ManagedService, Task, TaskOutput,
-    dovecot_escape,
 };
-use agent_core::internal::{TaskRunner, perform_released, probe_released};
 use agent_core::journal::Recorded;
 use agent_core::machine::{
     Evidence, FieldPath, LeaseFailure, LogLine, StoreFailure, TaskFailure, Unopenable,
@@ -49,7 +47,9 @@ use agent_drive::crash_point;
 use agent_drive::files::Root;
 use nix::ifaddrs::getifaddrs;
 use nix::net::if_::InterfaceFlags;
-use protocol::checkin::{RawSnapshot, Service, UnitState};
+use protocol::checkin::Service;
+use protocol::checkin::snapshot::RawSnapshot;
+use protocol::pbx::sync::UnitState;
 use protocol::seal::Sealed;
 use tokio::process::Command;
 
@@ -158,7 +158,6 @@ impl<'a> Host<'a> {
     }
 
     /// How often systemd has restarted each managed unit, as far as it still knows.
-    #[doc(hidden)]
     pub async fn restart_counts(&self, durable: &Durable) -> BTreeMap<&'static str, u32> {
         let counts = match &self.0.units {
             Ok(units) => restart_counter::read_all(units, &self.0.facts, durable).await,
@@ -406,27 +405,7 @@ fn address() -> Option<Ipv4Addr> {
     external.find_map(|it| Some(it.address?.as_sockaddr_in()?.ip()))
 }
 
-#[doc(hidden)]
-impl TaskRunner<Agent> for Host<'_> {
-    async fn perform_task(
-        &self,
-        task: &Recorded<Task, Work>,
-        _: impl FnMut(Vec<LogLine>) + Send,
-    ) -> Result<TaskOutput, TaskFailure> {
-        self.run_task(task).await.map_err(|error| TaskFailure {
-            message: error.0,
-            log_tail: Vec::new(),
-        })
-    }
-
-    /// All tasks are safe to repeat.
-    async fn probe_task(&self, _: &Recorded<Task, Work>) -> Evidence<TaskOutput> {
-        Evidence::NotStarted
-    }
-}
-
-#[expect(clippy::disallowed_types, reason = "the port has the released tasks")]
-impl port::Host<checkin::Agent> for Host<'_> {
+impl port::Host<Agent> for Host<'_> {
     async fn observe(&self) -> Observation {
         let mut states = BTreeMap::new();
         if let Ok(units) = &self.0.units {
@@ -450,17 +429,18 @@ impl port::Host<checkin::Agent> for Host<'_> {
 
     async fn perform(
         &self,
-        task: &Recorded<checkin::task::Task, Work>,
-        lines: impl FnMut(Vec<LogLine>) + Send,
-    ) -> Result<checkin::task::TaskOutput, TaskFailure> {
-        perform_released(self, task, lines).await
+        task: &Recorded<Task, Work>,
+        _: impl FnMut(Vec<LogLine>) + Send,
+    ) -> Result<TaskOutput, TaskFailure> {
+        self.run_task(task).await.map_err(|error| TaskFailure {
+            message: error.0,
+            log_tail: Vec::new(),
+        })
     }
 
-    async fn probe(
-        &self,
-        task: &Recorded<checkin::task::Task, Work>,
-    ) -> Evidence<checkin::task::TaskOutput> {
-        probe_released(self, task).await
+    /// All tasks are safe to repeat.
+    async fn probe(&self, _: &Recorded<Task, Work>) -> Evidence<TaskOutput> {
+        Evidence::NotStarted
     }
 
     async fn lease(&self, call: Infallible) -> Result<Infallible, LeaseFailure> {
@@ -468,7 +448,7 @@ impl port::Host<checkin::Agent> for Host<'_> {
     }
 }
 
-impl port::Store<checkin::Agent> for Host<'_> {
+impl port::Store<Agent> for Host<'_> {
     async fn store(&mut self, durable: Arc<Durable>) -> Result<(), StoreFailure> {
         let stored = self
             .records()

@@ -8,9 +8,10 @@ use std::{fs, io};
 
 use agent_core::checkin::last_use::{LOG, ReportSchedule, TrackedServices};
 use agent_core::port::Clock;
+use agent_drive::HttpManager;
 use agent_drive::files::{Durability, Root, replace};
-use agent_drive::http_manager::HttpManager;
-use protocol::checkin::{RawSnapshot, Seconds};
+use protocol::checkin::Seconds;
+use protocol::checkin::snapshot::RawSnapshot;
 use tokio::time::{Instant, timeout};
 
 use super::nginx_log::drain;
@@ -62,7 +63,6 @@ impl UsageReports {
     }
 
     /// Whether there is nothing to report, now or after a pause.
-    #[doc(hidden)]
     pub fn is_empty(&self) -> bool {
         !self.schedule.has_pending()
     }

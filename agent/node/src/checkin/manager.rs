@@ -3,20 +3,19 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use agent_core::checkin::Agent;
-use agent_core::internal::checkin::{
-    DutyFailures, MANAGED, POSTSRSD_UNIT, add_failure, fits_into_request,
-};
+use agent_core::checkin::mail::forwarding::POSTSRSD_UNIT;
+use agent_core::checkin::{Agent, DutyFailures, MANAGED, add_failure, fits_into_request};
 use agent_core::machine::{Call, Unreachable};
 use agent_core::port::Portal;
-use agent_drive::http_manager::HttpManager;
+use agent_drive::HttpManager;
 use agent_drive::tls::{Trust, client_config};
 use agent_drive::transport::{Settings as TransportSettings, Transport};
 use http::header::USER_AGENT;
+use protocol::checkin::report::Daemon;
 use protocol::checkin::{
-    CheckIn, LastApply, RESPONSE_BYTES_MAX, Reply, Report, Service, ServiceReport, UnitState,
+    CheckIn, LastApply, RESPONSE_BYTES_MAX, Reply, Report, Service, ServiceReport,
 };
-use protocol::internal::Daemon;
+use protocol::pbx::sync::UnitState;
 
 use super::host::{Host, LEGACY_POSTFIX_UNIT};
 use super::revivals::Sample;

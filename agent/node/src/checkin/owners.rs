@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::fs::{self, Metadata};
 use std::os::unix::fs::MetadataExt as _;
 
-use agent_core::internal::checkin::OwnerAliases;
+use agent_core::checkin::OwnerAliases;
 use agent_drive::files::Root;
 use rustix::fs::{Gid, Uid};
 use rustix::process::{getegid, geteuid};

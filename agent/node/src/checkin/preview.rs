@@ -6,22 +6,18 @@ use std::{fmt, io};
 
 use agent_core::checkin::durable::Durable;
 use agent_core::checkin::facts::BootFacts;
-use agent_core::checkin::services::RenderError;
 use agent_core::checkin::task::{File, FileState};
-use agent_core::checkin::{rejection_reason, report};
-use agent_core::internal::checkin::{MANAGED, ManagedService};
+use agent_core::checkin::{MANAGED, ManagedService, RenderError, rejection_reason, report};
 use agent_core::machine::Call;
 use agent_core::port::{Host as _, Portal};
 use agent_core::time::Now;
-pub use protocol::checkin::RESPONSE_BYTES_MAX;
-use protocol::checkin::{CheckIn, Group, RawSnapshot, Reply, Seconds, Service};
+use protocol::checkin::snapshot::RawSnapshot;
+use protocol::checkin::{CheckIn, Group, Reply, Seconds, Service};
 use serde::Serialize;
 use similar::TextDiff;
 
 use super::host::Host;
 use super::secrets::{Secrets, WORLD_READABLE};
-
-pub use crate::deprecated::in_checkin_preview::*;
 
 /// The changes that a run would make to one service.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]

@@ -9,7 +9,8 @@ use std::sync::Arc;
 
 use agent_core::checkin::durable::Durable;
 use agent_drive::files::{Durability, replace};
-use protocol::checkin::{EntityTag, RawSnapshot, Service};
+use protocol::checkin::snapshot::RawSnapshot;
+use protocol::checkin::{EntityTag, Service};
 use serde::{Deserialize, Serialize};
 use serde_json::value::{RawValue, to_raw_value};
 

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use agent_core::checkin::ManagedService;
 use agent_core::checkin::durable::Durable;
 use agent_core::checkin::facts::BootFacts;
-use agent_core::internal::checkin::{ManagedService, POSTSRSD_UNIT};
+use agent_core::checkin::mail::forwarding::POSTSRSD_UNIT;
 use protocol::checkin::Service;
 
 use super::host::LEGACY_POSTFIX_UNIT;

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use protocol::checkin::RawSnapshot;
+use protocol::checkin::snapshot::RawSnapshot;
 use redaction::{SecretSet, has_secret_word};
 use serde::Deserialize;
 use serde_json::Value;

@@ -6,16 +6,14 @@ use std::fmt;
 use std::path::PathBuf;
 use std::str::FromStr;
 
+use agent_core::checkin::CA_FILE_VARIABLE;
 use agent_core::checkin::facts::BootFacts;
 use agent_core::checkin::mail::{MailSettings, QUEUE};
-use agent_core::internal::checkin::CA_FILE_VARIABLE;
-use agent_drive::base_url::BaseUrl;
+use agent_drive::BaseUrl;
 use agent_drive::files::Root;
 use protocol::checkin::snapshot::PlaintextSecret;
 use protocol::checkin::{Group, SiteId};
 use protocol::seal::Secret;
-
-pub use crate::deprecated::in_checkin_settings::*;
 
 /// The services that are managed by default.
 const DEFAULT_GROUPS: &str = "nginx,dnsmasq";

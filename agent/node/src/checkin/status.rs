@@ -12,12 +12,15 @@ use std::{fmt, io};
 use agent_core::checkin::durable::Durable;
 use agent_core::checkin::facts::BootFacts;
 use agent_core::checkin::log_event::LogEvent;
+use agent_core::checkin::mail::health_probe;
 use agent_core::checkin::probe::Probe;
-use agent_core::internal::checkin::{
-    Agent, Duty, DutyFailures, DutyResults, Findings, ManagedService, health_probe, next_attempt,
+use agent_core::checkin::{
+    Agent, Duty, DutyFailures, DutyResults, Findings, ManagedService, next_attempt,
 };
 use agent_drive::files::Root;
-use protocol::checkin::{Group, LastApply, MailStatus, Seconds, Service, UnitState};
+use protocol::checkin::snapshot::MailStatus;
+use protocol::checkin::{Group, LastApply, Seconds, Service};
+use protocol::pbx::sync::UnitState;
 use protocol::text::mask_urls;
 use protocol::time::Timestamp;
 use rustix::time::{ClockId, clock_gettime};

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::{fs, io};
 
-use agent_core::internal::checkin::{FullCounter, UDP_DROP_MINUTES, UDP_LIMIT_LOG, UdpDrop};
+use agent_core::checkin::nginx::{FullCounter, UDP_DROP_MINUTES, UDP_LIMIT_LOG, UdpDrop};
 use agent_drive::files::Root;
 
 use super::nginx_log::drain;

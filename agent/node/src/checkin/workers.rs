@@ -4,7 +4,7 @@
 
 use std::fs;
 
-use agent_core::internal::checkin::ManagedService;
+use agent_core::checkin::ManagedService;
 use agent_drive::files::Root;
 use protocol::checkin::Service;
 use rustix::process::Pid;

@@ -7,7 +7,7 @@ use std::io::{self, Write as _};
 use std::path::Path;
 use std::time::Duration;
 
-use agent_core::internal::pbx::TaskOutput;
+use agent_core::pbx::TaskOutput;
 use agent_core::pbx::k3s::s3_endpoint;
 use agent_core::pbx::task::Bucket as BucketOf;
 use agent_drive::files::Root;

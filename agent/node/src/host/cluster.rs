@@ -34,8 +34,8 @@ use std::sync::atomic::{AtomicBool, AtomicI64};
 use std::time::{Duration, SystemTime};
 
 use agent_core::pbx::task::Uid;
+use agent_drive::error_chain;
 use agent_drive::files::Root;
-use agent_drive::internal::error_chain;
 use agent_drive::transport::reachable_address;
 use http::{Request, Uri};
 use k8s_openapi::NamespaceResourceScope;

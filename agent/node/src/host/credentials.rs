@@ -2,8 +2,8 @@
 
 use std::sync::{Mutex, MutexGuard};
 
-use agent_core::internal::pbx::TaskOutput;
 use agent_core::machine::KeyHandle;
+use agent_core::pbx::TaskOutput;
 use agent_core::pbx::task::KeySlot;
 use agent_drive::crash_point;
 use agent_drive::files::Root;

@@ -2,8 +2,7 @@
 //! file, environment variable or Secret is included, and the node's secrets are removed from the
 //! logs.
 
-use agent_core::pbx::diagnostics::internal::bundle_redacted;
-use agent_core::pbx::diagnostics::{SECTION_LINES_MAX, Section};
+use agent_core::pbx::diagnostics::{SECTION_LINES_MAX, Section, bundle_redacted};
 use agent_drive::files::Root;
 use protocol::id::AgentVersion;
 use protocol::pbx::operation::DiagCollectResult;

@@ -16,8 +16,8 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 use std::time::Duration;
 
+use agent_drive::error_chain;
 use agent_drive::files::{self, Durability};
-use agent_drive::internal::error_chain;
 use agent_drive::tls::{Trust, client_config};
 use agent_drive::unmeasured::client_builder;
 use protocol::hash::Sha256Hex;
@@ -29,7 +29,6 @@ use rustls::ClientConfig;
 use sha2::{Digest as _, Sha256};
 
 use self::retry::{Failure, with_retries};
-pub use crate::deprecated::in_host_download::*;
 
 /// The HTTP clients for downloads.
 #[derive(Debug, Clone)]
@@ -95,7 +94,6 @@ impl Downloads {
     }
 
     /// Like [`Downloads::new`], with a TLS configuration that other clients share.
-    #[doc(hidden)]
     pub fn with_tls(tls: &ClientConfig, proxy: Option<&str>) -> Result<Self, DownloadError> {
         let client_error = |reason: reqwest::Error| DownloadError::Client(error_chain(&reason));
         let builder = || {

@@ -2,8 +2,8 @@
 
 use std::fs;
 
-use agent_core::internal::pbx::{Task, TaskOutput};
 use agent_core::journal::Recorded;
+use agent_core::pbx::{Task, TaskOutput};
 use protocol::id::{NodeName, OperationId};
 use protocol::pbx::operation::DrainOptions;
 

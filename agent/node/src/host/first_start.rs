@@ -7,7 +7,7 @@
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use agent_core::internal::pbx::FIRST_START_MS;
+use agent_core::pbx::FIRST_START_MS;
 use jiff::Timestamp;
 use protocol::pbx::sync::UnitState;
 use tokio::time::{Instant, sleep, timeout_at};

@@ -8,8 +8,6 @@ mod tasks;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, OnceLock};
 
-use agent_core::internal::pbx::{Agent, Task, TaskOutput};
-use agent_core::internal::{TaskRunner, probe_released};
 use agent_core::journal::Recorded;
 use agent_core::machine::{
     Evidence, FieldPath, KeyHandle, LeaseFailure, LogLine, StoreFailure, TaskFailure, Unopenable,
@@ -17,10 +15,10 @@ use agent_core::machine::{
 use agent_core::pbx::durable::Durable;
 use agent_core::pbx::facts::Observation;
 use agent_core::pbx::lease::{LeaseCall, LeaseReply};
-use agent_core::{pbx, port};
-use agent_drive::crash_point;
+use agent_core::pbx::{Agent, Task, TaskOutput};
+use agent_core::port;
 use agent_drive::files::Root;
-use agent_drive::http_portal::Signer;
+use agent_drive::{Signer, crash_point};
 use protocol::id::{AgentVersion, ClusterId, NodeName, ServerId};
 use protocol::seal::Sealed;
 use protocol::sign::Signature;
@@ -42,7 +40,7 @@ use super::updates::rehearsal::Rehearsal;
 use super::updates::slots::Slots;
 use super::{backups, monitor};
 use crate::conditions::node as kinds;
-use crate::config::{self, Config};
+use crate::config::Config;
 use crate::records::Records;
 use crate::server_id::Binding;
 use crate::state::StateDir;
@@ -110,35 +108,6 @@ impl<'a> Node<'a> {
         agent_version: AgentVersion,
         downloads: Downloads,
     ) -> Result<Self, NodeOpenError> {
-        let config = config::NodeConfig {
-            base: config.clone(),
-            server_id: None,
-        };
-        Self::open_configured(
-            root,
-            state_dir,
-            records,
-            problems,
-            &config,
-            agent_version,
-            downloads,
-        )
-        .await
-    }
-
-    /// Like [`Node::open`], with every key of the configuration file.
-    #[doc(hidden)]
-    pub async fn open_configured(
-        root: &Root,
-        state_dir: &'a StateDir,
-        records: Records<'a>,
-        problems: Vec<String>,
-        config: &config::NodeConfig,
-        agent_version: AgentVersion,
-        downloads: Downloads,
-    ) -> Result<Self, NodeOpenError> {
-        let server_id = config.server_id;
-        let config = &config.base;
         let units = Units::of(root).await?;
         let findings = K3sFindings::of_unit(&units).await?;
         let k3s = K3sFiles::of(root);
@@ -156,7 +125,7 @@ impl<'a> Node<'a> {
                 .metadata_url
                 .clone()
                 .unwrap_or_else(|| METADATA.to_owned()),
-            server_id,
+            server_id: config.server_id,
             slots: Slots::of(root),
             agent_version,
             startup_problems: problems.into_iter().chain(abandoned).collect(),
@@ -178,7 +147,6 @@ impl<'a> Node<'a> {
     }
 
     /// Makes each self-update wait until `rehearsal` passes. Only the first call has an effect.
-    #[doc(hidden)]
     pub fn rehearse_updates(&self, rehearsal: Rehearsal) {
         self.0.rehearsal.get_or_init(|| rehearsal);
     }
@@ -225,9 +193,21 @@ impl<'a> Node<'a> {
     }
 }
 
-#[doc(hidden)]
-impl TaskRunner<Agent> for Node<'_> {
-    async fn perform_task(
+impl port::Host<Agent> for Node<'_> {
+    fn observe(&self) -> impl Future<Output = Observation> + Send {
+        self.observation()
+    }
+
+    async fn open(&self, values: Vec<(FieldPath, Sealed)>) -> Result<(), Unopenable> {
+        let records = self.0.credentials.records();
+        let can_decrypt = |(_, sealed): &(FieldPath, Sealed)| records.can_decrypt(sealed);
+        match values.into_iter().find(|value| !can_decrypt(value)) {
+            Some((field, _)) => Err(Unopenable { field }),
+            None => Ok(()),
+        }
+    }
+
+    async fn perform(
         &self,
         task: &Recorded<Task>,
         lines: impl FnMut(Vec<LogLine>) + Send,
@@ -279,49 +259,13 @@ impl TaskRunner<Agent> for Node<'_> {
         }
     }
 
-    async fn probe_task(&self, task: &Recorded<Task>) -> Evidence<TaskOutput> {
+    async fn probe(&self, task: &Recorded<Task>) -> Evidence<TaskOutput> {
         match self.evidence_of(task).await {
             Evidence::Unclear(findings) => {
                 Evidence::Unclear(self.k3s_log().redactor().redact(&findings))
             }
             evidence => evidence,
         }
-    }
-}
-
-#[expect(clippy::disallowed_types, reason = "the port has the released tasks")]
-impl port::Host<pbx::Agent> for Node<'_> {
-    fn observe(&self) -> impl Future<Output = Observation> + Send {
-        self.observation()
-    }
-
-    async fn open(&self, values: Vec<(FieldPath, Sealed)>) -> Result<(), Unopenable> {
-        let records = self.0.credentials.records();
-        let can_decrypt = |(_, sealed): &(FieldPath, Sealed)| records.can_decrypt(sealed);
-        match values.into_iter().find(|value| !can_decrypt(value)) {
-            Some((field, _)) => Err(Unopenable { field }),
-            None => Ok(()),
-        }
-    }
-
-    async fn perform(
-        &self,
-        task: &Recorded<pbx::task::Task>,
-        mut lines: impl FnMut(Vec<LogLine>) + Send,
-    ) -> Result<pbx::task::TaskOutput, TaskFailure> {
-        let task = crate::deprecated::task::successor(task, &self.0.root)?;
-        loop {
-            match self.perform_task(&task, &mut lines).await? {
-                // A released engine expects the task to last as long as the download.
-                TaskOutput::Downloading => {}
-                TaskOutput::ApiDown(failure) => return Err(failure),
-                output => return Ok(output.try_into()?),
-            }
-        }
-    }
-
-    async fn probe(&self, task: &Recorded<pbx::task::Task>) -> Evidence<pbx::task::TaskOutput> {
-        probe_released(self, task).await
     }
 
     async fn lease(&self, call: LeaseCall) -> Result<LeaseReply, LeaseFailure> {
@@ -332,7 +276,7 @@ impl port::Host<pbx::Agent> for Node<'_> {
     }
 }
 
-impl port::Store<pbx::Agent> for Node<'_> {
+impl port::Store<Agent> for Node<'_> {
     async fn store(&mut self, durable: Arc<Durable>) -> Result<(), StoreFailure> {
         crash_point!("store.begins");
         let stored = self.0.credentials.records().store(&durable);

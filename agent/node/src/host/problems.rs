@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 
-use agent_core::internal::{Duties, DutyProblem};
 use agent_core::limits::Limits;
 use agent_core::time::Monotonic;
+use agent_core::{Duties, DutyProblem};
 
 use super::support::lock;
 use super::task::TaskError;

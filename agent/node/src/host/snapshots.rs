@@ -19,7 +19,7 @@ use protocol::pbx::operation::SnapshotSource;
 use serde::Serialize;
 
 pub use self::agent_view::AgentView;
-pub use self::listing::{Listing, SnapshotCopy, UnusableFile};
+pub use self::listing::Listing;
 use super::bucket::{Bucket, Buckets, current_bucket};
 use super::cluster::Cluster;
 use super::credentials::StoredSecrets;

@@ -30,7 +30,6 @@ pub(crate) use self::jobs::JobKind;
 use self::proxies::{list_unit, manager, service, unit_at};
 use super::support::if_exists;
 use crate::child;
-pub use crate::deprecated::in_host_systemd::*;
 
 /// The directory for unit files written by an administrator or the agent.
 pub const UNITS: &str = "/etc/systemd/system";

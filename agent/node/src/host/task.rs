@@ -5,10 +5,10 @@ pub(super) mod log;
 use std::io;
 use std::path::Path;
 
-use agent_core::internal::pbx::Task;
 use agent_core::journal::{Recorded, Work};
+use agent_core::pbx::Task;
+use agent_drive::error_chain;
 use agent_drive::files::{Durability, replace};
-use agent_drive::internal::error_chain;
 use protocol::id::OperationId;
 
 /// Receives the lines of an operation's log.

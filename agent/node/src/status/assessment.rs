@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use agent_core::internal::pbx::Duty;
+use agent_core::pbx::Duty;
 use agent_core::pbx::durable::{Durable, EnrollStep};
 use protocol::pbx::sync::{
     AddonReport, AddonState, ApiState, DocumentReport, DocumentResult, SyncReport,

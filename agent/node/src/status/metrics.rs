@@ -17,7 +17,6 @@ const FILE: &str = "pbx-agent.prom";
 
 impl Health {
     /// Like [`Health::write_metrics`], and lets `uninstall` find the file.
-    #[doc(hidden)]
     pub fn publish_metrics(&self, root: &Root, directory: &Path) -> io::Result<()> {
         self.write_metrics(directory)?;
         record_location(&root.path(state::PATH), &directory.join(FILE));

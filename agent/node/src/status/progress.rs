@@ -1,10 +1,10 @@
 //! The running agent's latest results. A sync report has them one interval later, and never while
 //! syncs fail.
 
-use agent_core::internal::pbx::{Duty, FailingDuty};
 use agent_core::journal::Work;
 use agent_core::log_event::LogEvent;
 use agent_core::pbx::durable::{Durable, EnrollStep};
+use agent_core::pbx::{Duty, FailingDuty};
 use protocol::id::{Generation, KeyId};
 use protocol::pbx::sync::{AddonReport, DocumentReport, DocumentResult, K3sReport, SyncReport};
 use protocol::text::printable;

@@ -32,7 +32,6 @@ impl Restarts {
     }
 
     /// Records that the agent has come up, so that its next crash is a new outage.
-    #[doc(hidden)]
     pub fn record_working(root: &Root) {
         let mut restarts = Self::read(root);
         restarts.crashes.record_working();

@@ -4,7 +4,6 @@ use std::fs;
 use std::mem;
 use std::sync::Arc;
 
-use agent_core::internal::{self, Port};
 use agent_core::log_event::LogEvent;
 use agent_core::machine::{Action, Input, Ticket, Wake};
 use agent_core::pbx::Agent;
@@ -83,7 +82,6 @@ impl StatusWriter {
     }
 
     /// Also tells `heartbeat` what the agent is doing.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_heartbeat(mut self, heartbeat: Arc<Heartbeat>) -> Self {
         self.heartbeat = Some(heartbeat);
@@ -91,7 +89,6 @@ impl StatusWriter {
     }
 
     /// Publishes the release keys that this process trusts.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_release_keys(mut self, keys: impl IntoIterator<Item = KeyId>) -> Self {
         self.progress.release_keys = Some(keys.into_iter().collect());
@@ -100,7 +97,6 @@ impl StatusWriter {
     }
 
     /// For a process that stays idle without running the engine.
-    #[doc(hidden)]
     pub fn idle(root: &Root) -> Self {
         let mut writer = Self::of(root);
         writer.phase = Phase::Idle;
@@ -282,53 +278,19 @@ impl Watch<Agent> for StatusWriter {
         });
     }
 
+    fn machine_settled(&mut self, agent: &Agent) {
+        if let Some(latest) = &mut self.unwritten_latest {
+            for duty in agent.failing_duties() {
+                latest.add_duty(duty);
+            }
+        }
+        self.write_restart_wait(agent.restart_waits_until());
+    }
+
     /// By now the engine has logged all consequences of its input.
     fn wake(&mut self, _: Now, _: Option<Wake>) {
         self.write_latest();
         self.write_sync();
         self.write_phase();
-    }
-}
-
-/// Lets a [`StatusWriter`] watch the current engine. Unlike the released one, that names its
-/// failing duties and the maintenance window that it waits for.
-#[derive(Debug)]
-pub struct StatusWatch(Port<StatusWriter>);
-
-impl StatusWatch {
-    pub fn new(writer: StatusWriter) -> Self {
-        Self(Port(writer))
-    }
-
-    fn port(&mut self) -> &mut impl Watch<internal::pbx::Agent> {
-        &mut self.0
-    }
-}
-
-impl Watch<internal::pbx::Agent> for StatusWatch {
-    fn boot(&mut self, now: Now, durable: &Durable) {
-        self.port().boot(now, durable);
-    }
-
-    fn input(&mut self, now: Now, input: &Input<internal::pbx::Agent>) {
-        self.port().input(now, input);
-    }
-
-    fn action(&mut self, now: Now, action: &Action<internal::pbx::Agent>) {
-        self.port().action(now, action);
-    }
-
-    fn machine_settled(&mut self, agent: &internal::pbx::Agent) {
-        let Port(writer) = &mut self.0;
-        if let Some(latest) = &mut writer.unwritten_latest {
-            agent
-                .failing_duties()
-                .for_each(|duty| latest.add_duty(duty));
-        }
-        writer.write_restart_wait(agent.restart_waits_until());
-    }
-
-    fn wake(&mut self, now: Now, wake: Option<Wake>) {
-        self.port().wake(now, wake);
     }
 }

@@ -10,19 +10,19 @@ use agent_core::checkin::facts::BootFacts;
 use agent_core::checkin::mail::MailSettings;
 use agent_core::checkin::mailboxes::{MailboxScan, Unclaimed};
 use agent_core::checkin::task::{File, FileState};
-use agent_core::internal::checkin::{
-    Agent, HostState, InspectRequest, LEASES, MANAGED, Task, TaskOutput,
-};
+use agent_core::checkin::{Agent, HostState, InspectRequest, LEASES, MANAGED, Task, TaskOutput};
 use agent_core::machine::{Action, Input, Machine as _, StoreFailure, TaskFailure};
 use agent_core::seed::Seed;
 use agent_core::time::{Monotonic, Now, Wall};
 use agent_drive::files::Root;
 use agent_node::checkin::status::{RunFindings, Status, duty_failures};
 use fleet_sim::site::SimSite;
+use protocol::checkin::snapshot::RawSnapshot;
 use protocol::checkin::{
-    CheckIn, EntityTag, Group, LastApply, RawSnapshot, Reply, Service, ServiceReport, SiteId,
-    UnitState, VolumeId, VolumeResult,
+    CheckIn, EntityTag, Group, LastApply, Reply, Service, ServiceReport, SiteId, VolumeId,
+    VolumeResult,
 };
+use protocol::pbx::sync::UnitState;
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 

@@ -2,9 +2,9 @@
 
 use std::panic::catch_unwind;
 
-use agent_core::internal::pbx::Task;
 use agent_core::limits::Limits;
-use fleet_sim::internal::ChosenFault;
+use agent_core::pbx::Task;
+use fleet_sim::simulation::ChosenFault;
 use protocol::id::OperationId;
 use protocol::pbx::sync::{AddonState, DocumentResult};
 use serde_json::json;

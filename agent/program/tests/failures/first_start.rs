@@ -1,6 +1,6 @@
 //! A node whose k3s does not come up in its enrollment.
 
-use fleet_sim::internal::ChosenFault;
+use fleet_sim::simulation::ChosenFault;
 use protocol::pbx::sync::{ApiState, UnitState};
 use serde_json::{Value, json};
 

@@ -221,7 +221,12 @@ impl Lab {
                       metadata_url: http://metadata.invalid/\n";
         let version = self.simulation.host(AGENT).agent_version().clone();
         let root = Root::new(self.directory.path());
-        Health::of(&root, version, Ok(Config::parse(config).unwrap())).unwrap()
+        Health::of(
+            &root,
+            version,
+            Ok(Config::parse(config, &Default::default()).unwrap()),
+        )
+        .unwrap()
     }
 
     /// The conditions in `status` that raise an alert.

@@ -3,19 +3,18 @@
 
 use std::collections::BTreeSet;
 
-use agent_core::internal::pbx::{Agent, Task};
 use agent_core::journal::{Recorded, Work};
 use agent_core::machine::{Action, Input, Wake};
 use agent_core::pbx::durable::Durable;
 use agent_core::pbx::lease::LeaseCall;
+use agent_core::pbx::{Agent, Task};
 use agent_core::port::Watch as _;
 use agent_core::time::{Monotonic, Now};
 use agent_drive::files::Root;
-use agent_node::status::{StatusWatch, StatusWriter};
+use agent_node::status::StatusWriter;
 use fleet_sim::host::SimHost;
-use fleet_sim::internal::ChosenFault;
 use fleet_sim::invariants::{AgentMonitor, InvariantCheckers};
-use fleet_sim::simulation::Observer;
+use fleet_sim::simulation::{ChosenFault, Observer};
 use protocol::pbx::call::{Request, ResponseBody};
 
 use crate::every_task::name_of;
@@ -60,7 +59,7 @@ pub(crate) struct Watcher {
     pub(crate) problems: BTreeSet<String>,
     monitors: Vec<AgentMonitor>,
     root: Root,
-    status: Option<StatusWatch>,
+    status: Option<StatusWriter>,
     now: Monotonic,
 }
 
@@ -80,7 +79,7 @@ impl Watcher {
         }
     }
 
-    fn status_of(&mut self, agent: usize) -> Option<&mut StatusWatch> {
+    fn status_of(&mut self, agent: usize) -> Option<&mut StatusWriter> {
         self.status.as_mut().filter(|_| agent == AGENT)
     }
 }
@@ -96,13 +95,13 @@ impl Observer for Watcher {
         self.monitors[agent].boot(now, durable, &mut self.checkers);
         if agent == AGENT {
             self.status = None;
-            let mut status = StatusWatch::new(StatusWriter::of(&self.root));
+            let mut status = StatusWriter::of(&self.root);
             status.boot(now, durable);
             self.status = Some(status);
         }
     }
 
-    fn on_input(&mut self, agent: usize, now: Now, input: &Input<Agent>) {
+    fn input(&mut self, agent: usize, now: Now, input: &Input<Agent>) {
         self.now = now.monotonic;
         self.monitors[agent].on_input(now, input, &mut self.checkers);
         if let Some(status) = self.status_of(agent) {
@@ -116,7 +115,7 @@ impl Observer for Watcher {
         }
     }
 
-    fn on_action(&mut self, agent: usize, now: Now, action: &Action<Agent>) {
+    fn action(&mut self, agent: usize, now: Now, action: &Action<Agent>) {
         self.now = now.monotonic;
         if let Action::Call(_, call) = action
             && let Request::Sync(report) = &call.request

@@ -9,8 +9,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::sync::{Arc, Mutex};
 
-use agent_core::internal::TaskRunner as _;
-use agent_core::internal::pbx::{Task, TaskOutput};
 use agent_core::journal::{Journal, Ledger, Recorded, StepRecord, Work};
 use agent_core::machine::{Evidence, KeyHandle};
 use agent_core::pbx::addon::object::{
@@ -22,6 +20,8 @@ use agent_core::pbx::task::{
     Account, AccountName, Bucket, DeletionTarget, DropIns, KeySlot, Program, RestoreSource,
     Secrets, StopReason, SubjectHash,
 };
+use agent_core::pbx::{Task, TaskOutput};
+use agent_core::port::Host as _;
 use agent_core::time::Monotonic;
 use agent_drive::files::Root;
 use agent_drive::tls::Trust;
@@ -32,9 +32,8 @@ use agent_node::records::Records;
 use agent_node::state::StateDir;
 use fleet_sim::cluster::SimCluster;
 use fleet_sim::faults::NodeFaults;
-use fleet_sim::host::{CrashScope, Interruption, Server, SimHost};
-use fleet_sim::internal::TaskOutcome;
-use mock_portal::internal::kubernetes::VERSION;
+use fleet_sim::host::{CrashScope, Interruption, Server, SimHost, TaskOutcome};
+use mock_portal::kubernetes::VERSION;
 use protocol::hash::Sha256Hex;
 use protocol::id::{EntryName, NodeName, ServerId};
 use protocol::pbx::enroll::{BootstrapSecrets, EnrollResponse};
@@ -133,7 +132,8 @@ impl<'a> RealHost<'a> {
 
     fn open(lab: &Lab, state_dir: &'a StateDir) -> Node<'a> {
         let (records, stored_state) = Records::open(state_dir).unwrap();
-        let config = Config::parse(&lab.read("etc/pbx-agent/config.yaml")).unwrap();
+        let config =
+            Config::parse(&lab.read("etc/pbx-agent/config.yaml"), &Default::default()).unwrap();
         let downloads = Downloads::new(&Trust::Platform, None).unwrap();
         let version = "1.4.0".parse().unwrap();
         let root = Root::new(lab.path(""));
@@ -159,7 +159,7 @@ impl Host for RealHost<'_> {
         };
         let result = self.lab.runtime.block_on(async {
             tokio::select! {
-                result = self.node.perform_task(task, |_| {}) => Some(result),
+                result = self.node.perform(task, |_| {}) => Some(result),
                 () = reboot => None,
             }
         });
@@ -185,7 +185,7 @@ impl Host for RealHost<'_> {
     }
 
     fn evidence(&self, task: &Recorded<Task>) -> Evidence<TaskOutput> {
-        self.lab.runtime.block_on(self.node.probe_task(task))
+        self.lab.runtime.block_on(self.node.probe(task))
     }
 
     fn observe(&mut self) {

@@ -16,7 +16,7 @@ use axum::Router;
 #[cfg(feature = "lab")]
 use axum::http::{StatusCode, Uri};
 use axum::routing::get;
-use mock_portal::internal::kubernetes::Kubernetes;
+use mock_portal::kubernetes::Kubernetes;
 use mock_portal::tls::Certificate;
 use mock_portal::{Config, RunningServer, Server};
 use protocol::dialect::Dialect;

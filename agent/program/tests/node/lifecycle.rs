@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, SystemTime};
 
-use mock_portal::internal::kubernetes::VERSION;
+use mock_portal::kubernetes::VERSION;
 use protocol::id::OperationId;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::PathBuf;
 
 use axum::Router;
-use mock_portal::internal::node_services::{Folder, K3S, etcd_snapshot, s3};
+use mock_portal::node_services::{Folder, K3S, etcd_snapshot, s3};
 use protocol::hash::Sha256Hex;
 
 use crate::lab::{Lab, NODE};

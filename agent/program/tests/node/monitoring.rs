@@ -1,7 +1,7 @@
 //! What `status` and the metrics show about a frozen agent, a rejected document and a failed
 //! update.
 
-use mock_portal::internal::kubernetes::VERSION;
+use mock_portal::kubernetes::VERSION;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
 

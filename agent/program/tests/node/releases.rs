@@ -1,7 +1,7 @@
 //! Releases with a runnable agent. The binary of each version is a shell script that starts the
 //! real one with that version.
 
-use mock_portal::internal::kubernetes::VERSION;
+use mock_portal::kubernetes::VERSION;
 use protocol::hash::Sha256Hex;
 use serde_json::{Value, json};
 

@@ -3,9 +3,9 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use record::internal::{ErrorStatuses, RequestError, error_name};
-use record::micros::Window;
-use record::{ByLabel, Endpoint, Outcome};
+use protocol::endpoint::Endpoint;
+use record::traffic::{ErrorStatuses, RequestError, error_name};
+use record::{ByLabel, Outcome, Window};
 use serde_json::Value;
 
 use super::TimeCharts;

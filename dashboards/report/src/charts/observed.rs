@@ -2,11 +2,10 @@
 
 mod levels;
 
-use record::Micros;
-use record::internal::{
+use record::run::{
     OBSERVED_STEPS_MAX, ObservedSeries, ObservedTarget, PROCESS_CPU, PROCESS_FILES, PROCESS_MEMORY,
 };
-use record::micros::Window;
+use record::{Micros, Window};
 use serde_json::{Value, json};
 
 use self::levels::Level;

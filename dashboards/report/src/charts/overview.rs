@@ -3,9 +3,8 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use record::internal::{INCIDENTS_SHOWN, Problem};
-use record::micros::Window;
-use record::{Label as _, Outcome};
+use record::diagnosis::{INCIDENTS_SHOWN, Problem};
+use record::{Label as _, Outcome, Window};
 use serde_json::{Value, json};
 
 use super::{QUANTILES, TimeCharts, micros};

@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use record::internal::CompleteResult;
-use record::{Decision, Endpoint, Quantity};
+use protocol::endpoint::Endpoint;
+use record::{Decision, Quantity, RunResult};
 
 use super::outliers::{Outlier, remove_outliers};
 use super::run::ComparedRun;
@@ -46,43 +46,42 @@ impl BaselineComparison {
             baselines.chain([candidate.result])
         };
 
-        let mut add_row =
-            |endpoint, statistic, of: &dyn Fn(&CompleteResult) -> Option<Measured>| {
-                let Some(candidate) = of(candidate.result) else {
-                    return;
-                };
-                let measured: BTreeMap<usize, Measured> = used
-                    .iter()
-                    .filter_map(|baseline| Some((baseline.number, of(baseline.run.result)?)))
-                    .collect();
-                let mut estimates = measured
-                    .iter()
-                    .map(|(number, it)| (*number, it.estimate))
-                    .collect();
-                for outlier in remove_outliers(&mut estimates) {
-                    let Outlier {
-                        baseline,
-                        value,
-                        median,
-                    } = outlier;
-                    let row = format!("{endpoint} {statistic} ({value}, median {median})");
-                    outliers.entry(baseline).or_default().push(row);
-                }
-                let remaining = estimates.iter().map(|(number, _)| &measured[number]);
-                let Some([lowest, median, highest]) = spread(remaining.collect()) else {
-                    return;
-                };
-                let assessment = if median.estimate.is_throughput() {
-                    assess(highest, lowest, &candidate)
-                } else {
-                    assess(lowest, highest, &candidate)
-                };
-                let [baseline, candidate] = [median.estimate, candidate.estimate];
-                let row = Difference::new(endpoint, statistic, &baseline, &candidate, assessment);
-                comparison.rows.push(row);
-                ranges.push([lowest.estimate.quantity, highest.estimate.quantity]);
-                approximate.push([baseline.is_approximate, candidate.is_approximate]);
+        let mut add_row = |endpoint, statistic, of: &dyn Fn(&RunResult) -> Option<Measured>| {
+            let Some(candidate) = of(candidate.result) else {
+                return;
             };
+            let measured: BTreeMap<usize, Measured> = used
+                .iter()
+                .filter_map(|baseline| Some((baseline.number, of(baseline.run.result)?)))
+                .collect();
+            let mut estimates = measured
+                .iter()
+                .map(|(number, it)| (*number, it.estimate))
+                .collect();
+            for outlier in remove_outliers(&mut estimates) {
+                let Outlier {
+                    baseline,
+                    value,
+                    median,
+                } = outlier;
+                let row = format!("{endpoint} {statistic} ({value}, median {median})");
+                outliers.entry(baseline).or_default().push(row);
+            }
+            let remaining = estimates.iter().map(|(number, _)| &measured[number]);
+            let Some([lowest, median, highest]) = spread(remaining.collect()) else {
+                return;
+            };
+            let assessment = if median.estimate.is_throughput() {
+                assess(highest, lowest, &candidate)
+            } else {
+                assess(lowest, highest, &candidate)
+            };
+            let [baseline, candidate] = [median.estimate, candidate.estimate];
+            let row = Difference::new(endpoint, statistic, &baseline, &candidate, assessment);
+            comparison.rows.push(row);
+            ranges.push([lowest.estimate.quantity, highest.estimate.quantity]);
+            approximate.push([baseline.is_approximate, candidate.is_approximate]);
+        };
 
         if runs().any(enrolls_in_warm_up) {
             for (name, quantile) in WHOLE_RUN {

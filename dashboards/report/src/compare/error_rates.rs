@@ -1,7 +1,8 @@
 //! How often the gate stops an unchanged portal, and how often it misses a worse one. Each figure
 //! comes from 1,000 pairs of runs with seeded response times.
 
-use record::{Endpoint, Exit, Histogram, Micros};
+use protocol::endpoint::Endpoint;
+use record::{Exit, Histogram, Micros};
 
 use super::significance::{Proportion, assess};
 use super::steps::Steps;

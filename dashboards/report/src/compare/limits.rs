@@ -3,7 +3,8 @@
 use record::{Decision, Exit, Micros, Quantity};
 
 use super::steps::Steps;
-use super::{Assessment, Comparison, Difference, WHOLE_RUN};
+use super::{Comparison, Difference, WHOLE_RUN};
+use crate::compare::significance::Assessment;
 
 /// A statistic of an endpoint that can be a regression.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

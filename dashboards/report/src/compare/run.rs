@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use record::internal::CompleteResult;
-use record::timeline::StepStatus;
+use record::RunResult;
+use record::run::StepStatus;
 
 static NO_STEPS: BTreeSet<usize> = BTreeSet::new();
 
@@ -21,7 +21,7 @@ pub enum LoadComparison {
 /// A result, with what the caller knows about it.
 #[derive(Debug, Clone, Copy)]
 pub struct ComparedRun<'a> {
-    pub(super) result: &'a CompleteResult,
+    pub(super) result: &'a RunResult,
     /// The name by which warnings refer to it.
     pub(super) file: Option<&'a str>,
     /// Without it, a baseline must have the same scenario text as the candidate.
@@ -29,7 +29,7 @@ pub struct ComparedRun<'a> {
 }
 
 impl<'a> ComparedRun<'a> {
-    pub fn new(result: &'a CompleteResult, file: &'a str) -> Self {
+    pub fn new(result: &'a RunResult, file: &'a str) -> Self {
         Self {
             file: Some(file),
             ..Self::unnamed(result)
@@ -45,7 +45,7 @@ impl<'a> ComparedRun<'a> {
         }
     }
 
-    pub(crate) fn unnamed(result: &'a CompleteResult) -> Self {
+    pub(crate) fn unnamed(result: &'a RunResult) -> Self {
         Self {
             result,
             file: None,

@@ -2,8 +2,7 @@
 //! overloaded run or an edited scenario does not block a job until it has left the history, and an
 //! outage does not make later outages look normal.
 
-use record::Verdict;
-use record::internal::pluralize;
+use record::{Verdict, pluralize};
 
 use super::run::ComparedRun;
 use super::{Comparison, setup_differences, unreliability};
@@ -104,9 +103,11 @@ fn remove_failed(used: &mut Vec<Baseline<'_>>) -> Vec<String> {
 }
 
 fn is_same(one: ComparedRun<'_>, other: ComparedRun<'_>) -> bool {
-    // In virtual time, different runs have the same start.
-    one.result.run == other.result.run
-        && (!other.result.is_virtual() || one.result.released == other.result.released)
+    let one = one.result;
+    let other = other.result;
+    // In virtual time, different runs have the same start. Their notes have their digests.
+    let has_same_requests = || one.notes == other.notes && one.samples == other.samples;
+    one.run == other.run && (!other.is_virtual() || has_same_requests())
 }
 
 fn add_new(messages: &mut Vec<String>, mut more: Vec<String>) {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use record::internal::pluralize;
+use record::pluralize;
 
 use super::run::ComparedRun;
 use super::selection::Baseline;

@@ -6,8 +6,8 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use record::Endpoint;
-use record::internal::CompleteResult;
+use protocol::endpoint::Endpoint;
+use record::RunResult;
 
 use super::Parsers;
 use super::columns::{AGENTS, TEMPO};
@@ -37,7 +37,7 @@ pub(super) struct Setup {
 }
 
 impl Setup {
-    pub(super) fn of(result: &CompleteResult, added_steps: &[String]) -> Self {
+    pub(super) fn of(result: &RunResult, added_steps: &[String]) -> Self {
         let has_planned_end =
             !result.interrupted && result.stopped.is_none() && result.capacity.is_none();
         Self {

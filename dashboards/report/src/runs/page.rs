@@ -1,8 +1,7 @@
 //! The table and its charts as a self-contained page without scripts.
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-use record::internal::pluralize;
-use record::{Label as _, Verdict};
+use record::{Label as _, Verdict, pluralize};
 use serde_json::{Value, json};
 
 use super::axis::{self, Axis};

@@ -2,9 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use record::internal::{CompleteResult, SuiteRun, pluralize};
-use record::result::RunInfo;
-use record::{Endpoint, Verdict};
+use protocol::endpoint::Endpoint;
+use record::{RunInfo, RunResult, SuiteRun, Verdict, pluralize};
 
 use super::differences::Setup;
 use crate::compare::{ComparedRun, Estimate, Statistic, estimate};
@@ -46,7 +45,7 @@ struct Statistics {
 
 impl Run {
     /// `added_steps` describes the steps of `--fault` and of the dashboard.
-    pub fn of_result(name: String, result: &CompleteResult, added_steps: &[String]) -> Self {
+    pub fn of_result(name: String, result: &RunResult, added_steps: &[String]) -> Self {
         let stored = Stored {
             info: result.run.clone(),
             is_virtual: result.is_virtual(),
@@ -124,7 +123,7 @@ impl Run {
 }
 
 impl Statistics {
-    fn of(result: &CompleteResult) -> Option<Self> {
+    fn of(result: &RunResult) -> Option<Self> {
         let endpoint = [Endpoint::Sync, Endpoint::CheckIn]
             .into_iter()
             .find(|endpoint| result.figures.endpoints[*endpoint].ended > 0)?;
@@ -138,7 +137,7 @@ impl Statistics {
     }
 }
 
-fn caveats(result: &CompleteResult) -> Vec<String> {
+fn caveats(result: &RunResult) -> Vec<String> {
     let mut caveats = Vec::new();
     if result.verdict == Verdict::Overloaded {
         caveats.push("overloaded: the numbers are unreliable".to_owned());

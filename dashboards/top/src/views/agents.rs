@@ -4,11 +4,9 @@ use std::ops::RangeInclusive;
 
 use ratatui::layout::Rect;
 use ratatui::text::Line;
-use record::agents::AgentName;
-use record::agents::{AgentPage, AgentQuery, AgentRow, IdleWhy};
-use record::evaluation::grouped;
-use record::label::Label as _;
-use record::series::Gauge;
+use record::population::{AgentName, AgentPage, AgentQuery, AgentRow, IdleWhy};
+use record::traffic::Gauge;
+use record::{Label as _, grouped};
 
 use super::Scene;
 use crate::key::Key;

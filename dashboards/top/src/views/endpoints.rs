@@ -1,9 +1,9 @@
 //! The Endpoints view: request counts with a column per endpoint and a row per outcome.
 
+use protocol::endpoint::Endpoint;
 use ratatui::text::Line;
-use record::counters::EndpointCounters as Counters;
-use record::evaluation::grouped;
-use record::{Endpoint, Outcome};
+use record::traffic::EndpointCounters as Counters;
+use record::{Outcome, grouped};
 
 use super::Scene;
 use super::latency;

@@ -3,8 +3,8 @@
 use ratatui::buffer::Buffer;
 use ratatui::layout::{Constraint, Layout, Rect};
 use ratatui::text::Line;
-use record::evaluation::grouped;
-use record::series::Gauge;
+use record::grouped;
+use record::traffic::Gauge;
 
 use super::Scene;
 use super::chart::{Series, TimeChart, Unit};

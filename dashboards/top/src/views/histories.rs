@@ -1,8 +1,8 @@
 //! The Agents view of a stored result: the histories of the agents that failed expectations name.
 
 use ratatui::text::Line;
-use record::Snapshot;
-use record::history::HistoryEventKind;
+use record::population::HistoryEventKind;
+use record::snapshot::Snapshot;
 
 use super::Scene;
 use crate::text::{rule, wrapped_lines};

@@ -3,8 +3,8 @@
 //!
 //! Response time is measured from the scheduled start, and service time from the first byte sent.
 
+use protocol::endpoint::Endpoint;
 use ratatui::text::Line;
-use record::Endpoint;
 
 use super::Scene;
 use crate::history::Quantile;

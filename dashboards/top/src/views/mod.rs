@@ -23,9 +23,8 @@ pub(crate) use self::histories::has_histories;
 use ratatui::buffer::Buffer;
 use ratatui::layout::Rect;
 use ratatui::text::Line;
-use record::internal::Dashboard;
-use record::snapshot::Arrivals;
-use record::{Micros, Snapshot, progress_line};
+use record::snapshot::{Arrivals, Snapshot, progress_line};
+use record::{Dashboard, Micros};
 
 use crate::fault::Fault;
 use crate::fault_dialog::FaultDialog;

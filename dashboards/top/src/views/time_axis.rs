@@ -2,8 +2,7 @@
 
 use ratatui::buffer::Buffer;
 use ratatui::layout::Rect;
-use record::Micros;
-use record::micros::Window;
+use record::{Micros, Window};
 
 use super::Scene;
 use crate::text::display_width;

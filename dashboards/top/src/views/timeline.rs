@@ -4,9 +4,9 @@
 use std::collections::BTreeMap;
 
 use ratatui::text::Line;
-use record::Snapshot;
-use record::evaluation::grouped;
-use record::timeline::{Step, StepOutcome, StepStatus};
+use record::grouped;
+use record::run::{Step, StepOutcome, StepStatus};
+use record::snapshot::Snapshot;
 
 use super::{Scene, overview};
 use crate::fault::{Fault, countdown};

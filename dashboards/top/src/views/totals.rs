@@ -1,10 +1,8 @@
 //! The whole run's response times and bytes by endpoint, and a histogram of the busiest endpoint.
 
+use protocol::endpoint::Endpoint;
 use ratatui::text::Line;
-use record::Endpoint;
-use record::Micros;
-use record::evaluation::grouped;
-use record::histogram::Histogram;
+use record::{Histogram, Micros, grouped};
 
 use super::Scene;
 use crate::text::{format_bytes, line, rule, span};

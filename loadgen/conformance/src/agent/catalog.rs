@@ -2,10 +2,8 @@
 
 use protocol::endpoint::Endpoint::{self, CheckIn, Enroll, Events, Manifest, RotateKey, Sync};
 use protocol::problem::ProblemCode;
-use record::result::Protocol;
-use scenario::fault::FaultSite;
-use scenario::fault::kind::{Framing, Json};
-use scenario::internal::{Fault, FaultRule, Injection};
+use record::population::Protocol;
+use scenario::fault::{Fault, FaultRule, FaultSite, Framing, Injection, Json};
 use serde_json::{Value, json};
 
 use super::bench::problem;

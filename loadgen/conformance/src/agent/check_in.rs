@@ -1,7 +1,7 @@
 //! The check-in protocol.
 
-use fleet_base::process::exchange::Exchange;
-use mock_portal::internal::check_in::CheckInReport;
+use fleet::process::exchange::Exchange;
+use mock_portal::journal::CheckInReport;
 use protocol::checkin::{LastApply, Reply};
 use protocol::endpoint::Endpoint::CheckIn;
 use record::Outcome;

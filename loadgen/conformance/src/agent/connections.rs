@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use fleet_base::process::monitor::backoff::least_total;
+use fleet::process::monitor::backoff::least_total;
 use protocol::endpoint::Endpoint::{self, CheckIn, Enroll};
 use record::Micros;
-use scenario::internal::Fault;
+use scenario::fault::Fault;
 use serde_json::json;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep};

@@ -3,12 +3,12 @@
 
 use std::time::Duration;
 
-use fleet_base::process::stalls::STALL;
+use fleet::process::stalls::STALL;
 use futures_util::future::join;
 use protocol::endpoint::Endpoint::{CheckIn, Sync};
 use protocol::pbx::sync::{DocumentResult, SyncReport};
 use record::Micros;
-use record::result::Protocol;
+use record::population::Protocol;
 use tokio::time::Instant;
 
 use super::bench::Bench;

@@ -1,13 +1,13 @@
 //! The latest exchanges of a case, as HAR entries without secrets.
 
-use agent_drive::{RawResponse, TimeoutMode};
-use fleet_base::evidence::{Capture, Redactor};
-use fleet_base::process::exchange::Exchange;
-use fleet_base::process::node::Node;
-use fleet_base::targets::address::TargetAddress;
+use agent_drive::transport::{RawResponse, TimeoutMode};
+use fleet::evidence::{Capture, Redactor};
+use fleet::process::exchange::Exchange;
+use fleet::process::node::Node;
+use fleet::targets::address::TargetAddress;
 use http::HeaderMap;
 use protocol::dialect::Dialect;
-use record::internal::RecordedExchange;
+use record::traffic::RecordedExchange;
 
 use crate::exchanges::ExchangeLog;
 
@@ -38,7 +38,7 @@ impl Evidence {
     pub(super) fn push(&mut self, exchange: &Exchange) {
         let entry = &exchange.entry;
         let messages = &exchange.messages;
-        let request = agent_drive::Exchange {
+        let request = agent_drive::transport::Exchange {
             method: entry.method.clone(),
             path: &entry.target,
             headers: messages.headers.clone(),

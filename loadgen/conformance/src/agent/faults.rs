@@ -2,16 +2,14 @@
 
 use std::time::Duration;
 
-use fleet_base::process::exchange::Exchange;
-use fleet_base::process::stalls::significant_delay;
+use fleet::process::exchange::Exchange;
+use fleet::process::stalls::significant_delay;
 use portal_core::control::OperationStatus;
 use protocol::endpoint::Endpoint::{self, CheckIn, Enroll, Events, Manifest, RotateKey, Sync};
 use protocol::id::{AgentVersion, Generation, OperationId};
 use record::Micros;
-use record::result::Protocol;
-use scenario::fault::FaultSite;
-use scenario::fault::kind::{Document, Framing, Json};
-use scenario::internal::Fault;
+use record::population::Protocol;
+use scenario::fault::{Document, Fault, FaultSite, Framing, Json};
 use serde_json::json;
 use tokio::time::Instant;
 

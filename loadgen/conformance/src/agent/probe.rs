@@ -4,16 +4,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use fleet_base::process::clock::FakeClock;
-use fleet_base::process::command::Build;
-use fleet_base::process::host::has_started_k3s;
-use fleet_base::process::storage::Storage;
+use fleet::process::clock::FakeClock;
+use fleet::process::command::Build;
+use fleet::process::storage::Storage;
+use mock_portal::node_services::layout::has_started_k3s;
 use portal_core::control::OperationStatus;
 use protocol::endpoint::Endpoint::Sync;
 use protocol::id::AgentVersion;
 use protocol::pbx::call::Request;
 use protocol::pbx::sync::DocumentResult::ManifestRejected;
-use scenario::internal::NodeUse;
+use scenario::NodeUse;
 use serde_json::json;
 use tokio::sync::mpsc::unbounded_channel;
 use tokio::time::{Instant, timeout};

@@ -4,13 +4,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use fleet_base::plan::NotStarted;
-use fleet_base::process::command::Build;
-use fleet_base::process::stalls::{
-    STALL, Stalls, WRITES_PER_STEP, significant_delay, step_delay_max,
-};
+use fleet::plan::NotStarted;
+use fleet::process::command::Build;
+use fleet::process::stalls::{STALL, Stalls, WRITES_PER_STEP, significant_delay, step_delay_max};
 use record::Micros;
-use record::result::Protocol;
+use record::population::Protocol;
 use tokio::runtime::Runtime;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::{OnceCell, Semaphore};

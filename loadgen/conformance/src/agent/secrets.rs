@@ -4,8 +4,7 @@
 use portal_core::control::OperationStatus;
 use protocol::dialect::Message;
 use protocol::endpoint::Endpoint::{self, Enroll, Sync};
-use protocol::internal::Kind;
-use protocol::pbx::operation::{EventState, OperationEvent};
+use protocol::pbx::operation::{EventState, Kind, OperationEvent};
 use protocol::pbx::sync::DocumentResult::UnsealedSecret;
 use serde_json::{Value, json};
 

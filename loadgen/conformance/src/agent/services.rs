@@ -3,12 +3,12 @@
 
 use std::time::Duration;
 
-use fleet_base::process::exchange::Exchange;
+use fleet::process::exchange::Exchange;
 use http::StatusCode;
-use mock_portal::internal::tap::ServiceFault::{
+use mock_portal::tap::ServiceFault::{
     self, CloseBefore, CloseInBody, HangBefore, HangInBody, Page, WrongByte,
 };
-use mock_portal::internal::tap::ServiceTap;
+use mock_portal::tap::ServiceTap;
 use protocol::endpoint::Endpoint::{Manifest, Sync};
 use protocol::id::AgentVersion;
 use protocol::pbx::sync::DocumentResult::Applied;

@@ -1,7 +1,7 @@
 //! Finds retries that were signed before their backoff. A portal rejects those once the waits
 //! exceed the skew that it accepts, but at a small tempo no wait is that long.
 
-use fleet_base::process::exchange::Exchange;
+use fleet::process::exchange::Exchange;
 use protocol::endpoint::Endpoint;
 
 use crate::{Check, ensure};

@@ -14,7 +14,7 @@
 #[cfg(test)]
 mod error_rates;
 
-use fleet_base::process::monitor::backoff::least_first_waits;
+use fleet::process::monitor::backoff::least_first_waits;
 
 /// A measured wait, and the range of what the agent may have intended.
 #[derive(Debug, Clone, Copy)]

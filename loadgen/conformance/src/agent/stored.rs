@@ -1,6 +1,6 @@
 //! The duties that need stored state. Each is checked across a restart and across an update.
 
-use fleet_base::process::exchange::Exchange;
+use fleet::process::exchange::Exchange;
 use protocol::endpoint::Endpoint::{Enroll, Events, RotateKey, Sync};
 use protocol::id::AgentVersion;
 use protocol::pbx::call::Request;

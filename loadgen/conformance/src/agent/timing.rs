@@ -19,8 +19,8 @@
 
 use std::time::Duration;
 
-use fleet_base::process::exchange::Exchange;
-use fleet_base::process::stalls::STALL;
+use fleet::process::exchange::Exchange;
+use fleet::process::stalls::STALL;
 use protocol::endpoint::Endpoint::{self, Enroll, Sync};
 use record::Micros;
 use serde_json::{Value, json};

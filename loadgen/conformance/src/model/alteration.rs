@@ -2,8 +2,7 @@
 //! it is.
 
 use http::Method;
-use protocol::dialect::Dialect;
-use protocol::internal::HeaderField;
+use protocol::dialect::{Dialect, HeaderField};
 use protocol::limits::{BODY_BYTES_MAX, JSON_DEPTH_MAX};
 use serde_json::{Value, json};
 

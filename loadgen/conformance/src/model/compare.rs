@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use fleet_base::content::{
+use fleet::content::{
     TEXT_FIELDS, added_parameter, difference, differences, leftover, report_difference,
 };
 use protocol::json::RawJson;
@@ -275,7 +275,7 @@ pub(super) fn offer(keys: Keys, expected: &Value, received: &Value) -> Vec<Diffe
             let offer: OperationOffer =
                 protocol::json::parse(received.to_string().as_bytes()).ok()?;
             let error = offer.ignored_params().err()?;
-            protocol::internal::Kind::of(&offer.kind).map(|_| error.to_string())
+            protocol::pbx::operation::Kind::of(&offer.kind).map(|_| error.to_string())
         };
         let mut changes = plain_differences(&expected, &actual);
         changes.extend(added_parameter(&expected, &actual));

@@ -1,9 +1,9 @@
 //! The model: a `portal-core` portal in memory, behind the same requests and adapter calls as the
 //! portal under test.
 
-use fleet_base::content::report_as_sent;
-use portal_core::control::{TokenLine, TokensInput};
-use portal_core::{Body, Control, Portal, PortalNow, RawRequest, Settings, Shards};
+use fleet::content::report_as_sent;
+use portal_core::control::{Control, TokenLine, TokensInput};
+use portal_core::{Body, Portal, PortalNow, RawRequest, Settings, Shards};
 use protocol::dialect::Dialect;
 use protocol::endpoint::Endpoint;
 use protocol::id::{AgentId, ClusterId, EnrollmentToken, OperationId};

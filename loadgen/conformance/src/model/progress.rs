@@ -3,7 +3,7 @@
 use std::cell::Cell;
 use std::fmt;
 
-use record::internal::pluralize;
+use record::pluralize;
 
 /// The counts of all differences together, which are shrunk at the same time.
 #[derive(Default)]

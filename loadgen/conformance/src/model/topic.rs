@@ -1,6 +1,6 @@
 //! The cases that the comparison with the model decides. Each covers one kind of difference.
 
-use record::timeline::Capability;
+use record::run::Capability;
 
 use crate::Basis::{Project, Public};
 use crate::Case;

@@ -4,7 +4,7 @@
 //! a value that is stale, or belongs to another cluster or operation.
 
 use agent_core::seed::{Seed, SeededRng};
-use fleet_base::targets::external::ownership::TAG_PREFIX;
+use fleet::targets::external::ownership::TAG_PREFIX;
 use protocol::hash::Sha256Hex;
 use protocol::limits::{LOG_LINE_BYTES_MAX, LOG_TAIL_LINES_MAX};
 use protocol::pbx::operation::OperationKind;
@@ -461,8 +461,7 @@ pub(super) fn field_pointers(value: &Value) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use protocol::internal::{Kind, OperationResult};
-    use protocol::pbx::operation::OperationEvents;
+    use protocol::pbx::operation::{Kind, OperationEvents, OperationResult};
 
     use super::*;
 

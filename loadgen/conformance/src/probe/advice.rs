@@ -8,7 +8,7 @@ mod tests;
 
 use std::collections::BTreeMap;
 
-use fleet_base::evidence::normalize;
+use fleet::evidence::normalize;
 use protocol::dialect::{Dialect, Message};
 use protocol::endpoint::Endpoint;
 use serde_json::{Value, json};

@@ -8,7 +8,7 @@
 mod tests;
 mod wording;
 
-use fleet_base::evidence::normalize;
+use fleet::evidence::normalize;
 use serde_json::{Map, Value};
 
 /// Bounds the work and the output for a hostile or broken response.

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use agent_drive::secrets::redact_known;
-use fleet_base::evidence::{self, RejectionMask, Values};
+use fleet::evidence::{self, RejectionMask, Values};
 use protocol::text::escape_controls;
 use serde_json::Value;
 

@@ -1,7 +1,7 @@
 //! Fits a dialect to a successful response, and checks the response as an agent would.
 
-use agent_drive::RawResponse;
-use fleet_base::evidence::normalize;
+use agent_drive::transport::RawResponse;
+use fleet::evidence::normalize;
 use protocol::dialect::{Dialect, Message};
 use protocol::endpoint::Endpoint;
 use protocol::id::AgentId;

@@ -1,6 +1,6 @@
 //! The fixed lists of request formats to try, and the interpretation of their rejections.
 
-use agent_drive::RawResponse;
+use agent_drive::transport::RawResponse;
 use protocol::dialect::{Dialect, Message};
 use protocol::endpoint::Endpoint;
 use serde_json::Value;

@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use agent_core::port::Clock as _;
-use agent_drive::{Connection, Exchange, Failure, RawResponse, TimeoutMode};
-use fleet_base::evidence::Capture;
-use fleet_base::targets::control::ControlError;
+use agent_drive::Failure;
+use agent_drive::transport::{Connection, Exchange, RawResponse, TimeoutMode};
+use fleet::evidence::Capture;
+use fleet::targets::control::ControlError;
 use futures_util::future::join_all;
 use http::header::{CONTENT_TYPE, RETRY_AFTER};
 use http::{HeaderMap, HeaderName, HeaderValue, Method};

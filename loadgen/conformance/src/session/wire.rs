@@ -1,9 +1,10 @@
 //! Translates the canonical requests of the cases into the portal's dialect, keeping the errors
 //! that a case put in.
 
-use protocol::dialect::{Dialect, Message, SignedRequest};
+use protocol::dialect::{
+    Dialect, HeaderField, HeaderValues, Message, RequestValues, SignedRequest,
+};
 use protocol::endpoint::Endpoint;
-use protocol::internal::{HeaderField, HeaderValues, RequestValues};
 use protocol::limits::BODY_BYTES_MAX;
 use protocol::time::{Timestamp, UnixSeconds};
 

@@ -1,8 +1,8 @@
 //! The incidents as a table for the terminal. What followed an incident is too long for a column,
 //! and ends the notes below its row.
 
-use record::evaluation::grouped;
-use record::internal::{INCIDENTS_SHOWN, Incident, Problem, pluralize};
+use record::diagnosis::{INCIDENTS_SHOWN, Incident, Problem};
+use record::{grouped, pluralize};
 
 use super::INDENT;
 use crate::layout::{redacted_line, wrap};

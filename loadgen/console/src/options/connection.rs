@@ -6,8 +6,8 @@ use std::path::PathBuf;
 use agent_drive::client::ClientOptions;
 use clap::Args;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
-use fleet::run::ExternalOptions;
-use record::internal::HttpClient;
+use fleet::setup::options::ExternalOptions;
+use record::traffic::HttpClient;
 
 use super::heading::{self, EndHeading as _};
 use super::target::{ControlArgs, DialectArgs};

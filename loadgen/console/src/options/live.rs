@@ -1,8 +1,8 @@
 //! The options that all live runs share.
 
 use clap::Args;
-use fleet::credentials::TokenCommand;
-use fleet::run::{ExternalOptions, Options};
+use fleet::plan::credentials::TokenCommand;
+use fleet::setup::options::{ExternalOptions, Options};
 
 use super::connection::{ClientArgs, ConnectionArgs};
 use super::output::OutputArgs;

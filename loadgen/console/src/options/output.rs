@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use scenario::internal::Scenario;
+use scenario::Scenario;
 
 use super::heading::{self, EndHeading as _};
 use super::yes_or_no;

@@ -15,7 +15,7 @@ pub struct ProcessArgs {
         long,
         value_name = "N",
         env = "LOADGEN_SHARDS",
-        value_parser = clap::value_parser!(u64).range(1..=fleet::preflight::SHARDS_MAX)
+        value_parser = clap::value_parser!(u64).range(1..=fleet::plan::preflight::SHARDS_MAX)
     )]
     pub shards: Option<u64>,
 }

@@ -6,8 +6,8 @@ use std::path::PathBuf;
 use clap::Args;
 use clap::builder::TypedValueParser;
 use clap::parser::ValueSource;
-use record::internal::Declarations;
-use scenario::internal::{Assignment, Ramp, Tempo};
+use record::Declarations;
+use scenario::{Assignment, Ramp, Tempo};
 
 use super::heading::{self, EndHeading as _};
 use super::{SCENARIO, yes_or_no};

@@ -3,8 +3,9 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use fleet::credentials::{TokenCommand, TokenSource};
-use fleet::run::{ControlSource, ExternalPortal};
+use fleet::plan::credentials::{TokenCommand, TokenSource};
+use fleet::setup::options::ExternalPortal;
+use fleet::targets::external::adapter::ControlSource;
 
 use super::heading::{self, EndHeading as _};
 use super::yes_or_no;

@@ -5,9 +5,8 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use fleet::usage::ThreadGroup;
 use protocol::endpoint::Endpoint;
-use record::latencies::LatencyKind;
-use record::micros::Window;
-use record::{Micros, Outcome};
+use record::traffic::LatencyKind;
+use record::{Micros, Outcome, Window};
 
 use crate::loadgen::{finish, modified, only_syncs, run, start, syncs};
 use crate::machine::{ProcessTree, has_thread, uptime_seconds, wait};

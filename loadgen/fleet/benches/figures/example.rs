@@ -3,21 +3,19 @@
 
 use std::sync::Arc;
 
-use agent_core::internal::pbx::Agent;
 use agent_core::machine::{Action, Input};
+use agent_core::pbx::Agent;
 use agent_core::port::Watch;
 use agent_core::time::{Monotonic, Now};
 use anyhow::{Context as _, Result, anyhow, ensure};
-use fleet_sim::internal::Watches;
 use fleet_sim::simulation::{Nodes, Settings, Simulation};
 use protocol::pbx::call::{Reply, Request, ResponseBody};
 use protocol::pbx::sync::{SyncReport, SyncResponse};
-use scenario::internal::Scenario;
-use scenario::internal::shipped;
+use scenario::Scenario;
 
 /// Returns the scenario whose fleet and document are measured.
 pub(crate) fn steady() -> Result<Scenario> {
-    let shipped = shipped::find("steady").map_err(|error| anyhow!(error))?;
+    let shipped = scenario::shipped::find("steady").map_err(|error| anyhow!(error))?;
     Scenario::parse(shipped.name, shipped.text).map_err(|errors| anyhow!("{errors}"))
 }
 
@@ -32,7 +30,7 @@ pub(crate) fn settled_node() -> Result<SettledNode> {
     const MINUTES: u64 = 15;
     let settings = Settings::new(1);
     let portal = settings.portal();
-    let mut simulation = Simulation::<Watches<_>>::new(settings, portal);
+    let mut simulation = Simulation::<Vec<_>>::new(settings, portal);
     let mut cluster = None;
     Nodes::new(1).add_to(&mut simulation, |_, member| {
         cluster = Some(member.facts.config.cluster_id.clone());
@@ -48,7 +46,7 @@ pub(crate) fn settled_node() -> Result<SettledNode> {
         durable.in_force && durable.document.is_some(),
         "the document was not applied within {MINUTES} minutes"
     );
-    let LatestMessages { report, response } = simulation.watch_of(0).clone();
+    let LatestMessages { report, response } = simulation.watch(0).clone();
     Ok(SettledNode {
         report: report.context("the agent has not reported")?,
         response: response.context("the portal has not responded")?,

@@ -71,7 +71,7 @@ pub(crate) fn modified(
     keys: &str,
     edit: impl FnOnce(&mut Table),
 ) -> Result<NamedTempFile> {
-    let shipped = scenario::internal::shipped::find(name).map_err(anyhow::Error::msg)?;
+    let shipped = scenario::shipped::find(name).map_err(anyhow::Error::msg)?;
     let mut scenario: Table = shipped.text.parse()?;
     scenario.extend(keys.parse::<Table>()?);
     edit(&mut scenario);

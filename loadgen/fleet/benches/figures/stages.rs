@@ -28,12 +28,12 @@ const STAGES: &[(&str, &[&str])] = &[
     (
         "Setup, progress reports and result",
         &[
-            "fleet_base::worker",
-            "fleet_live::shard",
-            "fleet_live::coordinator",
-            "fleet_live::run",
-            "fleet_base::metrics::sum",
-            "fleet_base::targets::embedded",
+            "fleet::worker",
+            "fleet::live::shard",
+            "fleet::live::coordinator",
+            "fleet::live::run",
+            "fleet::metrics::sum",
+            "fleet::targets::embedded",
             "console::",
             "loadgen::",
         ],
@@ -61,27 +61,24 @@ const STAGES: &[(&str, &[&str])] = &[
     ),
     (
         "Evidence and journal",
-        &["fleet_base::evidence", "::tap::", "mock_portal::journal"],
+        &["fleet::evidence", "::tap::", "mock_portal::journal"],
     ),
     (
         "Content checks and invariants",
         &[
-            "fleet_base::content",
+            "fleet::content",
             "fleet_sim::invariants",
             "fleet_sim::trace",
         ],
     ),
-    (
-        "Metrics and histories",
-        &["fleet_base::metrics", "ContentWatch"],
-    ),
-    ("Simulated node", &["fleet_sim::", "fleet_live::node"]),
+    ("Metrics and histories", &["fleet::metrics", "ContentWatch"]),
+    ("Simulated node", &["fleet_sim::", "fleet::live::node"]),
     (
         "Driver, timers and sockets",
         &[
             "agent_drive::driver",
             "agent_drive::clock",
-            "fleet_live::agent",
+            "fleet::live::agent",
             "tokio::",
         ],
     ),

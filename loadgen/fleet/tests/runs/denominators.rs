@@ -5,10 +5,10 @@
     reason = "an unwrap in a test reports the failing line"
 )]
 
-use fleet::internal::SimulationOutcome;
+use fleet::virtual_time::outcome::SimulationOutcome;
 use record::Verdict::{Fail, NoData, Pass};
 use record::{Evaluation, Exit};
-use scenario::internal::Scenario;
+use scenario::Scenario;
 
 use super::worse_faults::simulate;
 
@@ -30,11 +30,7 @@ fn run(steps: &[&str], expectation: &str) -> SimulationOutcome {
 }
 
 fn evaluate(steps: &[&str], expectation: &str) -> Evaluation {
-    run(steps, expectation)
-        .result
-        .released
-        .expectations
-        .remove(0)
+    run(steps, expectation).result.expectations.remove(0)
 }
 
 fn document(at: &str, release: &str, rest: &str) -> String {
@@ -106,9 +102,7 @@ fn a_failed_addon_qualifies_the_pass_even_after_its_removal() {
 
 #[test]
 fn a_failed_service_qualifies_the_pass() {
-    let text = scenario::internal::shipped::find("bad-config")
-        .unwrap()
-        .text;
+    let text = scenario::shipped::find("bad-config").unwrap().text;
     let outcome = simulate(&Scenario::parse("s", text).unwrap());
     assert_eq!(outcome.decision.exit, Exit::Held);
     assert_eq!(outcome.caveats, ["200 hosts reported a service as failed"]);

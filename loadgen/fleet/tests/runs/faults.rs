@@ -11,19 +11,20 @@ use std::net::Ipv4Addr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use agent_drive::BaseUrl;
 use agent_drive::tls::{Trust, client_config};
-use agent_drive::{BaseUrl, Connection, Exchange, Settings, TimeoutMode, Timeouts, Transport};
+use agent_drive::transport::{Connection, Exchange, Settings, TimeoutMode, Timeouts, Transport};
 use bytes::Bytes;
 use http::{HeaderMap, Method, Request, Response};
 use http_body_util::{BodyExt as _, Full};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use mock_portal::serve::{self, ConnectionFaults, Connections, ListenerConfig, Phase};
-use mock_portal::wire::{Progress, Script};
+use mock_portal::wire::Progress;
+use portal_core::fault::script::Script;
 use protocol::dialect::Dialect;
 use record::Outcome;
-use scenario::fault::kind::{Bit, Cut, Framing, Http, ResponsePart, Slow};
-use scenario::internal::Fault;
+use scenario::fault::{Bit, Cut, Fault, Framing, Http, ResponsePart, Slow};
 use tokio::sync::watch;
 
 type FaultSlot = Arc<Mutex<Option<Fault>>>;

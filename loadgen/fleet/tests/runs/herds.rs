@@ -14,13 +14,12 @@ use std::fs;
 use std::io::{self, Write as _};
 use std::path::Path;
 
-use fleet::internal::SimulationOutcome;
-use fleet::virtual_time::{Options, Processors, Progress, Wire, simulate_scenario};
-use record::Exit;
-use record::evaluation::{Bound, Quantity};
-use scenario::Overrides;
-use scenario::expect::PeakLimit;
-use scenario::internal::{Expected, Scenario};
+use fleet::virtual_time::outcome::SimulationOutcome;
+use fleet::virtual_time::{Options, Processors, Progress, simulate_scenario};
+use fleet_sim::simulation::Wire;
+use record::{Bound, Exit, Quantity};
+use scenario::expect::{Expected, PeakLimit};
+use scenario::{Overrides, Scenario};
 use serde_json::json;
 
 /// The fleet size for a default test run.

@@ -14,12 +14,13 @@ mod witness;
 
 use std::collections::BTreeMap;
 
-use fleet::virtual_time::{Options, Processors, Progress, Trace, Wire, simulate_scenario};
-use record::Micros;
-use record::internal::{CompleteResult, Incident, Observed, diagnose};
-use record::micros::Window;
+use fleet::virtual_time::trace::Trace;
+use fleet::virtual_time::{Options, Processors, Progress, simulate_scenario};
+use fleet_sim::simulation::Wire;
+use record::diagnosis::{Incident, Observed, diagnose};
 use record::summary::compact::injected_lines;
-use scenario::internal::Scenario;
+use record::{Micros, RunResult, Window};
+use scenario::Scenario;
 
 use self::log::{End, Log, Request};
 use self::witness::Witness;
@@ -104,7 +105,7 @@ fn scenario_text(seed: u64, seconds: u64, agents: u64) -> String {
     )
 }
 
-fn simulate(text: &str) -> (CompleteResult, Vec<Request>) {
+fn simulate(text: &str) -> (RunResult, Vec<Request>) {
     let scenario = Scenario::parse("truth", text).unwrap_or_else(|error| panic!("{error}"));
     let log = Log::default();
     let options = Options {
@@ -116,11 +117,11 @@ fn simulate(text: &str) -> (CompleteResult, Vec<Request>) {
     };
     let outcome = simulate_scenario(&scenario, &options, &Progress::default()).unwrap();
     // What a stored result lacks must not be needed.
-    let stored = CompleteResult::read(outcome.result.to_text().as_bytes()).unwrap();
+    let stored = RunResult::read(outcome.result.to_text().as_bytes()).unwrap();
     (stored, log.requests())
 }
 
-fn incidents_without_knowing_the_faults(result: &CompleteResult) -> Vec<Incident> {
+fn incidents_without_knowing_the_faults(result: &RunResult) -> Vec<Incident> {
     let diagnosis = diagnose(&Observed {
         sent: &result.details.sent,
         series: &result.series,
@@ -196,7 +197,7 @@ fn check_named_faults(scenario: &str, incidents: &[Incident]) {
 }
 
 /// Checks the lines about HTTP errors that a PASS would show.
-fn check_injected_lines(scenario: &str, result: &CompleteResult, log: &[Request]) {
+fn check_injected_lines(scenario: &str, result: &RunResult, log: &[Request]) {
     for line in injected_lines(&result.details, result.run.window.until) {
         let Some((count, rest)) = line.split_once(" × HTTP ") else {
             continue;

@@ -1,7 +1,6 @@
 //! Tests of whole runs. Those that measure their own process are separate binaries.
 
 mod denominators;
-mod facades;
 mod faults;
 mod herds;
 mod incidents;

@@ -10,10 +10,12 @@ use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::sync::{Arc, Mutex};
 
-use fleet::internal::SimulationOutcome;
-use fleet::virtual_time::{Options, Processors, Progress, Trace, Wire, simulate_scenario};
-use scenario::fault::kind::{Disk, Fetch, TaskPhase};
-use scenario::internal::Scenario;
+use fleet::virtual_time::outcome::SimulationOutcome;
+use fleet::virtual_time::trace::Trace;
+use fleet::virtual_time::{Options, Processors, Progress, simulate_scenario};
+use fleet_sim::simulation::Wire;
+use scenario::Scenario;
+use scenario::fault::{Disk, Fetch, TaskPhase};
 
 const SAVE: &str = r#"
     [[timeline]]
@@ -192,10 +194,7 @@ fn rules_select_nodes_by_label_and_number() {
 }
 
 /// Simulates 20 nodes for 20 minutes, with timeline steps given as a time and the rest of the step.
-fn run_timeline(
-    steps: &[(&str, String)],
-    expect: &str,
-) -> (Scenario, record::internal::CompleteResult) {
+fn run_timeline(steps: &[(&str, String)], expect: &str) -> (Scenario, record::RunResult) {
     let steps: String = steps
         .iter()
         .map(|(at, step)| format!("[[timeline]]\nat = \"{at}\"\n{step}\n"))

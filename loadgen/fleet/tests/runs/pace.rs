@@ -8,10 +8,10 @@
 
 use std::collections::BTreeMap;
 
-use fleet::virtual_time::{Options, Processors, Progress, Wire, simulate_scenario};
+use fleet::virtual_time::{Options, Processors, Progress, simulate_scenario};
+use fleet_sim::simulation::Wire;
 use record::{RunResult, Verdict};
-use scenario::Overrides;
-use scenario::internal::{Adjustments, Scenario, shipped};
+use scenario::{Adjustments, Overrides, Scenario};
 
 /// Enough for every share and peak in the shipped scenarios.
 const AGENTS: u64 = 100;
@@ -38,12 +38,14 @@ fn simulate(scenario: &Scenario) -> RunResult {
         commit: None,
     };
     let outcome = simulate_scenario(scenario, &options, &Progress::default()).unwrap();
-    outcome.result.released
+    outcome.result
 }
 
 /// The texts of the shipped scenarios that `--real-pace` changes.
 fn faster_than_real() -> Vec<&'static str> {
-    let all = shipped::shipped().iter().map(|shipped| shipped.text);
+    let all = scenario::shipped::shipped()
+        .iter()
+        .map(|shipped| shipped.text);
     let texts: Vec<_> = all
         .filter(|text| parse(text, true) != parse(text, false))
         .collect();
@@ -84,7 +86,7 @@ fn slower_tempo_never_blames_a_healthy_portal() {
 
 #[test]
 fn slower_tempo_excuses_only_what_it_can_cause() {
-    let fleet = shipped::find("check-in-fleet").unwrap().text;
+    let fleet = scenario::shipped::find("check-in-fleet").unwrap().text;
     assert_eq!(simulate(&at_tempo(fleet, 1.0)).verdict, Verdict::NoData);
     for tempo in [0.1, 0.2] {
         assert_eq!(at_tempo(fleet, tempo).tempo_warning(), None);
@@ -160,9 +162,9 @@ fn slower_tempo_does_not_excuse_a_permanent_outage() {
 #[test]
 fn slower_tempo_does_not_excuse_a_target_that_stays_down() {
     let deficit = "sync_deficit.at_most = 0.05";
-    let mut result = record::internal::CompleteResult::from(simulate(&slowed(DOWN, deficit)));
+    let mut result = simulate(&slowed(DOWN, deficit));
     // Without its step, the outage is the target's own.
-    result.released.timeline.clear();
+    result.timeline.clear();
     let decision = slowed("", deficit).evaluate(&mut result);
     assert_eq!(decision.exit.code(), 1, "{}", decision.reason);
 }

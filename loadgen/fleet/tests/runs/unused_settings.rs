@@ -5,9 +5,8 @@ use std::collections::BTreeSet;
 
 use protocol::pbx::operation::Step;
 use record::Exit;
-use record::timeline::Unavailable;
-use scenario::internal::Scenario;
-use scenario::{Overrides, PortalKind};
+use record::run::Unavailable;
+use scenario::{Overrides, PortalKind, Scenario};
 
 use super::worse_faults::simulate;
 
@@ -92,7 +91,7 @@ fn obstacles(scenario: &Scenario) -> String {
 
 #[test]
 fn every_setting_has_an_example() {
-    let schema = scenario::scenario::schema();
+    let schema = scenario::schema();
     let population = &schema["properties"]["population"]["items"];
     let mut keys = BTreeSet::new();
     for (prefix, table) in [
@@ -241,7 +240,7 @@ fn check_rejects_a_setting_for_a_step_that_does_no_work() {
 
 #[test]
 fn fewer_agents_only_qualify_a_pass_if_the_setting_works_at_the_files_size() {
-    let shipped = scenario::internal::shipped::find("wrong-key-lockout").unwrap();
+    let shipped = scenario::shipped::find("wrong-key-lockout").unwrap();
     let renamed = |name| shipped.text.replace("wrong-key-lockout", name);
     let too_rare = shipped.text.replace("\"1%\"", "\"0.001%\"");
     for (text, code) in [

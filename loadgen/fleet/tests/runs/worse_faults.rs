@@ -11,11 +11,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use fleet::internal::SimulationOutcome;
-use fleet::virtual_time::{Options, Processors, Progress, Wire, simulate_scenario};
+use fleet::virtual_time::outcome::SimulationOutcome;
+use fleet::virtual_time::{Options, Processors, Progress, simulate_scenario};
+use fleet_sim::simulation::Wire;
 use record::{Evaluation, Verdict};
-use scenario::expect::Limit;
-use scenario::internal::{Expectation, Expected, Scenario};
+use scenario::Scenario;
+use scenario::expect::{Expectation, Expected, Limit};
 
 /// Declares the examples of each kind. The match makes a new kind take part.
 macro_rules! examples {
@@ -219,7 +220,7 @@ pub(super) fn simulate(scenario: &Scenario) -> SimulationOutcome {
 }
 
 fn evaluate(scenario: &Scenario) -> Vec<Evaluation> {
-    simulate(scenario).result.released.expectations
+    simulate(scenario).result.expectations
 }
 
 /// Whether the scenario itself sets the total of the expectation, so that no fault may change it.

@@ -1,6 +1,6 @@
 //! Issued access: accounts, tokens and kubeconfigs.
 
-use agent_core::internal::pbx::TaskOutput;
+use agent_core::pbx::TaskOutput;
 use agent_core::pbx::task::{Account, AccountName};
 use agent_core::time::Monotonic;
 use protocol::hash::Sha256Hex;

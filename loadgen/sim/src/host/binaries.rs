@@ -7,13 +7,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use agent_core::internal::pbx::TaskOutput;
+use agent_core::pbx::TaskOutput;
 use agent_core::pbx::task::Program;
 use agent_core::time::Monotonic;
 use protocol::hash::Sha256Hex;
 use protocol::id::AgentVersion;
 use protocol::verified::ReleaseKeys;
-pub use scenario::timeline::Defect;
+use scenario::timeline::Defect;
 
 use super::effects::{EffectCounter, TaskError};
 

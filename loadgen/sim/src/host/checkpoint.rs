@@ -1,15 +1,15 @@
 //! The state before a restore or a rejoin, the check of k3s afterwards, and the undo (OP-13,
 //! OP-14).
 
-use agent_core::internal::pbx::{
-    Before, ClusterStatus, K3sStatus, KubeletStatus, NewData, Resolution, Reversal, Situation,
-    TaskOutput, Undone, resolve,
-};
 use agent_core::journal::StepRecord;
+use agent_core::pbx::resolution::{
+    Before, NewData, Resolution, Reversal, Situation, Undone, resolve,
+};
+use agent_core::pbx::{ClusterStatus, K3sStatus, KubeletStatus, TaskOutput};
 use agent_core::time::Monotonic;
 use protocol::id::OperationId;
 use protocol::pbx::sync::ApiState;
-use scenario::internal::K3sFault;
+use scenario::fault::K3s as K3sFault;
 
 use super::damage::DatastoreEvent;
 use super::effects::{EffectCounter, TaskError};

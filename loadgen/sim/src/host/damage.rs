@@ -3,7 +3,7 @@
 
 use agent_core::journal::StepRecord;
 use agent_core::time::Monotonic;
-use scenario::internal::K3sFault;
+use scenario::fault::K3s as K3sFault;
 
 use super::{DatastoreFault, K3s, SimHost};
 use crate::cluster::etcd::Member;
@@ -39,7 +39,6 @@ pub(super) struct Damage {
 
 impl SimHost {
     /// The events since the last call.
-    #[doc(hidden)]
     pub fn take_datastore_events(&mut self) -> Vec<DatastoreEvent> {
         self.damage
             .as_mut()

@@ -1,7 +1,7 @@
 //! Snapshots, restores and rejoins.
 
-use agent_core::internal::pbx::TaskOutput;
 use agent_core::journal::StepRecord;
+use agent_core::pbx::TaskOutput;
 use agent_core::pbx::k3s::{s3_endpoint, token_hash};
 use agent_core::pbx::task::{Bucket, RestoreSource, StopReason};
 use agent_core::time::Monotonic;

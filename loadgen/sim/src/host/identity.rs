@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use agent_core::internal::pbx::TaskOutput;
 use agent_core::machine::KeyHandle;
+use agent_core::pbx::TaskOutput;
 use protocol::pbx::enroll::EnrollResponse;
 use protocol::seal::{Sealed, SealingPublicKey, Secret};
 use protocol::sign::SigningPublicKey;

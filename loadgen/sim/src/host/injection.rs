@@ -5,16 +5,18 @@
 
 use std::sync::Arc;
 
-use agent_core::internal::pbx::Task;
 use agent_core::journal::StepRecord;
+use agent_core::pbx::Task;
 use agent_core::time::Monotonic;
 use protocol::endpoint::Endpoint;
-use scenario::fault::FaultSite;
-use scenario::fault::kind::{Disk, Fetch, Task as TaskFault, TaskPhase};
-use scenario::internal::{Fault, K3sFault, TriggeredFault, fault_family};
+use scenario::fault::{
+    Disk, Fault, FaultSite, Fetch, K3s as K3sFault, Task as TaskFault, TaskPhase, TriggeredFault,
+};
+use scenario::fault_family;
 
-use super::{Defect, SimHost, ms, step};
+use super::{SimHost, ms, step};
 use crate::faults::{Activity, TargetNode};
+use scenario::timeline::Defect;
 
 /// A crash inside a task comes after one to this many of its effects.
 const EFFECTS_BEFORE_CRASH_MAX: f64 = 3.0;
@@ -165,7 +167,6 @@ impl SimHost {
 
     /// Like [`Self::reaches_portal`]. The error has the name of the `partition` rule, if that is
     /// the cause.
-    #[doc(hidden)]
     pub fn route_to_portal(
         &self,
         endpoint: Endpoint,

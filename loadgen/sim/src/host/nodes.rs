@@ -1,6 +1,6 @@
 //! Draining and deleting Nodes.
 
-use agent_core::internal::pbx::TaskOutput;
+use agent_core::pbx::TaskOutput;
 use agent_core::pbx::task::Uid;
 use agent_core::time::Monotonic;
 use protocol::id::NodeName;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use agent_core::internal::pbx::TaskOutput;
+use agent_core::pbx::TaskOutput;
 use agent_core::pbx::addon::object::Object;
 use agent_core::pbx::addon::observed::AddonQuery;
 use agent_core::pbx::task::DeletionTarget;

@@ -1,7 +1,7 @@
 //! How a task ends on a simulated node.
 
-use agent_core::internal::pbx::TaskOutput;
 use agent_core::machine::TaskFailure;
+use agent_core::pbx::TaskOutput;
 
 /// The outcome of a task.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -2,14 +2,13 @@
 
 use std::sync::PoisonError;
 
-use agent_core::internal::pbx::TaskOutput;
+use agent_core::pbx::TaskOutput;
 use agent_core::pbx::k3s::DropIn;
 use agent_core::pbx::task::DropIns;
 use agent_core::time::Monotonic;
 use protocol::mutant;
 use protocol::pbx::sync::ApiState;
-use scenario::fault::FaultSite;
-use scenario::internal::K3sFault;
+use scenario::fault::{FaultSite, K3s as K3sFault};
 
 use super::effects::{EffectCounter, TaskError};
 use super::{K3s, NO_BOOTSTRAP, NO_CONFIG, SimHost};
@@ -19,13 +18,11 @@ use crate::faults::Activity;
 
 impl SimHost {
     /// Does what `systemctl stop k3s` does.
-    #[doc(hidden)]
     pub fn stop_k3s_as_operator(&mut self) {
         self.stop_k3s();
     }
 
     /// Does what `systemctl start k3s` does.
-    #[doc(hidden)]
     pub fn start_k3s_as_operator(&mut self, now: Monotonic) {
         if self.k3s == K3s::Stopped {
             self.start_k3s(now);

@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use agent_core::internal::pbx::TaskOutput;
 use agent_core::machine::Evidence;
+use agent_core::pbx::TaskOutput;
 use agent_core::pbx::boot::{BootId, Booted, Image};
 use agent_core::time::Monotonic;
 use litemap::LiteMap;

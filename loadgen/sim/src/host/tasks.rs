@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use agent_core::internal::pbx::{FIRST_START_MS, Task, TaskOutput};
 use agent_core::journal::{StepRecord, Work};
 use agent_core::machine::{Evidence, LogLine, TaskFailure};
 use agent_core::pbx::diagnostics::{self, Section};
 use agent_core::pbx::task::{KeySlot, Secrets};
+use agent_core::pbx::{FIRST_START_MS, Task, TaskOutput};
 use agent_core::time::Monotonic;
 
 use super::effects::{CrashScope, EffectCounter, Interruption, TaskError};
@@ -17,7 +17,6 @@ use crate::cluster::ApiDown;
 impl SimHost {
     /// Starts a task and returns its duration in milliseconds. Call [`Self::finish`] after that
     /// time.
-    #[doc(hidden)]
     pub fn begin_task(&mut self, record: &StepRecord, task: &Task, now: Monotonic) -> u64 {
         self.advance(now);
         self.fault = self.choose_task_fault(record, task, now);
@@ -138,7 +137,6 @@ impl SimHost {
 
     /// Applies a task's effects and returns its outcome. A task that the node's state does not
     /// allow fails with a realistic message.
-    #[doc(hidden)]
     pub fn finish_task(
         &mut self,
         record: &StepRecord,
@@ -187,7 +185,6 @@ impl SimHost {
     /// Simulates a crash during a task, and the recovery. Files keep the effects applied so far.
     /// After a power cut, k3s restarts if it is enabled. Returns the number of durable effects
     /// applied.
-    #[doc(hidden)]
     pub fn interrupt_task(
         &mut self,
         record: &StepRecord,
@@ -206,7 +203,6 @@ impl SimHost {
     }
 
     /// Reports the evidence left by an interrupted task, without changing anything (OPS-4).
-    #[doc(hidden)]
     pub fn probe_task(&self, record: &StepRecord, task: &Task) -> Evidence<TaskOutput> {
         let no_evidence = Evidence::Unclear("this task leaves no evidence".to_owned());
         let Some(operation) = operation(record) else {

@@ -1,12 +1,12 @@
 //! Tests of the simulated host.
 
-use agent_core::internal::pbx::{Task, TaskOutput};
 use agent_core::machine::Evidence;
 use agent_core::pbx::boot::Image;
 use agent_core::pbx::task::DropIns;
 use agent_core::pbx::task::{Account, AccountName, SubjectHash};
 use agent_core::pbx::task::{KeySlot, Secrets};
 use agent_core::pbx::task::{RestoreSource, StopReason};
+use agent_core::pbx::{Task, TaskOutput};
 use protocol::hash::Sha256Hex;
 use protocol::pbx::operation::ServerRejoinParams;
 use protocol::pbx::operation::{Role, Step};

@@ -1,7 +1,7 @@
 //! Image upgrades and their health checks.
 
-use agent_core::internal::pbx::TaskOutput;
 use agent_core::journal::StepRecord;
+use agent_core::pbx::TaskOutput;
 use agent_core::pbx::boot::Image;
 use agent_core::pbx::boot::{Health, NodeFacts, Rollout};
 use agent_core::time::Monotonic;

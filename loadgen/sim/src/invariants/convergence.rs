@@ -17,9 +17,10 @@ use agent_core::time::Monotonic;
 use protocol::id::Generation;
 use protocol::pbx::call::ResponseBody;
 
+use super::CheckRecorder;
 use super::pacing::PacingChecker;
-use super::{CheckRecorder, Invariant};
 use crate::trace::Event;
+use record::invariant::Invariant;
 
 /// The state that a reachable agent on a healthy node must converge to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

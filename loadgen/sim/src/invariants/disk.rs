@@ -3,18 +3,19 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use agent_core::internal::pbx::{Agent, Task};
 use agent_core::journal::Work;
 use agent_core::machine::Action;
 use agent_core::pbx::durable::{Durable, StepData};
+use agent_core::pbx::{Agent, Task};
 use protocol::hash::Sha256Hex;
 use protocol::id::{OperationId, ReleaseVersion};
 use protocol::pbx::call::{Request, ResponseBody};
 use protocol::pbx::operation::Step;
 use protocol::verified::{ReleaseKeys, SignedManifest};
 
-use super::{CheckRecorder, Invariant};
+use super::CheckRecorder;
 use crate::trace::{Event, StartedTask, is_recorded};
+use record::invariant::Invariant;
 
 /// The checker's view of one agent's disk.
 #[derive(Debug, Clone, Default)]

@@ -13,8 +13,9 @@ use agent_core::time::Monotonic;
 use foldhash::fast::FixedState;
 use litemap::LiteMap;
 
-use super::{CheckRecorder, Invariant};
+use super::CheckRecorder;
 use crate::trace::Event;
+use record::invariant::Invariant;
 
 /// The agents whose last confirmed write gave them each cluster's Lease, and since when.
 #[derive(Debug, Clone, Default)]

@@ -7,8 +7,9 @@ use agent_core::journal::Work;
 use protocol::id::OperationId;
 use protocol::pbx::call::{Request, ResponseBody};
 
-use super::{CheckRecorder, Invariant};
+use super::CheckRecorder;
 use crate::trace::{Event, StartedTask, operation_of};
+use record::invariant::Invariant;
 
 /// The operation that runs in each cluster.
 #[derive(Debug, Clone, Default)]

@@ -20,8 +20,9 @@ use protocol::pbx::call::{ErrorResponse, Request, RetryAfter};
 use protocol::pbx::sync::DesiredState;
 use protocol::problem::ProblemCode;
 
-use super::{CheckRecorder, Invariant};
+use super::CheckRecorder;
 use crate::trace::Event;
+use record::invariant::Invariant;
 
 /// The number of rejections after which a request (ANS-2) or a token (ENR-7) must not be sent
 /// again.

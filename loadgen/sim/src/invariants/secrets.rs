@@ -1,7 +1,8 @@
 //! Invariant 9: none of the run's secrets appears in any text.
 
-use super::{CheckRecorder, Invariant};
+use super::CheckRecorder;
 use crate::trace::Event;
+use record::invariant::Invariant;
 
 pub(super) fn observe(event: &Event, canaries: &[String], recorder: &mut CheckRecorder<'_>) {
     let Event::Text {

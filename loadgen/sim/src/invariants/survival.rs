@@ -7,13 +7,15 @@
 //! Invariants 24 and 25: one cluster never becomes two, and working data is never replaced by data
 //! that does not work.
 
-use agent_core::internal::pbx::{Agent, Reversal, Task, TaskOutput};
 use agent_core::machine::{Action, Input};
+use agent_core::pbx::resolution::Reversal;
+use agent_core::pbx::{Agent, Task, TaskOutput};
 use protocol::pbx::sync::UnitState;
 
-use super::{CheckRecorder, Invariant};
+use super::CheckRecorder;
 use crate::host::damage::DatastoreEvent;
 use crate::trace::{Event, operation_of};
+use record::invariant::Invariant;
 
 #[derive(Debug, Clone, Default)]
 pub(super) struct SurvivalChecker {

@@ -16,9 +16,10 @@ use protocol::pbx::call::ResponseBody;
 use protocol::pbx::sync::{DesiredState, MaintenanceWindow, Weekday};
 use protocol::time::Timestamp;
 
-use super::{CheckRecorder, Invariant};
+use super::CheckRecorder;
 use crate::host::ms;
 use crate::trace::Event;
+use record::invariant::Invariant;
 
 /// The checker's view of one agent's maintenance window.
 #[derive(Debug, Clone, Default)]

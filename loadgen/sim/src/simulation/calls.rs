@@ -3,18 +3,17 @@
 //! or a cleared fault rule ends held calls early. Only `call` and `finish_call` are specific to
 //! pbx.
 
-use agent_core::internal::pbx::Agent;
 use agent_core::machine::{Call, Input, Ticket, Unreachable};
+use agent_core::pbx::Agent;
 use agent_core::time::Now;
-use portal_core::{FAULT_POLL_INTERVAL, RequestFaults};
+use portal_core::fault::{FAULT_POLL_INTERVAL, RequestFaults};
 use protocol::checkin;
 use protocol::endpoint::Endpoint;
 use protocol::limits::{CONNECT_SECONDS_MAX, REQUEST_SECONDS_MAX};
 use protocol::pbx::call::{Reply, Request};
-use record::outcome::Class;
-use record::{Label as _, Outcome};
-use scenario::fault::rules::ClearedFlag;
-use scenario::internal::{Fault, fault_family};
+use record::{Class, Label as _, Outcome};
+use scenario::fault::{ClearedFlag, Fault};
+use scenario::fault_family;
 
 use super::events::{EventKind, Scheduled};
 use super::link::HeldRequest;

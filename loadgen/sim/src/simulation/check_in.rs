@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use agent_core::checkin::durable::{Durable, Work};
 use agent_core::checkin::facts::BootFacts;
-use agent_core::internal::checkin::{Agent, Task};
+use agent_core::checkin::{Agent, Task};
 use agent_core::journal::Recorded;
 use agent_core::machine::{
     Action, Call, Deadline, Evidence, Input, Machine as _, TaskFailure, Ticket, Unreachable,
@@ -167,7 +167,7 @@ impl<O: Observer> Simulation<O> {
 
     fn report(&mut self, agent: usize, event: CheckInEvent<'_>) {
         let now = self.host_now(agent);
-        self.observer.on_check_in(agent, now, event);
+        self.observer.check_in(agent, now, event);
         self.digest.check_in(agent, now, event);
     }
 

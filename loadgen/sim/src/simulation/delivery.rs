@@ -147,8 +147,7 @@ fn decode_chunked(mut sent: &[u8]) -> Result<Option<Vec<u8>>, Outcome> {
 
 #[cfg(test)]
 mod tests {
-    use scenario::fault::kind::{Bit, Cut, Framing, Http, ResponsePart, Slow};
-    use scenario::internal::Fault;
+    use scenario::fault::{Bit, Cut, Fault, Framing, Http, ResponsePart, Slow};
 
     use super::*;
 

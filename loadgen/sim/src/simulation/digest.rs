@@ -7,8 +7,8 @@
 use std::fmt::{Display, Formatter};
 use std::hash::{Hash, Hasher};
 
-use agent_core::internal::pbx::Agent;
 use agent_core::machine::{Action, Call, Input, Ticket, Unreachable, Wake};
+use agent_core::pbx::Agent;
 use agent_core::pbx::durable::Durable;
 use agent_core::time::Now;
 use protocol::checkin;

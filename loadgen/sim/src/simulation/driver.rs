@@ -1,14 +1,14 @@
 //! Drives an agent's state machine: boots it, feeds it inputs, executes its actions and detects
 //! tight loops.
 
-use agent_core::internal::pbx::Agent;
 use agent_core::machine::{Action, Input, Machine as _};
+use agent_core::pbx::Agent;
 use agent_core::time::Now;
 
 use super::events::{EventKind, Scheduled};
 use super::observer::notify_input;
 use super::{Observer, Simulation};
-use crate::host::Defect;
+use scenario::timeline::Defect;
 
 /// An agent kept receiving inputs without any time passing.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -93,7 +93,7 @@ impl<O: Observer> Simulation<O> {
             let Some(action) = machine.poll_action() else {
                 break;
             };
-            self.observer.on_action(agent, now, &action);
+            self.observer.action(agent, now, &action);
             self.digest.action(agent, now, &action);
 
             let immediate = match action {

@@ -12,7 +12,8 @@ use super::{
     CrashPoint, Observer, PlannedCrash, RandomFault, RandomFaults, Simulation, Site, crash_plan,
 };
 use crate::clock::NodeClock;
-use crate::host::{Interruption, ProgramKeys};
+use crate::host::Interruption;
+use crate::host::binaries::ProgramKeys;
 
 /// Freeze durations: below the renewal deadline, above it, and above the Lease duration.
 const FROZEN_MS: [u64; 4] = [3_000, 60_000, 120_000, 300_000];
@@ -84,7 +85,6 @@ impl<O: Observer> Simulation<O> {
     }
 
     /// Gives an agent's binaries release keys of their own (UPD-7).
-    #[doc(hidden)]
     pub fn set_program_keys(&mut self, agent: usize, keys: Arc<ProgramKeys>) {
         self.nodes[agent].host.set_program_keys(keys);
     }

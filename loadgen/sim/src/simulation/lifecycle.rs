@@ -4,10 +4,10 @@ use core::net::Ipv4Addr;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use agent_core::internal::pbx::{Agent, Task};
 use agent_core::journal::Recorded;
 use agent_core::pbx::durable::Durable;
 use agent_core::pbx::facts::BootFacts;
+use agent_core::pbx::{Agent, Task};
 use agent_core::seed::Seed;
 use agent_core::time::{Monotonic, Now, Wall};
 use protocol::id::ClusterId;

@@ -3,7 +3,7 @@
 use core::net::Ipv4Addr;
 
 use agent_core::machine::Ticket;
-use portal_core::RequestFaults;
+use portal_core::fault::RequestFaults;
 
 use super::Simulation;
 use super::rng::{Purpose, SeededRng};

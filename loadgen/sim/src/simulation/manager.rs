@@ -6,12 +6,14 @@
 use core::net::IpAddr;
 use std::sync::Arc;
 
-use portal_core::manager::{ManagerRequest, ManagerRoute, ManagerSettings};
-use portal_core::{Body, EncodedResponse, Manager, Portal, PortalNow, RawRequest, RequestFaults};
+use portal_core::fault::RequestFaults;
+use portal_core::manager::{Manager, ManagerRequest, ManagerRoute, ManagerSettings};
+use portal_core::{Body, EncodedResponse, Portal, PortalNow, RawRequest};
 use protocol::checkin::{self, CheckIn, read_reply};
 use protocol::endpoint::Endpoint;
 use protocol::limits::BODY_BYTES_MAX;
-use record::{Outcome, PortalCounters};
+use record::Outcome;
+use record::traffic::PortalCounters;
 
 use super::Simulation;
 use super::calls::CallResult;
@@ -38,7 +40,7 @@ impl CheckInRequest {
         Self {
             peer,
             headers,
-            body: check_in.report.to_json(),
+            body: check_in.report.to_json(&[]),
         }
     }
 

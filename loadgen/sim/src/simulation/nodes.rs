@@ -7,8 +7,7 @@ use std::sync::Arc;
 use agent_core::limits::Limits;
 use agent_core::pbx::facts::{BootFacts, Config};
 use agent_core::time::Monotonic;
-use portal_core::ControlError;
-use portal_core::control::TokensInput;
+use portal_core::control::{ControlError, TokensInput};
 use protocol::hash::Sha256Hex;
 use protocol::id::{AgentVersion, Arch, ClusterId, EntryName, NodeName, ServerId};
 use protocol::pbx::sync::BootReport;
@@ -63,7 +62,6 @@ impl Nodes {
     ///
     /// # Errors
     /// If the portal does not issue the tokens.
-    #[doc(hidden)]
     pub fn add_to<W>(
         &self,
         simulation: &mut Simulation<impl Observer + AsMut<Vec<W>>>,

@@ -1,13 +1,11 @@
 //! Observation of a simulation: the inputs and actions of every machine, as in a [`Watch`], and
 //! events that only the driver sees.
 
-use agent_core::internal::Successor as _;
-use agent_core::internal::pbx::{Agent, Task};
 use agent_core::journal::Recorded;
 use agent_core::machine::{Action, Input, Wake};
-use agent_core::pbx;
 use agent_core::pbx::durable::Durable;
 use agent_core::pbx::lease::LeaseCall;
+use agent_core::pbx::{Agent, Task};
 use agent_core::port::Watch;
 use agent_core::time::{Monotonic, Now};
 use protocol::endpoint::Endpoint;
@@ -15,7 +13,6 @@ use protocol::pbx::call::{Reply, ResponseBody};
 use record::Outcome;
 
 use super::check_in::CheckInEvent;
-use crate::deprecated::check_in as released;
 use crate::host::SimHost;
 use crate::host::damage::DatastoreEvent;
 
@@ -33,15 +30,8 @@ pub trait Observer {
     fn boot(&mut self, agent: usize, now: Now, durable: &Durable);
 
     /// A machine is about to handle this input.
-    fn input(&mut self, agent: usize, now: Now, input: &Input<pbx::Agent>) {
+    fn input(&mut self, agent: usize, now: Now, input: &Input<Agent>) {
         let _ = (agent, now, input);
-    }
-
-    #[doc(hidden)]
-    fn on_input(&mut self, agent: usize, now: Now, input: &Input<Agent>) {
-        if let Ok(input) = Agent::released_input(input) {
-            self.input(agent, now, &input);
-        }
     }
 
     /// A successful response follows [`Self::input`] here, with the node whose keys open its
@@ -49,40 +39,28 @@ pub trait Observer {
     fn response(&mut self, agent: usize, body: &ResponseBody, host: &mut SimHost) {
         let _ = (agent, body, host);
     }
-
-    #[doc(hidden)]
     fn on_datastore(&mut self, agent: usize, now: Now, event: DatastoreEvent) {
         let _ = (agent, now, event);
     }
 
     /// A machine emitted this action.
-    fn action(&mut self, agent: usize, now: Now, action: &Action<pbx::Agent>) {
+    fn action(&mut self, agent: usize, now: Now, action: &Action<Agent>) {
         let _ = (agent, now, action);
     }
 
-    #[doc(hidden)]
-    fn on_action(&mut self, agent: usize, now: Now, action: &Action<Agent>) {
-        if let Ok(action) = Agent::released_action(action) {
-            self.action(agent, now, &action);
-        }
-    }
-
     /// Lets a test choose the fault of a task that is about to begin.
-    #[doc(hidden)]
     fn choose_task_fault(&mut self, agent: usize, task: &Recorded<Task>) -> Option<ChosenFault> {
         let _ = (agent, task);
         None
     }
 
     /// Lets a test choose the error with which the API rejects a Lease request.
-    #[doc(hidden)]
     fn choose_lease_error(&mut self, agent: usize, call: &LeaseCall) -> Option<&'static str> {
         let _ = (agent, call);
         None
     }
 
     /// The machine after its actions are drained. [`Self::wake`] follows.
-    #[doc(hidden)]
     fn on_settled(&mut self, agent: usize, machine: &Agent) {
         let _ = (agent, machine);
     }
@@ -92,14 +70,8 @@ pub trait Observer {
 
     /// An event of a check-in agent. Its calls and power cuts are reported like those of a pbx
     /// agent.
-    #[expect(clippy::disallowed_types, reason = "a released method")]
-    fn check_in(&mut self, agent: usize, now: Now, event: released::CheckInEvent<'_>) {
+    fn check_in(&mut self, agent: usize, now: Now, event: CheckInEvent<'_>) {
         let _ = (agent, now, event);
-    }
-
-    #[doc(hidden)]
-    fn on_check_in(&mut self, agent: usize, now: Now, event: CheckInEvent<'_>) {
-        released::with_event(event, |event| self.check_in(agent, now, event));
     }
 
     /// A call that was due at `intended` is sent. An agent has one call in flight at a time.
@@ -141,60 +113,26 @@ pub(super) fn notify_input(
             observer.on_datastore(agent, now, event);
         }
     }
-    observer.on_input(agent, now, input);
+    observer.input(agent, now, input);
     if let Input::Reply(_, Ok(Reply::Done(body))) = input {
         observer.response(agent, body, host);
     }
 }
 
-impl<W: Watch<pbx::Agent>> Observer for Vec<W> {
+impl<W: Watch<Agent>> Observer for Vec<W> {
     fn boot(&mut self, agent: usize, now: Now, durable: &Durable) {
         self[agent].boot(now, durable);
     }
 
-    fn input(&mut self, agent: usize, now: Now, input: &Input<pbx::Agent>) {
+    fn input(&mut self, agent: usize, now: Now, input: &Input<Agent>) {
         self[agent].input(now, input);
     }
 
-    fn action(&mut self, agent: usize, now: Now, action: &Action<pbx::Agent>) {
+    fn action(&mut self, agent: usize, now: Now, action: &Action<Agent>) {
         self[agent].action(now, action);
     }
 
     fn wake(&mut self, agent: usize, now: Now, wake: Option<Wake>) {
         self[agent].wake(now, wake);
-    }
-}
-
-/// One watch per agent. Unlike a `Vec` of watches, it sees every task.
-#[derive(Debug)]
-pub struct Watches<W>(pub Vec<W>);
-
-impl<W> Default for Watches<W> {
-    fn default() -> Self {
-        Self(Vec::new())
-    }
-}
-
-impl<W> AsMut<Vec<W>> for Watches<W> {
-    fn as_mut(&mut self) -> &mut Vec<W> {
-        &mut self.0
-    }
-}
-
-impl<W: Watch<Agent>> Observer for Watches<W> {
-    fn boot(&mut self, agent: usize, now: Now, durable: &Durable) {
-        self.0[agent].boot(now, durable);
-    }
-
-    fn on_input(&mut self, agent: usize, now: Now, input: &Input<Agent>) {
-        self.0[agent].input(now, input);
-    }
-
-    fn on_action(&mut self, agent: usize, now: Now, action: &Action<Agent>) {
-        self.0[agent].action(now, action);
-    }
-
-    fn wake(&mut self, agent: usize, now: Now, wake: Option<Wake>) {
-        self.0[agent].wake(now, wake);
     }
 }

@@ -6,8 +6,7 @@
 use std::collections::BTreeMap;
 
 use agent_core::time::Monotonic;
-use portal_core::response::{Explanation, Rejection};
-use portal_core::{Content, EncodedResponse, PortalResponse};
+use portal_core::{Content, EncodedResponse, Explanation, PortalResponse, Rejection};
 use protocol::endpoint::Endpoint;
 use protocol::id::ReleaseVersion;
 use protocol::limits::BODY_BYTES_MAX;

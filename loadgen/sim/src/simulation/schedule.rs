@@ -12,7 +12,7 @@ mod steps;
 
 use protocol::pbx::operation::OperationKind;
 use protocol::seal::SealingSecretKey;
-use record::internal::Invariant;
+use record::invariant::Invariant;
 use serde_json::{Value, json};
 
 pub use self::steps::Schedule;
@@ -114,9 +114,9 @@ pub fn is_checkable(invariant: u8, fault: RandomFault) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use protocol::internal::Kind;
+    use protocol::pbx::operation::Kind;
+    use scenario::Scenario;
     use scenario::draft::Draft;
-    use scenario::internal::{Scenario, shipped};
 
     use super::*;
 
@@ -126,7 +126,7 @@ mod tests {
 
     #[test]
     fn every_operation_kind_is_generated_or_left_out() {
-        let source = shipped::find("steady").unwrap().text;
+        let source = scenario::shipped::find("steady").unwrap().text;
         let scenario = Scenario::parse("steady", source).unwrap();
         let fleet = Draft::from_source(&scenario, source).unwrap();
 

@@ -11,7 +11,7 @@ use crate::boxes;
 use crate::faults::NodeFaults;
 
 /// The default true time at the start of a simulation: 2026-11-30T01:02:03Z.
-pub const STARTED_AT: Timestamp = record::internal::VIRTUAL_START;
+pub const STARTED_AT: Timestamp = record::VIRTUAL_START;
 
 /// The configuration of a simulation.
 #[derive(Debug, Clone)]

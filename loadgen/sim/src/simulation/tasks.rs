@@ -1,8 +1,8 @@
 //! Tasks that an agent performs on its host, which can fail, time out or reboot the node.
 
-use agent_core::internal::pbx::{FIRST_START_MS, Task};
 use agent_core::journal::{Recorded, Work};
 use agent_core::machine::{Deadline, Input, LogLine, TaskFailure, Ticket};
+use agent_core::pbx::{FIRST_START_MS, Task};
 
 use super::events::EventKind;
 use super::lifecycle::RunningTask;

@@ -8,13 +8,12 @@ use std::sync::Arc;
 
 use agent_core::machine::{Call, Stamp, Unreachable};
 use foldhash::fast::FixedState;
+use portal_core::fault::RequestFaults;
 use portal_core::{
-    Body, Changes, EncodedResponse, Portal, PortalNow, PortalResponse, RawRequest, RequestFaults,
-    TypedCall,
+    Body, Changes, EncodedResponse, Portal, PortalNow, PortalResponse, RawRequest, TypedCall,
 };
-use protocol::dialect::{Dialect, SignedRequest};
+use protocol::dialect::{Dialect, HeaderValues, RequestValues, SignedRequest};
 use protocol::endpoint::Endpoint;
-use protocol::internal::{HeaderValues, RequestValues};
 use protocol::json;
 use protocol::pbx::cache::ReplyReader;
 use protocol::pbx::call::{Reply, Request};

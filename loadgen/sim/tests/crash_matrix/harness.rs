@@ -5,14 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::{Arc, Mutex};
 
-use agent_core::internal::pbx::Agent;
 use agent_core::machine::{Action, Input, Wake};
+use agent_core::pbx::Agent;
 use agent_core::pbx::durable::Durable;
 use agent_core::port::Watch;
 use agent_core::time::{Monotonic, Now};
 use fleet_sim::cluster::SimCluster;
 use fleet_sim::host::TOKEN_MARK;
-use fleet_sim::internal::Watches;
 use fleet_sim::invariants::{AgentMonitor, Context, InvariantCheckers};
 use fleet_sim::simulation::{CrashOpportunity, Nodes, PlannedCrash, Settings, Simulation};
 use portal_core::control::{DesiredInput, OperationInput, OperationView};
@@ -21,7 +20,7 @@ use protocol::pbx::operation::{Consent, OperationKind};
 use protocol::sign::VerifyingKey;
 use protocol::time::Timestamp;
 use protocol::verified::ReleaseKeys;
-use scenario::internal::Injection;
+use scenario::fault::Injection;
 use serde_json::value::to_raw_value;
 use serde_json::{Value, json};
 
@@ -36,7 +35,7 @@ pub(crate) const AGENT: usize = 0;
 
 /// A simulation of one cluster, with its invariant checkers.
 pub(crate) struct Harness {
-    pub(crate) simulation: Simulation<Watches<InvariantWatch>>,
+    pub(crate) simulation: Simulation<Vec<InvariantWatch>>,
     pub(crate) id: ClusterId,
     pub(crate) nodes: Vec<NodeName>,
     /// Named values from a case's preparation.

@@ -25,8 +25,7 @@ use std::thread;
 
 use fleet_sim::host::{CrashScope, Interruption};
 use fleet_sim::simulation::{CrashOpportunity, PlannedCrash, Site};
-use protocol::internal::Kind;
-use protocol::pbx::operation::{OperationKind, Step};
+use protocol::pbx::operation::{Kind, OperationKind, Step};
 use serde_json::json;
 
 use cases::{CASES, Case};

@@ -53,7 +53,6 @@ struct Fleet {
 
 impl Fleet {
     /// A fleet in the steady state.
-    #[expect(clippy::disallowed_methods, reason = "also covers the facades")]
     fn settled() -> Self {
         let settings = Settings {
             boot_ms: UniformRange::new(3_000, 4_000),
@@ -63,7 +62,7 @@ impl Fleet {
         let mut simulation = Simulation::new(settings, portal);
         let nodes = Nodes::new(AGENTS);
         nodes
-            .join(&mut simulation, |_, _| Syncs::default())
+            .add_to(&mut simulation, |_, _| Syncs::default())
             .unwrap();
         let mut fleet = Self {
             simulation,

@@ -5,16 +5,15 @@ use std::collections::{BTreeSet, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use agent_core::internal::pbx::Agent;
 use agent_core::log_event::LogEvent;
 use agent_core::machine::{Action, Input, Wake};
+use agent_core::pbx::Agent;
 use agent_core::pbx::durable::Durable;
 use agent_core::pbx::facts::Config;
 use agent_core::port::Watch;
 use agent_core::time::{Monotonic, Now};
 use fleet_sim::clock::NodeClock;
-use fleet_sim::host::{Defect, Quirks, TOKEN_MARK};
-use fleet_sim::internal::Watches;
+use fleet_sim::host::{Quirks, TOKEN_MARK};
 use fleet_sim::invariants::{AgentMonitor, Context, ConvergenceTarget, InvariantCheckers};
 use fleet_sim::simulation::schedule::{UPGRADES, other_operation};
 use fleet_sim::simulation::{Nodes, Settings, Simulation, TightLoop};
@@ -29,7 +28,8 @@ use protocol::pbx::sync::{AddonReport, UnitState};
 use protocol::sign::VerifyingKey;
 use protocol::time::Timestamp;
 use protocol::verified::ReleaseKeys;
-use record::result::InvariantReport;
+use record::invariant::InvariantReport;
+use scenario::timeline::Defect;
 use serde_json::value::to_raw_value;
 use serde_json::{Value, json};
 
@@ -39,7 +39,7 @@ pub(crate) const MINUTE_MS: u64 = 60_000;
 
 /// A fleet and the operations posted to it.
 pub(crate) struct Lab {
-    pub(crate) simulation: Simulation<Watches<AgentObserver>>,
+    pub(crate) simulation: Simulation<Vec<AgentObserver>>,
     pub(crate) operations: Vec<(ClusterId, OperationId)>,
     clusters: Vec<ClusterId>,
     /// The node name of each agent.
@@ -113,8 +113,7 @@ impl Lab {
 
     /// Whether an agent has stopped sending requests.
     pub(crate) fn is_idle(&self, agent: usize) -> bool {
-        self.simulation.watch_of(agent).has_given_up
-            || self.simulation.durable(agent).idle.is_some()
+        self.simulation.watch(agent).has_given_up || self.simulation.durable(agent).idle.is_some()
     }
 
     pub(crate) fn reports(&self) -> Vec<InvariantReport> {
@@ -271,7 +270,7 @@ impl Lab {
 
     pub(crate) fn agents_of(&self, cluster: &ClusterId) -> impl Iterator<Item = usize> {
         let agents = 0..self.simulation.agent_count();
-        agents.filter(move |agent| self.simulation.watch_of(*agent).cluster == *cluster)
+        agents.filter(move |agent| self.simulation.watch(*agent).cluster == *cluster)
     }
 }
 

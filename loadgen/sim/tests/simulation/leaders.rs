@@ -27,7 +27,7 @@ fn three_servers() -> Lab {
 impl Lab {
     fn leaders(&self) -> Vec<usize> {
         let leads = |agent: &usize| {
-            let report = &self.simulation.watch_of(*agent).last_report;
+            let report = &self.simulation.watch(*agent).last_report;
             report.contains("leader: true")
         };
         (0..self.simulation.agent_count()).filter(leads).collect()

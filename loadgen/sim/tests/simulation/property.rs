@@ -8,7 +8,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use agent_core::pbx::durable::Durable;
 use agent_core::time::Monotonic;
 use fleet_sim::clock::NodeClock;
-use fleet_sim::host::Defect;
 use fleet_sim::invariants::NAMES;
 use fleet_sim::simulation::schedule::{
     FAULT_MINUTES, OTHER_KINDS, RECOVERY_MINUTES, Work, is_checkable, workload,
@@ -17,7 +16,8 @@ use fleet_sim::simulation::{Digest, Nodes, RandomFault, RandomFaults, Settings, 
 use portal_core::control::{AgentsQuery, OperationStatus};
 use protocol::id::ClusterId;
 use protocol::pbx::operation::OperationKind;
-use record::result::InvariantReport;
+use record::invariant::InvariantReport;
+use scenario::timeline::Defect;
 use serde_json::{Value, json};
 
 use crate::lab::{Lab, MINUTE_MS, quirks};
@@ -131,7 +131,7 @@ pub(crate) fn check(lab: &Lab) -> EndStates {
     let simulation = &lab.simulation;
     let mut end_states = EndStates::default();
     for agent in 0..simulation.agent_count() {
-        let observer = simulation.watch_of(agent);
+        let observer = simulation.watch(agent);
         assert!(
             observer.peak_calls <= 20,
             "{} calls in ten seconds",
@@ -218,7 +218,7 @@ fn assert_converged(lab: &Lab, agent: usize, durable: &Durable) {
         "{agent} has applied {} instead of {}: {}",
         durable.applied_generation,
         lab.generation,
-        lab.simulation.watch_of(agent).last_report
+        lab.simulation.watch(agent).last_report
     );
     let operation = &durable.operation;
     assert!(
@@ -232,7 +232,7 @@ fn assert_converged(lab: &Lab, agent: usize, durable: &Durable) {
 
 /// Asserts that the agent's report and the cluster match the add-ons of the last document.
 fn assert_addons_converged(lab: &Lab, agent: usize) {
-    let observer = lab.simulation.watch_of(agent);
+    let observer = lab.simulation.watch(agent);
     let Some(reported) = &observer.last_addons else {
         return;
     };
@@ -420,7 +420,7 @@ fn everything_succeeds_without_faults() {
     }
     assert!(fault_counts(&lab).is_empty());
     for agent in 0..5 {
-        let observer = lab.simulation.watch_of(agent);
+        let observer = lab.simulation.watch(agent);
         // 90 minutes of syncs at intervals of 25 to 35 s, plus a few other calls.
         assert!(
             (150..400).contains(&observer.calls),
@@ -451,7 +451,7 @@ fn sync_5_k3s_restarts_for_drop_in_when_window_opens() {
     ] {
         lab.run_until_minute(minute).unwrap();
         for agent in 0..3 {
-            let report = &lab.simulation.watch_of(agent).last_report;
+            let report = &lab.simulation.watch(agent).last_report;
             assert!(report.contains(pending), "minute {minute}: {report}");
         }
     }

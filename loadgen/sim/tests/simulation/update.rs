@@ -5,10 +5,11 @@ use std::sync::Arc;
 
 use agent_core::pbx::durable::BanReason;
 use fleet_sim::disk::InFlight;
-use fleet_sim::host::{CrashScope, Defect, Interruption};
+use fleet_sim::host::{CrashScope, Interruption};
 use fleet_sim::simulation::{CrashPoint, CrashTiming, Nodes, Settings, Site};
 use protocol::sign::{SigningKey, VerifyingKey};
 use protocol::verified::ReleaseKeys;
+use scenario::timeline::Defect;
 use serde_json::json;
 
 use crate::lab::{AGENTS, Lab, binary_hash, quirks};
@@ -36,7 +37,7 @@ fn settled_version(lab: &mut Lab, case: &str) -> String {
     assert_eq!(durable.update, None, "{case}");
     assert_eq!(host.rolls_back_at(), None, "{case}");
     assert!(durable.in_force, "{case}");
-    let report = &lab.simulation.watch_of(0).last_report;
+    let report = &lab.simulation.watch(0).last_report;
     let running = host.agent_version().to_string();
     assert!(report.contains(&running), "{case}: {report}");
     running
@@ -85,7 +86,7 @@ fn upd_3_defective_binary_is_rolled_back() {
             "{case}"
         );
         let expected_text = format!("rolled_back_from: Some({:?})", "1.6.0");
-        let report = &lab.simulation.watch_of(0).last_report;
+        let report = &lab.simulation.watch(0).last_report;
         let was_rolled_back = ban_reason == Some(BanReason::RolledBack);
         assert_eq!(
             report.contains("rolled_back_from: Some"),
@@ -179,7 +180,7 @@ fn upd_7_no_update_is_the_last_one() {
         lab.run_until_minute(10).unwrap();
         let is_installed = lab.simulation.host(0).agent_version().as_str() == "1.6.0";
         assert_eq!(is_installed, keys.contains(&0), "{keys:?}");
-        let report = &lab.simulation.watch_of(0).last_report;
+        let report = &lab.simulation.watch(0).last_report;
         assert_eq!(report.contains("trusts no key"), !is_installed, "{report}");
         lab.set_document();
         assert_eq!(settled_version(&mut lab, &format!("{keys:?}")), "1.5.0");

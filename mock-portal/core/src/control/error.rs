@@ -49,7 +49,6 @@ impl ControlError {
     }
 
     /// The problem, and the fix if there is a separate one.
-    #[doc(hidden)]
     pub fn detail_and_hint(&self) -> (String, Option<String>) {
         let unknown = |detail, hint: &str| (detail, Some(hint.to_owned()));
         match self {

@@ -16,7 +16,7 @@ use protocol::problem::ProblemCode;
 use protocol::seal::SealingPublicKey;
 use protocol::sign::SigningPublicKey;
 use protocol::time::Timestamp;
-use scenario::internal::ActiveRule;
+use scenario::fault::ActiveRule;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -290,7 +290,6 @@ pub struct ReleasePublished {
 }
 
 /// Response of `POST /releases/signed`.
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
 #[non_exhaustive]
 pub struct SignedReleasePublished {

@@ -6,8 +6,8 @@ use std::time::Duration;
 use protocol::dialect::{Dialect, Message};
 use protocol::endpoint::Endpoint;
 use protocol::time::Timestamp;
-use scenario::fault::kind::{DateForm, Json, Redirect, RetryAfter};
-use scenario::internal::{Fault, fault_family};
+use scenario::fault::{DateForm, Fault, Json, Redirect, RetryAfter};
+use scenario::fault_family;
 use serde::Serialize as _;
 use serde_json::ser::Formatter;
 use serde_json::{Map, Value, json};
@@ -362,7 +362,7 @@ mod tests {
     fn header_faults_set_expected_headers() {
         let parse_fault = |fault: &str| {
             let text = format!("name = \"x\"\nfault = {fault}");
-            scenario::internal::Injection::parse("rule", &text)
+            scenario::fault::Injection::parse("rule", &text)
                 .unwrap()
                 .rule
                 .fault

@@ -1,7 +1,7 @@
 //! Formats HTTP dates in all three forms of RFC 9110, section 5.6.7.
 
 use protocol::time::Timestamp;
-use scenario::fault::kind::DateForm;
+use scenario::fault::DateForm;
 
 /// Formats `timestamp`, clamped to the years 1970 to 9999.
 pub(super) fn format_date(form: DateForm, timestamp: Timestamp) -> String {

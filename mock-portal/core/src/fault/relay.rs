@@ -21,7 +21,8 @@ use protocol::dialect::Message;
 use protocol::endpoint::{self, Route};
 use protocol::id::AgentId;
 use protocol::problem::ProblemCode;
-use scenario::internal::{Fault, fault_family};
+use scenario::fault::Fault;
+use scenario::fault_family;
 
 pub use self::content::INJECTED_OPERATION;
 use self::content::ResponseHistory;
@@ -119,7 +120,6 @@ impl Relay {
                 sender,
                 endpoint,
                 target: request.path.to_owned(),
-                released: Default::default(),
             },
             route,
             if_none_match: raw.header(IF_NONE_MATCH.as_str()).map(str::to_owned),
@@ -152,7 +152,6 @@ impl std::fmt::Debug for Relay {
 
 impl Passage<'_> {
     /// The faults that apply. A fault is dropped as soon as it turns out to have no effect.
-    #[doc(hidden)]
     pub fn applied_faults(&self) -> impl Iterator<Item = &Fault> {
         self.faults.applied_faults()
     }

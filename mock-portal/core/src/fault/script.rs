@@ -9,9 +9,8 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use flate2::{Compress, Compression, Crc, FlushCompress};
-use scenario::fault::kind::{Bit, Cut, Framing, Http, ResponsePart, Slow};
-use scenario::fault::rules::ClearedFlag;
-use scenario::internal::{Fault, fault_family};
+use scenario::fault::{Bit, ClearedFlag, Cut, Fault, Framing, Http, ResponsePart, Slow};
+use scenario::fault_family;
 
 use super::RequestFaults;
 
@@ -84,7 +83,6 @@ impl Script {
     /// [`Cut::Before`] and [`Cut::After`] differ only in whether the portal processes the request,
     /// which is decided before there is a response. Neither sends any byte, so the script treats
     /// them alike.
-    #[doc(hidden)]
     pub fn from_faults<'a>(faults: impl IntoIterator<Item = &'a Fault>) -> Option<Self> {
         let mut script = Self::default();
         for fault in faults {

@@ -10,8 +10,8 @@ use protocol::pbx::sync::SyncResponse;
 use protocol::seal::{OVERHEAD_BYTES, Sealed};
 use protocol::sign::SigningKey;
 use protocol::verified::{SignedManifest, sign_manifest};
-use scenario::fault::kind::{Document, Manifest, Operation};
-use scenario::internal::{Fault, fault_family};
+use scenario::fault::{Document, Fault, Manifest, Operation};
+use scenario::fault_family;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 

@@ -1,14 +1,14 @@
 //! Handles check-in requests. The checks run in the same order as in the original Manager (MGR-3).
 
 use core::net::IpAddr;
-use protocol::internal::INSECURE_TRANSPORT;
+use protocol::checkin::report::INSECURE_TRANSPORT;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use protocol::checkin::{self, EntityTag, REPORT_BYTES_MAX, SiteId};
 use protocol::hash::Sha256Hex;
 use protocol::time::Timestamp;
-use scenario::fault::kind::Snapshot;
+use scenario::fault::Snapshot;
 use serde_json::{Map, Value, json};
 
 use super::{ApiKey, Host, Manager, ManagerState, RejectionWindow};
@@ -332,7 +332,7 @@ impl Manager {
         let tagged = |json: Vec<u8>| (EntityTag::of(&json), json.into());
         let stored = state.sites.get(&site);
         let (tag, snapshot): (EntityTag, Arc<[u8]>) = match (stored, mail) {
-            (None, _) => tagged(checkin::Snapshot::default().to_json()),
+            (None, _) => tagged(checkin::snapshot::Snapshot::default().to_json()),
             (Some(site), None) => (site.tag.clone(), Arc::clone(&site.snapshot_json)),
             (Some(site), Some((_, Some(_)))) if !self.is_confidential(request) => {
                 let mut withheld = json!(site.snapshot);
@@ -340,7 +340,7 @@ impl Manager {
                 tagged(withheld.to_string().into_bytes())
             }
             (Some(site), Some((status, mail))) => {
-                let with_mail = checkin::Snapshot {
+                let with_mail = checkin::snapshot::Snapshot {
                     mail_status: Some(status),
                     mail,
                     ..site.snapshot.clone()

@@ -7,9 +7,10 @@
 pub(crate) mod config;
 
 use protocol::checkin::snapshot::{
-    DkimKey, Mail, MailDatabase, PlaintextSecret, Relayhost, Unsubscribe, UnsubscribeKey,
+    DkimKey, Mail, MailDatabase, MailStatus, PlaintextSecret, Relayhost, Unsubscribe,
+    UnsubscribeKey,
 };
-use protocol::checkin::{Group, MailStatus, SiteId};
+use protocol::checkin::{Group, SiteId};
 use protocol::hash::Sha256Hex;
 use protocol::time::Timestamp;
 use schemars::JsonSchema;
@@ -18,9 +19,6 @@ use serde::{Deserialize, Serialize};
 use self::config::DatabaseDialect;
 use super::{Manager, ManagerState};
 use crate::secret::{not_redacted, redacted};
-
-#[expect(clippy::disallowed_types, reason = "released path")]
-pub use crate::deprecated::mail::{DatabaseInput, MailInput, MailView};
 
 /// The original's message size limit, in MiB.
 const MESSAGE_MB: u32 = 25;
@@ -113,7 +111,6 @@ impl config::MailInput {
 
 impl Manager {
     /// Replaces the mail configuration. The current holder keeps the claim.
-    #[doc(hidden)]
     pub fn set_mail(&self, input: config::MailInput) -> config::MailView {
         let Mail {
             relayhost,
@@ -138,14 +135,11 @@ impl Manager {
         state.mail = Some(input);
         state.mail_view()
     }
-
-    #[doc(hidden)]
     pub fn mail_config(&self) -> config::MailView {
         self.state().mail_view()
     }
 
     /// Releases the mail claim. The next eligible host to check in takes it.
-    #[doc(hidden)]
     pub fn release_mail_claim(&self) -> config::MailView {
         let mut state = self.state();
         for host in state.agents.values_mut() {

@@ -14,8 +14,6 @@ use protocol::checkin::{SiteId, VolumeId};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-pub use crate::deprecated::in_manager_site::*;
-
 /// The owner of volume directories: the root user of a container with its own user namespace.
 const CONTAINER_ROOT: u32 = 100_000;
 

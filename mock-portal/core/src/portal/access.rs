@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{MutexGuard, PoisonError, RwLockReadGuard, RwLockWriteGuard};
 
 use protocol::id::{AgentId, ClusterId};
-use scenario::internal::{FaultRules, TriggeredFault};
+use scenario::fault::{FaultRules, TriggeredFault};
 
 use super::{Portal, Shard, initial_fault_rules, lock};
 use crate::clock::{ClockSetting, PortalInstant};

@@ -30,7 +30,6 @@ pub struct Settings {
     pub rate_limits: RateLimits,
     pub shards: Shards,
     /// The initial fault rules, which a reset restores.
-    #[expect(clippy::disallowed_types, reason = "a released field")]
     pub faults: Vec<scenario::fault::Injection>,
     /// The random seed for faults, derived from `seed` by default. The portals of one fleet share
     /// it, so that the agents affected by a rule do not depend on how the fleet is split.

@@ -9,14 +9,14 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use portal_core::manager::site::SiteInput;
+use portal_core::Settings;
 use portal_core::manager::{
-    KeyInput, ManagerRequest, ManagerResponse, ManagerRoute, ManagerSettings, VolumeState,
+    KeyInput, Manager, ManagerRequest, ManagerResponse, ManagerRoute, ManagerSettings, SiteInput,
+    VolumeState,
 };
-use portal_core::{Manager, Settings};
 use protocol::checkin::SiteId;
 use protocol::time::Timestamp;
-use scenario::Profile;
+use scenario::fault::profile::Profile;
 use serde_json::{Value, json};
 
 const NOW: Timestamp = Timestamp::from_unix_ms(1_771_234_560_000);

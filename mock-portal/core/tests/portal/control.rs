@@ -2,8 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use portal_core::ControlError;
-use portal_core::control::{AgentState, AgentsQuery, TokensInput};
+use portal_core::control::{AgentState, AgentsQuery, ControlError, TokensInput};
 use protocol::dialect::{Dialect, Message};
 use protocol::endpoint::Endpoint;
 use protocol::id::{AgentId, ReleaseVersion};

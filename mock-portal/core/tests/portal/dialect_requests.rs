@@ -2,8 +2,7 @@
 
 use std::sync::Arc;
 
-use protocol::dialect::Dialect;
-use protocol::internal::RequestValues;
+use protocol::dialect::{Dialect, RequestValues};
 use protocol::pbx::call::Request;
 use serde_json::json;
 

@@ -3,8 +3,7 @@
 
 use std::sync::Arc;
 
-use portal_core::ControlError;
-use portal_core::control::{DesiredInput, OperationInput};
+use portal_core::control::{ControlError, DesiredInput, OperationInput};
 use protocol::dialect::Dialect;
 use protocol::limits::BODY_BYTES_MAX;
 use protocol::pbx::sync::IngressMode;

@@ -11,7 +11,7 @@ use protocol::pbx::call::{Request, ResponseBody};
 use protocol::pbx::operation::EventState;
 use protocol::problem::ProblemCode;
 use protocol::verified::{ReleaseKeys, SignedManifest};
-use scenario::fault::kind::{Document, Manifest, Operation};
+use scenario::fault::{Document, Manifest, Operation};
 use serde_json::{Value, json};
 
 use crate::lab::*;

@@ -1,12 +1,10 @@
 //! Tests of operations: one at a time per cluster, offered to its target until its final event
 //! arrives.
 
-use portal_core::ControlError;
-use portal_core::control::{OperationInput, OperationStatus};
+use portal_core::control::{ControlError, OperationInput, OperationStatus};
 use protocol::id::OperationId;
-use protocol::internal::Params;
 use protocol::pbx::call::ResponseBody;
-use protocol::pbx::operation::{EventState, OperationEvent, ParamsError, Reason, Step};
+use protocol::pbx::operation::{EventState, OperationEvent, Params, ParamsError, Reason, Step};
 use protocol::seal::Sealed;
 use serde_json::{Value, json};
 

@@ -5,7 +5,7 @@ use scenario::read_duration;
 use schemars::{Schema, SchemaGenerator};
 use serde_json::{Value, json};
 
-use crate::control_api::ControlApiError;
+use crate::control_api::error::ControlApiError;
 use crate::control_api::parse::{self, Fields, Shape};
 
 const FIELDS: Fields = Fields(&[("offset_ms", Shape::Any), ("drift_ppm", Shape::Any)]);

@@ -4,7 +4,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::control_api::{CallResult, ControlApi, ControlApiError, ControlRequest, json_response};
+use crate::control_api::error::ControlApiError;
+use crate::control_api::{CallResult, ControlApi, ControlRequest, json_response};
 
 /// The response of `GET /connection`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]

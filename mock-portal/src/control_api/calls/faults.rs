@@ -1,13 +1,13 @@
 //! Fault rules and the portal's clock.
 
 use portal_core::control::FaultView;
-use scenario::internal::Injection;
+use scenario::fault::Injection;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::Serialize;
 
-use crate::control_api::parse;
+use crate::control_api::error::ControlApiError;
 use crate::control_api::{
-    CallResult, ControlApi, ControlApiError, ControlRequest, json_response, json_with_changes,
+    CallResult, ControlApi, ControlRequest, json_response, json_with_changes, parse,
 };
 
 /// The response of `GET /faults`.
@@ -42,7 +42,7 @@ impl FaultsView {
 
 /// Returns the schema of a fault rule, as defined by the `scenario` crate.
 pub(super) fn fault_rule(_: &mut SchemaGenerator) -> Schema {
-    Schema::try_from(scenario::internal::FaultRule::input_schema()).expect("a schema is an object")
+    Schema::try_from(scenario::fault::FaultRule::input_schema()).expect("a schema is an object")
 }
 
 pub(super) fn fault_name(_: &mut SchemaGenerator) -> Schema {

@@ -8,10 +8,11 @@ use portal_core::Changes;
 use schemars::JsonSchema;
 use serde::Deserialize;
 
+use crate::control_api::error::ControlApiError;
 use crate::control_api::parse::{self, Fields, Shape};
 use crate::control_api::{
-    CallOutput, CallResponse, CallResult, ControlApi, ControlApiError, ControlRequest,
-    json_deferred, json_response, response_with_type,
+    CallOutput, CallResponse, CallResult, ControlApi, ControlRequest, json_deferred, json_response,
+    response_with_type,
 };
 use crate::journal::export::{self, Format};
 use crate::journal::verify::ExpectedCount;

@@ -2,14 +2,13 @@
 
 use std::num::NonZeroU64;
 
-use portal_core::internal::MailInput;
-use portal_core::manager::KeyInput;
-use portal_core::manager::site::SiteInput;
+use portal_core::manager::{KeyInput, MailInput, SiteInput};
 use protocol::checkin::SiteId;
 use schemars::{Schema, SchemaGenerator, json_schema};
 
+use crate::control_api::error::ControlApiError;
 use crate::control_api::parse::{self, Fields, Shape};
-use crate::control_api::{CallResult, ControlApi, ControlApiError, ControlRequest, json_response};
+use crate::control_api::{CallResult, ControlApi, ControlRequest, json_response};
 
 pub(super) fn site_id(_: &mut SchemaGenerator) -> Schema {
     json_schema!({"type": "integer", "minimum": 1})

@@ -4,8 +4,9 @@ use portal_core::control::{ReleaseKeyView, ReleaseView};
 use schemars::JsonSchema;
 use serde::Serialize;
 
+use crate::control_api::error::ControlApiError;
 use crate::control_api::{
-    CallResult, ControlApi, ControlApiError, ControlRequest, json_response, json_with_changes,
+    CallResult, ControlApi, ControlRequest, json_response, json_with_changes,
 };
 
 pub(super) fn publish_release(api: &ControlApi, request: &ControlRequest) -> CallResult {

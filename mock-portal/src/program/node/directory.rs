@@ -8,10 +8,10 @@ use std::path::{Path, PathBuf};
 
 use agent_drive::files::{Durability, replace};
 use anyhow::{Context as _, anyhow};
-use mock_portal::internal::node_services::layout::{
+use mock_portal::node_services::layout::{
     AGENT_CONFIG, DATASTORE, EXACT_NAMES, K3S_FILES, KUBECONFIG, config_line, kubeconfig,
 };
-use mock_portal::internal::node_services::{Folder, METADATA_PATH};
+use mock_portal::node_services::{Folder, METADATA_PATH};
 use protocol::id::{NodeName, ServerId};
 use rand::TryRng as _;
 use rand::rngs::SysRng;

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use agent_drive::BaseUrl;
 use anyhow::{Context as _, anyhow};
-use mock_portal::internal::ConnectionView;
+use mock_portal::control_api::calls::ConnectionView;
 use mock_portal::tls::Certificate;
 use protocol::dialect::Dialect;
 use protocol::id::NodeName;

@@ -10,7 +10,7 @@ use crate::judging::verdict::Verdict;
 use crate::presenting::requests::whole_run;
 use crate::recording::traffic::responses::ErrorKind;
 use crate::recording::traffic::sent::{Origin, Symptom};
-use crate::result_file::result::complete::CompleteResult;
+use crate::result_file::result::RunResult;
 
 const ERRORS_SHOWN: usize = 3;
 /// The columns at which wrapped text continues: that of any line, of an error, and of an event in a
@@ -35,7 +35,7 @@ impl Line {
 }
 
 /// Everything above the incidents. The table of endpoints fits `width`.
-pub fn lines(result: &CompleteResult, titles: &Titles, width: usize) -> Vec<Line> {
+pub fn lines(result: &RunResult, titles: &Titles, width: usize) -> Vec<Line> {
     let plain = |text| Line::text(text, INDENT);
     let mut history = history(result, titles).unwrap_or_default().into_iter();
     let mut lines = Vec::new();
@@ -74,7 +74,7 @@ pub fn lines(result: &CompleteResult, titles: &Titles, width: usize) -> Vec<Line
 
 /// The embedded portal does not mark its faults, so only the incidents show which errors they
 /// explain.
-fn is_injected(result: &CompleteResult, kind: &ErrorKind) -> bool {
+fn is_injected(result: &RunResult, kind: &ErrorKind) -> bool {
     let symptom = Symptom::of_failure(kind.outcome, kind.status);
     let incidents = result.details.incidents.iter();
     let mut alike = incidents
@@ -86,7 +86,7 @@ fn is_injected(result: &CompleteResult, kind: &ErrorKind) -> bool {
 }
 
 /// One agent's history, unless the whole fleet suffered from an incident of the target.
-fn history(result: &CompleteResult, titles: &Titles) -> Option<Vec<String>> {
+fn history(result: &RunResult, titles: &Titles) -> Option<Vec<String>> {
     let has_incident = result
         .details
         .incidents
@@ -107,7 +107,7 @@ fn history(result: &CompleteResult, titles: &Titles) -> Option<Vec<String>> {
     })
 }
 
-fn expectations(result: &CompleteResult, titles: &Titles) -> Vec<Line> {
+fn expectations(result: &RunResult, titles: &Titles) -> Vec<Line> {
     let verdict = |evaluation: &Evaluation| shown_verdict(result, evaluation);
     let labels = result
         .expectations
@@ -126,7 +126,7 @@ fn expectations(result: &CompleteResult, titles: &Titles) -> Vec<Line> {
 }
 
 /// What should be true, with its value and its limit. Unless it passed, the details follow.
-fn statement(result: &CompleteResult, index: usize, title: Option<&str>) -> String {
+fn statement(result: &RunResult, index: usize, title: Option<&str>) -> String {
     if let Some(sentence) = result.details.sentence_of(index) {
         return sentence.to_owned();
     }

@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 
-use protocol::internal::string_enum;
+use protocol::string_enum;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -15,8 +15,6 @@ use crate::base::label::Label as _;
 use crate::base::micros::Micros;
 use crate::base::outcome::Outcome;
 use crate::recording::traffic::series::Gauge;
-
-pub use crate::deprecated::in_agents::*;
 
 /// Maximum number of events stored for one agent.
 pub const EVENTS_KEPT: usize = 500;

@@ -1,12 +1,11 @@
 //! Fleet-wide counters that merge exactly across shards.
 //!
-//! The backend that runs the agents fills them in, and [`statistics`](crate::statistics) summarizes
-//! them. Request durations are in [`samples`](crate::samples).
+//! The backend that runs the agents fills them in, and [`statistics`](crate::judging::statistics) summarizes
+//! them. Request durations are in [`samples`](crate::recording::traffic::samples).
 
 use std::collections::BTreeMap;
 
-use protocol::internal;
-use protocol::internal::string_enum;
+use protocol::string_enum;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -234,7 +233,7 @@ impl From<OperationState> for OperationEnd {
 pub struct Kind(u8);
 
 impl Kind {
-    const COUNT: usize = internal::Kind::ALL.len() + 1;
+    const COUNT: usize = protocol::pbx::operation::Kind::ALL.len() + 1;
 
     const ALL: [Kind; Self::COUNT] = {
         let mut all = [Kind(0); Self::COUNT];
@@ -249,8 +248,8 @@ impl Kind {
 
 impl From<&OperationKind> for Kind {
     fn from(kind: &OperationKind) -> Self {
-        let known = internal::Kind::of(kind).map(|kind| kind as usize);
-        Self::ALL[known.unwrap_or(internal::Kind::ALL.len())]
+        let known = protocol::pbx::operation::Kind::of(kind).map(|kind| kind as usize);
+        Self::ALL[known.unwrap_or(protocol::pbx::operation::Kind::ALL.len())]
     }
 }
 
@@ -266,9 +265,9 @@ impl Label for Kind {
     }
 
     fn label(self) -> &'static str {
-        internal::Kind::ALL
+        protocol::pbx::operation::Kind::ALL
             .get(self.index())
-            .map_or("unknown", internal::Kind::as_str)
+            .map_or("unknown", protocol::pbx::operation::Kind::as_str)
     }
 }
 
@@ -486,7 +485,6 @@ impl Convergence {
     }
 
     /// The number of the first document with the lowest share within `limit`, and that share.
-    #[doc(hidden)]
     pub fn worst_document(&self, limit: Micros) -> Option<(usize, f64)> {
         let shares = self
             .documents
@@ -500,7 +498,6 @@ impl Convergence {
 
     /// The number of agents that had to apply that document within `limit`. If none was late, it is
     /// that of the document with the most agents.
-    #[doc(hidden)]
     pub fn worst_expected(&self, limit: Micros) -> Option<u64> {
         let expected =
             |index: usize| self.documents[index].expected_within(limit, self.unserved(index));

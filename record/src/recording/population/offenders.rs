@@ -88,7 +88,6 @@ impl ViolationRule {
     }
 
     /// Whether the rule applies to a request. `window` is the run's measurement window.
-    #[doc(hidden)]
     #[inline]
     pub fn covers(&self, endpoint: Endpoint, due: Micros, ended: Micros, window: Window) -> bool {
         let is_in_period = match self.during {

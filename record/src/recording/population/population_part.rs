@@ -1,6 +1,6 @@
 //! Which agents of a population took part in a run, or in one of its shards.
 
-use protocol::internal::string_enum;
+use protocol::string_enum;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

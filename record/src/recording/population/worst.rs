@@ -12,8 +12,6 @@ use crate::base::micros::Micros;
 use crate::recording::population::agents::AgentName;
 use crate::recording::population::history::{AgentHistory, HISTORIES_MAX};
 
-pub use crate::deprecated::in_worst::*;
-
 /// The maximum number of named agents.
 pub const NAMED: usize = 5;
 
@@ -116,7 +114,6 @@ impl WorstAgents {
 
     /// Like [`Self::record_at`]. Among agents with the same `span`, the one with the higher `count`
     /// is worse.
-    #[doc(hidden)]
     pub fn record_repeated(
         &mut self,
         at: Micros,
@@ -142,13 +139,9 @@ impl WorstAgents {
             self.complement_mut().add(theirs);
         }
     }
-
-    #[doc(hidden)]
     pub fn record_count(&mut self, count: u64) {
         self.highest_count = self.highest_count.max(count);
     }
-
-    #[doc(hidden)]
     pub fn highest_count(&self) -> u64 {
         self.highest_count
     }
@@ -204,7 +197,6 @@ impl WorstAgents {
     }
 
     /// The time that was recorded for one of the worst agents.
-    #[doc(hidden)]
     pub fn start_of(&self, agent: &AgentName) -> Option<Micros> {
         self.named.iter().find(|it| it.agent == *agent)?.since
     }
@@ -221,7 +213,6 @@ impl WorstAgents {
     }
 
     /// Like [`Self::names`], but in the order in which the agents failed if these are all of them.
-    #[doc(hidden)]
     pub fn names_to_show(&self) -> Vec<AgentName> {
         let mut named: Vec<_> = self.named.iter().collect();
         if self.agents <= NAMED as u64 {

@@ -228,7 +228,6 @@ impl ObservedTarget {
 }
 
 impl SeveralProcesses {
-    #[doc(hidden)]
     pub fn describe(self) -> String {
         const SHARED: &str = "so several processes respond at this URL";
         match self {

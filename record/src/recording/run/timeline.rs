@@ -3,14 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use protocol::internal::string_enum;
+use protocol::string_enum;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::base::micros::Micros;
 use crate::base::text::grouped;
-
-pub use crate::deprecated::in_timeline::*;
 
 /// Maximum number of rejection reasons stored per step. All rejections are counted.
 pub const REASONS_KEPT: usize = 20;

@@ -9,7 +9,7 @@ mod server_timing;
 use std::collections::BTreeMap;
 
 use protocol::endpoint::Endpoint;
-use protocol::internal::string_enum;
+use protocol::string_enum;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

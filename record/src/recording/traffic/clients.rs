@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use protocol::internal::string_enum;
+use protocol::string_enum;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

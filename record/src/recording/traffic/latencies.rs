@@ -6,7 +6,7 @@
 //! 512 time buckets, their width doubles. Buckets are sums, so shards merge exactly in any order
 //! and at any width.
 //!
-//! Expectations are evaluated on [`samples`](crate::samples). This data is used to find the second
+//! Expectations are evaluated on [`samples`](crate::recording::traffic::samples). This data is used to find the second
 //! in which one was violated.
 
 use std::fmt;
@@ -23,8 +23,6 @@ use crate::base::micros::{Micros, Window};
 use crate::recording::traffic::bucket::Bucket;
 use crate::recording::traffic::recent::Percentiles;
 use crate::recording::traffic::series::Width;
-
-pub use crate::deprecated::in_latencies::*;
 
 /// The maximum number of time buckets. Beyond it, their width doubles.
 pub const BUCKETS_MAX: usize = 512;

@@ -27,7 +27,7 @@ pub struct Rate {
     pub service: Option<Percentiles>,
 }
 
-/// Percentiles for display, accurate to 6.25 % like [`latencies`](crate::latencies).
+/// Percentiles for display, accurate to 6.25 % like [`latencies`](crate::recording::traffic::latencies).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Percentiles {
     pub p50: Micros,
@@ -41,15 +41,12 @@ pub struct RecentMetrics {
     lateness: CompactBins,
     calls: ByLabel<Endpoint, RecentRequests>,
     /// At the end of the period.
-    #[doc(hidden)]
     #[serde(default)]
     pub waiting: Waiting,
     /// Since the start of the run.
-    #[doc(hidden)]
     #[serde(default)]
     pub wrong_responses: WrongResponses,
     /// Since the start of the run.
-    #[doc(hidden)]
     #[serde(default)]
     pub error_statuses: ErrorStatuses,
 }

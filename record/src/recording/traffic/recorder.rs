@@ -18,8 +18,6 @@ use crate::recording::traffic::recent::RecentMetrics;
 use crate::recording::traffic::samples::{Sample, Samples, WindowMetrics};
 use crate::recording::traffic::series::{Gauge, Series};
 
-pub use crate::deprecated::in_recorder::*;
-
 /// Records the requests of one worker.
 #[derive(Debug, Clone)]
 pub struct Recorder {
@@ -125,7 +123,6 @@ impl Recorder {
     }
 
     /// Like [`Self::ended`], but a missing response does not count as a slow one.
-    #[doc(hidden)]
     #[inline]
     pub fn ended_without_wait(&mut self, sample: &Sample) {
         self.bucket_of(sample.ended).ended(sample);
@@ -144,7 +141,6 @@ impl Recorder {
 
     /// Records a connection that a request opened and then had to replace. `sample` is that request
     /// with this connection's times.
-    #[doc(hidden)]
     pub fn replaced_connection(&mut self, sample: &Sample) {
         if self.window.contains(sample.intended) {
             self.metrics.samples.record_connection(sample);

@@ -24,8 +24,6 @@ use crate::base::outcome::Outcome;
 use crate::recording::population::fleet::Syncs;
 use crate::recording::traffic::unanswered::Unanswered;
 
-pub use crate::deprecated::in_samples::*;
-
 /// The timing of one finished request. All times are relative to the start of the run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Sample {
@@ -178,7 +176,6 @@ impl Samples {
     }
 
     /// The response times of an endpoint's successes, including those of the warm-up.
-    #[doc(hidden)]
     pub fn all_successes(&self, endpoint: Endpoint) -> Histogram {
         let mut all = self.warm_up[endpoint].clone();
         for (outcome, cell) in self.cells[endpoint].iter() {
@@ -188,14 +185,11 @@ impl Samples {
         }
         all
     }
-
-    #[doc(hidden)]
     pub fn unanswered(&self) -> &Unanswered {
         &self.unanswered
     }
 
     /// Empties the histograms of service times.
-    #[doc(hidden)]
     pub fn discard_service_times(&mut self) {
         let cells = self.cells.values_mut().flat_map(ByLabel::values_mut);
         for cell in cells.flatten() {

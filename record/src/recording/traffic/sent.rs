@@ -1,19 +1,19 @@
 //! What became of every request, by the time at which it was sent.
 //!
-//! The [series](crate::series) count a request when it ends, which for a timeout is 30 s after the
+//! The [series](crate::recording::traffic::series) count a request when it ends, which for a timeout is 30 s after the
 //! problem began, and have durations only for successes. Here, every request has its duration.
 //! After [`BUCKETS_MAX`] buckets their width doubles. Each value is a sum or a maximum, so shards
 //! merge exactly in any order. A request that went wrong is also counted in the [`track`] of each
 //! of its symptoms.
 
-mod recorder;
-mod symptom;
+pub(crate) mod recorder;
+pub(crate) mod symptom;
 mod track;
 
 use std::ops::Range;
 
 use protocol::endpoint::Endpoint;
-use protocol::internal::string_enum;
+use protocol::string_enum;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

@@ -9,7 +9,7 @@
 use std::fmt;
 use std::ops::Range;
 
-use protocol::internal::string_enum;
+use protocol::string_enum;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize};
 
@@ -21,8 +21,6 @@ use crate::base::outcome::Outcome;
 use crate::recording::traffic::bucket::Bucket;
 use crate::recording::traffic::counters::{EndpointCounters, RequestCounters};
 use crate::recording::traffic::latencies::Latencies;
-
-pub use crate::deprecated::in_series::*;
 
 /// The longest run that is stored with a resolution of one second.
 pub const FULL_RESOLUTION_MAX: Micros = Micros::from_seconds(7_200);

@@ -23,7 +23,7 @@ pub(crate) enum Part {
 
 impl Skips<'_, '_> {
     /// Completes the validation of
-    /// [`Scenario::parse_for_target`](crate::internal::Scenario::parse_for_target).
+    /// [`Scenario::parse_for_target`](crate::scenario::validated::Scenario::parse_for_target).
     ///
     /// # Errors
     /// If a step or an expectation that is not skipped does not fit into `--duration`.
@@ -69,10 +69,9 @@ impl Skips<'_, '_> {
 
 #[cfg(test)]
 mod tests {
-    use record::timeline::{Capability, Unavailable};
+    use record::run::{Capability, Unavailable};
 
-    use crate::internal::Scenario;
-    use crate::scenario::validated::Overrides;
+    use crate::scenario::validated::{Overrides, Scenario};
 
     const TEXT: &str = r#"
         name = "s"

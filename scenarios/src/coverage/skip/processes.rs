@@ -7,8 +7,8 @@ use std::time::Duration;
 use protocol::id::AgentVersion;
 use protocol::pbx::operation::OperationKind;
 use record::Outcome;
-use record::internal::Scope;
-use record::series::Gauge;
+use record::invariant::Scope;
+use record::traffic::Gauge;
 
 use crate::checks::invariants::InvariantId;
 use crate::expect::Time;
@@ -253,7 +253,7 @@ fn is_invisible(outcomes: Outcomes) -> bool {
     let Outcomes::Only(outcome) = outcomes else {
         return false;
     };
-    outcome.class() != record::outcome::Class::Answered
+    outcome.class() != record::Class::Answered
         && !matches!(
             outcome,
             Outcome::Reset | Outcome::ClosedEarly | Outcome::ConnectRefused

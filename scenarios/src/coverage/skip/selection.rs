@@ -4,10 +4,8 @@
 use std::collections::BTreeMap;
 
 use protocol::pbx::operation::OperationKind;
-use record::evaluation::Evaluation;
-use record::internal::ObservedMetrics;
-use record::timeline::{Capability, Unavailable};
-use record::verdict::Verdict;
+use record::run::{Capability, ObservedMetrics, Unavailable};
+use record::{Evaluation, Verdict};
 
 use crate::checks::invariants::InvariantId;
 use crate::checks::invariants::PortalKind;
@@ -150,7 +148,6 @@ impl<'a> Skips<'_, 'a> {
 
     /// Marks the `evaluation` of an expectation that is skipped, and names everything that it
     /// needs.
-    #[doc(hidden)]
     pub fn mark_skipped(self, expectation: &Expectation, evaluation: &mut Evaluation) {
         Skip::required(&self.describe_needs(expectation)).apply(evaluation);
     }

@@ -1,9 +1,7 @@
 //! Finds widespread failures, which qualify a PASS even if no expectation covers them.
 
-use record::internal::{ErrorStatuses, RequestError};
-use record::micros::Window;
-use record::series::Gauge;
-use record::{Micros, Outcome, RunResult, requests};
+use record::traffic::{ErrorStatuses, Gauge, RequestError};
+use record::{Micros, Outcome, RunResult, Window, requests};
 
 use super::qualification::Qualification;
 use super::tested_failures::FailureOrigin;

@@ -7,9 +7,10 @@
 use std::time::Duration;
 
 use protocol::limits::{LEASE_MARGIN_MS, LEASE_TIME_SCALE_MIN};
-use record::latencies::LatencyKind;
-use record::micros::Micros;
-use record::result::{InvariantReport, PopulationPart};
+use record::Micros;
+use record::invariant::InvariantReport;
+use record::population::PopulationPart;
+use record::traffic::LatencyKind;
 
 use crate::checks::invariants::InvariantId;
 use crate::evaluation::FinishedRun;

@@ -5,14 +5,15 @@
 //! this was the test.
 
 use protocol::endpoint::Endpoint;
-use record::Outcome;
-use record::evaluation::Quantity;
+use record::{Outcome, Quantity};
 
 use crate::evaluation::FinishedRun;
 use crate::evaluation::measure::requirements::Requirement;
-use crate::expect::each_agent::{EachAgent, RequestPattern, Trigger};
+use crate::expect::Limit;
+use crate::expect::each_agent::pattern::RequestPattern;
+use crate::expect::each_agent::{EachAgent, Trigger};
 use crate::expect::expectation::Expected;
-use crate::expect::{Headcount, Limit};
+use crate::expect::limit::Headcount;
 
 /// Whether every agent ended with a rejection that the scenario intended, and a passed expectation
 /// measured that.

@@ -3,13 +3,10 @@
 use std::cmp::Reverse;
 
 use protocol::endpoint::Endpoint;
-use record::evaluation::ViolationDetails;
-use record::internal::{Invariant, Panic};
-use record::invariant::{FLOOD, is_about_portal};
-use record::outcome::Class;
-use record::responses::{self, Occurrences};
-use record::result::InvariantReport;
-use record::{CounterMismatch, Exit, Label as _, Outcome, RunResult, Verdict};
+use record::invariant::{FLOOD, Invariant, InvariantReport, is_about_portal};
+use record::run::Panic;
+use record::traffic::{CounterMismatch, Occurrences};
+use record::{Class, Exit, Label as _, Outcome, RunResult, Verdict, ViolationDetails};
 
 use super::failure::Failure;
 use super::overloads::{Overload, explaining_lateness};
@@ -21,8 +18,8 @@ use crate::evaluation::measure::Measurements;
 use crate::evaluation::measure::requirements::{Exemption, Requirement};
 use crate::evaluation::measure::timeline::IneffectiveStep;
 use crate::evaluation::{FinishedRun, portal_kind_of};
-use crate::internal::Action;
 use crate::scenario::tempo::Tempo;
+use crate::timeline::entry::Action;
 
 #[derive(Debug, Clone)]
 pub(crate) enum Problem<'a> {
@@ -61,7 +58,7 @@ pub(crate) enum Violation<'a> {
         count: u64,
         agents: Option<ViolationDetails>,
     },
-    Protocol(responses::Violation, &'a Occurrences),
+    Protocol(record::traffic::Violation, &'a Occurrences),
     Invariant(&'a InvariantReport),
 }
 

@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
-use record::evaluation::Quantity;
-use record::internal::{Declaration, Details, FindingKind, Invariant, Origin, Recovery};
-use record::timeline::StepStatus;
-use record::{Exit, Verdict};
+use record::diagnosis::{FindingKind, Recovery};
+use record::invariant::Invariant;
+use record::run::StepStatus;
+use record::traffic::Origin;
+use record::{Declaration, Details, Exit, Quantity, Verdict};
 
 use super::failure::Failure;
 use super::failures::{self, Failures};

@@ -1,10 +1,10 @@
 //! Decides whether a run's failures are only those that it set out to test. They then do not
 //! qualify its PASS.
 
-use record::internal::{Details, Incident, Origin};
-use record::micros::Window;
-use record::series::Gauge;
-use record::{Endpoint, Micros};
+use protocol::endpoint::Endpoint;
+use record::diagnosis::Incident;
+use record::traffic::{Gauge, Origin};
+use record::{Details, Micros, Window};
 
 use crate::evaluation::FinishedRun;
 use crate::evaluation::measure::requirements::Requirement;

@@ -6,9 +6,9 @@
 use std::time::Duration;
 
 use protocol::endpoint::Endpoint;
-use record::internal::{Citation, Incident, Symptom};
-use record::micros::Window;
-use record::{Micros, Outcome, RunResult};
+use record::diagnosis::{Citation, Incident};
+use record::traffic::Symptom;
+use record::{Micros, Outcome, RunResult, Window};
 
 use crate::evaluation::measure::requirements::Requirement;
 use crate::expect::each_agent::{Timing, Trigger};

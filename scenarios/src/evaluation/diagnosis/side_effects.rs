@@ -4,9 +4,8 @@ use protocol::endpoint::Endpoint;
 use protocol::id::ReleaseVersion;
 use protocol::limits::CLOCK_SKEW_SECONDS_MAX;
 use protocol::problem::ProblemCode;
-use record::internal::Cause;
-use record::micros::Window;
-use record::{Micros, Outcome, RunResult};
+use record::diagnosis::Cause;
+use record::{Micros, Outcome, RunResult, Window};
 
 use crate::expect::from_start;
 use crate::fault::catalog::Fault;

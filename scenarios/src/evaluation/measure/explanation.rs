@@ -5,15 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use protocol::id::AgentVersion;
 use protocol::problem::ProblemCode;
-use record::agents::AgentName;
-use record::evaluation::{ViolationDetails, grouped};
-use record::fleet::PopulationMetrics;
-use record::history::{AgentHistory, HISTORIES_MAX, visit_rankings};
-use record::internal::{Details, StalledOperations};
-use record::result::Protocol;
-use record::timeline::Capability;
-use record::worst::WorstAgents;
-use record::{Evaluation, Fleet, Outcome, RunResult, Verdict};
+use record::population::{
+    AgentHistory, AgentName, Fleet, HISTORIES_MAX, PopulationMetrics, Protocol, WorstAgents,
+    visit_rankings,
+};
+use record::run::Capability;
+use record::{
+    Details, Evaluation, Outcome, RunResult, StalledOperations, Verdict, ViolationDetails, grouped,
+};
 
 use super::requirements::Requirement;
 use crate::expect::expectation::Expected;

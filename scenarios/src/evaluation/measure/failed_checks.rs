@@ -2,14 +2,12 @@
 //! expected out of the verdict. Also keeps the exchanges of the errors that no fault explains.
 
 use protocol::endpoint::Endpoint;
-use record::evaluation::ViolationDetails;
-use record::internal::{
-    ContentViolations, Declarations, Details, ExchangePool, ExpectedFailures, RecordedExchange,
-    Topic,
+use record::invariant::{self, InvariantReport};
+use record::traffic::{Occurrences, RecordedExchange};
+use record::{
+    ContentViolations, Declarations, Details, Evaluation, ExchangePool, ExpectedFailures,
+    Label as _, RunResult, Topic, Verdict, ViolationDetails,
 };
-use record::responses::{self, Occurrences};
-use record::result::InvariantReport;
-use record::{Evaluation, Label as _, RunResult, Verdict, invariant};
 
 use super::requirements::{Exemption, Requirement, Subject};
 use super::unexplained_errors::unexplained_errors;
@@ -38,7 +36,7 @@ pub(crate) struct Failure<'a> {
 /// from the result.
 pub(crate) enum Check {
     Identities,
-    Protocol(responses::Violation, Occurrences),
+    Protocol(record::traffic::Violation, Occurrences),
     Invariant(InvariantReport),
     Requirement(Box<Evaluation>),
     Metric(Box<MetricOutcome>),
@@ -69,7 +67,7 @@ impl<'a> FailedChecks<'a> {
             self.record_own_failure(rule.label(), check).is_none()
         });
         if result.run.portal.is_some() && responses.agents_with_document > 0 {
-            for rule in responses::Violation::all() {
+            for rule in record::traffic::Violation::all() {
                 self.expected.record(rule.label(), Verdict::Pass);
             }
         }

@@ -1,9 +1,7 @@
 //! Measures the expectations and the checks of a scenario.
 
-use record::evaluation::Quantity;
-use record::internal::{Details, FailedExpectation, Measure};
-use record::micros::Window;
-use record::{Evaluation, Micros, RunResult, Verdict};
+use record::diagnosis::{FailedExpectation, Measure};
+use record::{Details, Evaluation, Micros, Quantity, RunResult, Verdict, Window};
 
 use super::failed_checks::FailedChecks;
 use crate::checks::response_checks::ResponseCheck;

@@ -1,15 +1,15 @@
 //! Skips the expectations about enrollment if `--identities` has restored all of their agents.
 
 use protocol::endpoint::Endpoint;
-use record::internal::Details;
-use record::result::Protocol;
-use record::series::Gauge;
-use record::{Outcome, RunResult, Verdict};
+use record::population::Protocol;
+use record::traffic::Gauge;
+use record::{Details, Outcome, RunResult, Verdict};
 
 use super::requirements::{Exemption, Requirement};
 use crate::coverage::skip::selection::Skip;
 use crate::expect::Limit;
-use crate::expect::each_agent::{RequestPattern, Trigger};
+use crate::expect::each_agent::Trigger;
+use crate::expect::each_agent::pattern::RequestPattern;
 use crate::expect::expectation::{Expectation, Expected, Outcomes};
 use crate::scenario::validated::Scenario;
 use crate::setup::population::Population;

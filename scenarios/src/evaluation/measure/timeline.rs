@@ -3,10 +3,8 @@
 use std::collections::BTreeMap;
 
 use protocol::endpoint::Endpoint;
-use record::internal::Details;
-use record::micros::{Micros, Window};
-use record::result::RunResult;
-use record::timeline::{Step, StepOutcome, StepStatus};
+use record::run::{Step, StepOutcome, StepStatus};
+use record::{Details, Micros, RunResult, Window};
 
 use crate::fault::Audit;
 use crate::fault::rule::FaultRule;

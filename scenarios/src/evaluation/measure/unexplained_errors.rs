@@ -1,8 +1,9 @@
 //! Chooses the recorded exchanges of the errors that no fault explains.
 
 use protocol::endpoint::Endpoint;
-use record::internal::{ExchangePool, Incident, Origin, RecordedExchange, Symptom};
-use record::{Micros, Outcome, RunResult};
+use record::diagnosis::Incident;
+use record::traffic::{Origin, RecordedExchange, Symptom};
+use record::{ExchangePool, Micros, Outcome, RunResult};
 
 /// An exchange has the time of the wall clock, and an incident that of the run's clock.
 const SLACK: Micros = Micros::from_ms(500);

@@ -1,7 +1,6 @@
 //! Words an expectation for its line in the summary, where its stored text or value would mislead.
 
-use record::Evaluation;
-use record::internal::Caption;
+use record::{Caption, Evaluation};
 
 use crate::evaluation::measure::requirements::Requirement;
 use crate::expect::Evidence;
@@ -9,7 +8,6 @@ use crate::expect::expectation::Expectation;
 
 impl Expectation {
     /// The caption of an evaluation during the run. `index` is the expectation's position.
-    #[doc(hidden)]
     pub fn caption_so_far(
         &self,
         index: usize,

@@ -1,7 +1,6 @@
 //! Words the failed checks, and what became of the user's declarations.
 
-use record::internal::{Details, FailedCheck};
-use record::summary;
+use record::{Details, FailedCheck, summary};
 
 use super::problem;
 use crate::evaluation::measure::failed_checks::{Check, FailedChecks, Failure};

@@ -1,8 +1,8 @@
 //! Words a failed requirement for the last lines: what was measured, and then why.
 
-use record::Micros;
-use record::evaluation::grouped;
-use record::internal::{Incident, Origin, Symptom};
+use record::diagnosis::Incident;
+use record::traffic::{Origin, Symptom};
+use record::{Micros, grouped};
 
 use crate::evaluation::FinishedRun;
 use crate::evaluation::decide::failure::Failure;

@@ -1,9 +1,8 @@
 //! Words each problem in its long form, for the reason, and in its short forms, for the last lines.
 
-use record::evaluation::grouped;
-use record::internal::{CpuPressure, Wording, pluralize};
-use record::result::InvariantReport;
-use record::{invariant, summary};
+use record::invariant::{self, InvariantReport};
+use record::run::CpuPressure;
+use record::{Wording, grouped, pluralize, summary};
 
 use super::failure;
 use crate::checks::invariants::UncheckedInvariant;

@@ -1,8 +1,7 @@
 //! Words the qualifications of a verdict.
 
-use record::Micros;
-use record::evaluation::grouped;
-use record::internal::{Invariant, expected_failures_clause, pluralize, shared_secrets_clause};
+use record::invariant::Invariant;
+use record::{Micros, expected_failures_clause, grouped, pluralize, shared_secrets_clause};
 
 use super::problem;
 use crate::evaluation::FinishedRun;

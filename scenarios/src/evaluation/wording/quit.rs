@@ -1,9 +1,8 @@
 //! The last lines of a run that the user stopped on the dashboard. They are only printed: the
 //! result stores the same verdict as for a signal.
 
-use record::internal::{CompleteResult, Conclusion, pluralize};
-use record::timeline::StepStatus;
-use record::{Micros, Verdict};
+use record::run::StepStatus;
+use record::{Conclusion, Micros, RunResult, Verdict, pluralize};
 
 use super::changed_by_hand;
 use crate::scenario::validated::Scenario;
@@ -11,8 +10,7 @@ use crate::scenario::validated::Scenario;
 impl Scenario {
     /// Says when the run was stopped, what it had shown by then, and what it did not evaluate. The
     /// remarks of `stored` name the problems, so they stay.
-    #[doc(hidden)]
-    pub fn conclusion_after_quit(&self, result: &CompleteResult, stored: Conclusion) -> Conclusion {
+    pub fn conclusion_after_quit(&self, result: &RunResult, stored: Conclusion) -> Conclusion {
         let count = |verdicts: &[Verdict]| {
             let evaluations = result.expectations.iter();
             evaluations

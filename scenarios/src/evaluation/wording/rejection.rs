@@ -1,8 +1,7 @@
 //! Words the verdict of a run whose external target let no agent in. It names only that cause.
 
 use protocol::problem::ProblemCode;
-use record::internal::Conclusion;
-use record::{Exit, Outcome};
+use record::{Conclusion, Exit, Outcome};
 
 use super::problem::stopped_early;
 use crate::evaluation::FinishedRun;

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use record::internal::{Reactions, pluralize};
-use record::{Evaluation, Micros, Verdict};
+use record::population::Reactions;
+use record::{Evaluation, Micros, Verdict, pluralize};
 
 use super::{EachAgent, Trigger};
 use crate::coverage::obstacles::INTERVAL_SECONDS;

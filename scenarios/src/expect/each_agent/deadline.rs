@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use protocol::endpoint::Endpoint;
-use record::result::Protocol;
+use record::population::Protocol;
 
 use super::{EachAgent, Timing, Trigger};
 use crate::expect::expectation::Expectation;

@@ -2,12 +2,12 @@
 
 use protocol::endpoint::Endpoint;
 use protocol::pbx::sync::DocumentResult;
-use record::evaluation::{Quantity, grouped};
-use record::internal::request_noun;
-use record::{Micros, Outcome};
+use record::diagnosis::request_noun;
+use record::{Micros, Outcome, Quantity, grouped};
 
 use super::pattern::{OperationPattern, ProblemPattern};
-use super::{EachAgent, RequestPattern, Subject, Timing, Trigger};
+use super::{EachAgent, Subject, Timing, Trigger};
+use crate::expect::each_agent::pattern::RequestPattern;
 use crate::expect::outcomes::Outcomes;
 use crate::setup::share::Share;
 use crate::setup::version::VersionRange;

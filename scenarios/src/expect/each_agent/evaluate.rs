@@ -1,10 +1,11 @@
 //! The verdict on an `each_agent` expectation, its sentence, and the histories of the agents that
 //! failed.
 
-use record::evaluation::{Bound, Quantity, ViolationDetails, grouped};
-use record::history::{AgentHistory, HistoryEvent, HistoryEventKind};
-use record::internal::{Details, Reactions, pluralize};
-use record::{Evaluation, Micros, RunResult, Verdict};
+use record::population::{AgentHistory, HistoryEvent, HistoryEventKind, Reactions};
+use record::{
+    Bound, Details, Evaluation, Micros, Quantity, RunResult, Verdict, ViolationDetails, grouped,
+    pluralize,
+};
 
 use super::{EachAgent, Timing};
 use crate::expect::expectation::Expectation;

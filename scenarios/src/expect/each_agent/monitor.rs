@@ -385,11 +385,11 @@ impl AgentMonitor {
 #[cfg(test)]
 mod tests {
     use protocol::endpoint::Endpoint;
-    use record::agents::AgentName;
-    use record::internal::Reactions;
+    use record::population::{AgentName, Reactions};
 
     use super::*;
-    use crate::internal::{Expected, Scenario};
+    use crate::expect::expectation::Expected;
+    use crate::scenario::validated::Scenario;
 
     const END: u64 = 100;
 

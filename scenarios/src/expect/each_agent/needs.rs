@@ -6,7 +6,8 @@ use protocol::pbx::operation::OperationKind;
 use protocol::problem::ProblemCode;
 use record::Outcome;
 
-use super::{EachAgent, RequestPattern, Subject, Trigger};
+use super::{EachAgent, Subject, Trigger};
+use crate::expect::each_agent::pattern::RequestPattern;
 use crate::expect::expectation::{Expectation, Expected};
 use crate::fault::effects::Symptom;
 use crate::scenario::validated::Scenario;

@@ -3,17 +3,17 @@
 use protocol::endpoint::Endpoint;
 use protocol::pbx::operation::{EventState, OperationKind, Reason, Step};
 use protocol::pbx::sync::{ApiState, DocumentResult};
-use record::label::Label as _;
-use record::result::Protocol;
+use record::Label as _;
+use record::population::Protocol;
 use serde_json::{Value, json};
 use toml::de::DeValue;
 
 use super::pattern::{OperationPattern, ProblemPattern, is_check_in_result};
-use super::{EachAgent, RequestPattern, Subject, Timing, Trigger};
-use crate::expect::TimeRange;
+use super::{EachAgent, Subject, Timing, Trigger};
+use crate::expect::each_agent::pattern::RequestPattern;
 use crate::expect::outcomes::Outcomes;
 use crate::expect::parse_limit::check_nonzero_share;
-use crate::expect::time_range::report_after_end;
+use crate::expect::time_range::{TimeRange, report_after_end};
 use crate::expect::written::read_line;
 use crate::format::form::leaf::{Count, Name, Positive, impl_keyword, labels};
 use crate::format::form::synonyms::with_synonyms;

@@ -8,7 +8,7 @@ use protocol::id::AgentVersion;
 use protocol::pbx::operation::{EventState, OperationEvent, OperationKind, Reason, Step};
 use protocol::pbx::sync::{ApiState, DocumentResult};
 use protocol::problem::ProblemCode;
-use record::result::Protocol;
+use record::population::Protocol;
 use record::{Class, Micros, Outcome};
 
 use crate::expect::outcomes::Outcomes;

@@ -1,8 +1,7 @@
 //! Decides whether an agent has complied, has failed, is undecided or is left out.
 
 use record::Micros;
-use record::agents::AgentName;
-use record::internal::Reactions;
+use record::population::{AgentName, Reactions};
 
 use super::EachAgent;
 

@@ -4,7 +4,8 @@ use protocol::endpoint::Endpoint;
 use protocol::id::Generation;
 use protocol::pbx::sync::DocumentResult;
 
-use super::{EachAgent, RequestPattern};
+use super::EachAgent;
+use crate::expect::each_agent::pattern::RequestPattern;
 use crate::format::raw;
 
 /// What a step gives to an agent, and the reaction is about.

@@ -3,12 +3,11 @@
 //! One read beyond a limit proves a failure, whatever else is missing. A pass, and any verdict on
 //! growth, needs reads throughout the time range.
 
-use record::Micros;
-use record::internal::{
+use record::run::{
     Doubt, Growth, MetricLimit, MetricReads, MetricValue, ObservedMetrics, ObservedTarget,
     SeveralProcesses,
 };
-use record::micros::Window;
+use record::{Micros, Window};
 
 /// How long after its time a read can arrive.
 pub const LATEST_READ: Micros = Micros::from_seconds(5);

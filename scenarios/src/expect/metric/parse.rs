@@ -1,11 +1,11 @@
 //! The table of a `metric` expectation in a scenario file.
 
-use record::internal::MetricLimit;
+use record::run::MetricLimit;
 use serde_json::{Value, json};
 
 use super::{Metric, Selector};
-use crate::expect::TimeRange;
 use crate::expect::parse_limit::exactly_one;
+use crate::expect::time_range::TimeRange;
 use crate::format::form::leaf::{Name, number};
 use crate::format::form::time::{EndTime, StartTime};
 use crate::format::form::{FromToml, Located, Node, Reader, form};

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use prometheus_scraper::borrowed::MetricValue;
 use prometheus_scraper::{TextFormat, text_parse_family};
-use record::internal::{PROCESS_CPU, PROCESS_FILES, PROCESS_MEMORY};
+use record::run::{PROCESS_CPU, PROCESS_FILES, PROCESS_MEMORY};
 
 const SELECTOR_BYTES_MAX: usize = 500;
 /// A metric's name also selects the samples that a counter, a histogram or a summary derives from

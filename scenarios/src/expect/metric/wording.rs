@@ -3,13 +3,13 @@
 //! The released `Quantity` has no unit for bytes or for a plain number. So the evaluation stores
 //! the nearest unit for programs, and its caption has the words for people.
 
-use record::evaluation::{Bound, Quantity, ViolationDetails, grouped};
-use record::internal::{
-    Caption, Doubt, Growth, INFINITE_VALUE, MetricLimit, MetricReads, MetricValue, ObservedTarget,
+use record::run::{
+    Doubt, Growth, INFINITE_VALUE, MetricLimit, MetricReads, MetricValue, ObservedTarget,
+};
+use record::{
+    Bound, Caption, Evaluation, Micros, Quantity, Verdict, ViolationDetails, Window, grouped,
     pluralize,
 };
-use record::micros::Window;
-use record::{Evaluation, Micros, Verdict};
 
 use super::Metric;
 use super::decide::{Finding, Missing, SHORT_GAP, Source};

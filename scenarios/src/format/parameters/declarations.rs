@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use record::internal::is_built_in_column;
+use record::is_built_in_column;
 use serde_json::json;
 use toml::de::DeValue;
 

@@ -10,7 +10,7 @@ use twox_hash::XxHash3_64;
 use super::Parameters;
 use crate::format::form::table_fields;
 
-/// The key of each part, with its name in [`load_differences`](crate::internal::load_differences).
+/// The key of each part, with its name in [`load_differences`](crate::scenario::load::load_differences).
 const PARTS: [(&str, &str); 5] = [
     ("population", "populations"),
     ("timeline", "timeline"),

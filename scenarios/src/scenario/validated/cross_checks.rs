@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use record::result::Protocol;
+use record::population::Protocol;
 
 use super::DURATION;
 use crate::coverage::skip::overruns::{Overrun, Part};

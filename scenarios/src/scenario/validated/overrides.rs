@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use record::internal::HttpClient;
+use record::traffic::HttpClient;
 
 use crate::format::form::leaf::{Count, DURATION_MAX, Positive, read_duration};
 use crate::format::form::{Located, Reader, Slot};

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use record::internal::{Declarations, HttpClient};
-use record::result::RunInfo;
+use record::traffic::HttpClient;
+use record::{Declarations, RunInfo};
 
 use super::cross_checks::{
     check_cleared, check_convergence, check_keys, check_measurable, deferring_overruns,
@@ -113,7 +113,7 @@ impl Scenario {
 
     /// Like [`Self::parse_with`], for an external target. Steps and expectations that do not fit
     /// into `--duration` are accepted, because the run may skip them. Call
-    /// [`Skips::check_duration`](crate::internal::Skips::check_duration) before it starts.
+    /// [`Skips::check_duration`](crate::coverage::skip::selection::Skips::check_duration) before it starts.
     pub fn parse_for_target(
         file: &str,
         text: &str,

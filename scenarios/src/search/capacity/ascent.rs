@@ -8,8 +8,7 @@
 //! `latency` limit it is as small as 5 %. A size at which requests begin to queue is confirmed
 //! before more agents enroll.
 
-use record::Micros;
-use record::statistics::Distribution;
+use record::{Distribution, Micros};
 
 use super::history::{History, Step};
 use super::median::{Median, is_slower};

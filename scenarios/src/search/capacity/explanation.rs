@@ -1,9 +1,8 @@
 //! Puts a search into words: its result in one line, and what limits the portal.
 
-use record::Micros;
 use record::capacity::{Capacity, LimitedBy, Purpose};
-use record::evaluation::{Quantity, grouped};
-use record::internal::{Finding, FindingKind, pluralize};
+use record::diagnosis::{Finding, FindingKind};
+use record::{Micros, Quantity, grouped, pluralize};
 
 use super::history::{Condition, History, Step};
 use super::median::{Median, SAMPLES_MIN, is_slower};

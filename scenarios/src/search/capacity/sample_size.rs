@@ -1,9 +1,7 @@
 //! Finds the steps of a search that had too few requests for the scenario's percentiles.
 
-use record::Verdict;
 use record::capacity::{Capacity, Measurement};
-use record::evaluation::grouped;
-use record::internal::pluralize;
+use record::{Verdict, grouped, pluralize};
 
 use super::deciding_step;
 use crate::expect::expectation::{Expectation, Expected};
@@ -90,9 +88,8 @@ fn requests_needed(percentile: f64) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use record::Micros;
     use record::capacity::Purpose;
-    use record::micros::Window;
+    use record::{Micros, Window};
 
     use super::*;
     use crate::scenario::validated::Scenario;

@@ -1,7 +1,7 @@
 //! Chooses the parts of a scenario that a capacity search tests.
 
 use protocol::endpoint::Endpoint;
-use record::internal::MetricLimit;
+use record::run::MetricLimit;
 
 use crate::checks::invariants::InvariantSet;
 use crate::expect::expectation::{Expectation, Expected};

@@ -134,8 +134,7 @@ fn verification(
 
 #[cfg(test)]
 mod tests {
-    use record::Micros;
-    use record::micros::Window;
+    use record::{Micros, Window};
 
     use super::*;
 

@@ -1,8 +1,8 @@
 //! Decides how long to wait for a resized fleet to become healthy, which may never happen if the
 //! portal is overloaded.
 
-use record::label::ByLabel;
-use record::series::Gauge;
+use record::ByLabel;
+use record::traffic::Gauge;
 
 /// Sync intervals without another healthy agent after which a fleet with failing agents is measured
 /// as it is.

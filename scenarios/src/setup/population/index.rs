@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use record::result::Protocol;
+use record::population::Protocol;
 
 use super::Population;
 use crate::format::form::leaf::Name;

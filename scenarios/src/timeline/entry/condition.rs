@@ -1,10 +1,8 @@
 //! The condition that a timeline step waits for.
 
 use protocol::endpoint::Endpoint;
-use record::evaluation::grouped;
-use record::label::{ByLabel, Label as _};
-use record::series::Gauge;
-use record::{Outcome, RequestCounters};
+use record::traffic::{Gauge, RequestCounters};
+use record::{ByLabel, Label as _, Outcome, grouped};
 
 use crate::expect::outcomes::{CountedOutcomes, Outcomes};
 use crate::format::form::leaf::Count;

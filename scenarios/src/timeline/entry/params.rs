@@ -2,12 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use protocol::internal::{Kind, Params};
+use protocol::pbx::operation::{Kind, OperationKind, OperationOffer, Params, ParamsError};
 use serde_json::{Map, Value, json};
 
 use protocol::id::{NodeName, OperationId};
 use protocol::json::JsonError;
-use protocol::pbx::operation::{OperationKind, OperationOffer, ParamsError};
 use protocol::seal::Sealed;
 
 use crate::format::form::{Located, Reader};

@@ -5,11 +5,11 @@
 
 use std::collections::BTreeMap;
 
+use protocol::checkin::Service;
+use protocol::checkin::report::INSECURE_TRANSPORT;
 use protocol::checkin::snapshot::{
-    DkimKey, Mail, MailDatabase, PlaintextSecret, Relayhost, Unsubscribe,
+    DkimKey, Mail, MailDatabase, PlaintextSecret, RawSnapshot, Relayhost, Unsubscribe,
 };
-use protocol::checkin::{RawSnapshot, Service};
-use protocol::internal::INSECURE_TRANSPORT;
 
 use crate::checkin::field::{Field, Skipped};
 use crate::checkin::render::RenderError;

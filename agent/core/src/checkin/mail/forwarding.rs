@@ -22,8 +22,6 @@ const SRS_FORWARD_PORT: u16 = 10_001;
 const SRS_REVERSE_PORT: u16 = 10_002;
 /// postsrsd's loopback ports for rewriting a sender and for reversing that.
 pub const SRS_PORTS: [u16; 2] = [SRS_FORWARD_PORT, SRS_REVERSE_PORT];
-
-#[doc(hidden)]
 pub const POSTSRSD_UNIT: &str = "postsrsd.service";
 
 const POSTSRSD: &str = "/etc/default/postsrsd";

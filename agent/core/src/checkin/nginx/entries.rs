@@ -3,7 +3,7 @@
 use core::net::SocketAddr;
 use std::collections::BTreeSet;
 
-use protocol::checkin::RawSnapshot;
+use protocol::checkin::snapshot::RawSnapshot;
 
 use super::own_settings::OwnSettings;
 use crate::checkin::field::{Field, Skipped};

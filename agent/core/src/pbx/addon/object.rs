@@ -17,8 +17,6 @@ use protocol::seal::{Sealed, Secret};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-pub use crate::deprecated::in_pbx_addon_object::*;
-
 /// The namespace of all namespaced add-on objects. helm-controller lets a chart read Secrets only
 /// from its own namespace.
 pub const NAMESPACE: &str = "kube-system";
@@ -78,7 +76,6 @@ impl ObjectKind {
     /// The position of this kind in an add-on's installation. An object depends on those before it,
     /// and is removed before them (ADD-18): a chart reads its Secret and its configuration, and may
     /// bring the Platform's definition and controller.
-    #[doc(hidden)]
     pub const fn install_order(self) -> u8 {
         match self {
             Self::Secret => 0,
@@ -203,7 +200,6 @@ impl ObjectId {
     }
 
     /// `None` if the name or the API version is not valid for a custom resource.
-    #[doc(hidden)]
     pub fn platform(api_version: &str, name: &str) -> Option<Self> {
         let id = Self::new(ObjectKind::Platform, name).ok()?;
         id.kind
@@ -216,8 +212,6 @@ impl ObjectId {
         self.api_version = (api_version != self.kind.api_version()).then(|| api_version.into());
         self
     }
-
-    #[doc(hidden)]
     pub fn api_version(&self) -> &str {
         self.api_version
             .as_deref()

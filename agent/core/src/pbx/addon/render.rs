@@ -38,8 +38,6 @@ use super::object::{
     SecretForm, SecretText, labels_of, platform_name, secret_name,
 };
 
-pub use crate::deprecated::in_pbx_addon_render::*;
-
 /// The maximum size of a template's output.
 const TEXT_BYTES_MAX: usize = 128 * 1024;
 /// The maximum number of objects per add-on.

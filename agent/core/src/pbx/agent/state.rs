@@ -67,11 +67,6 @@ impl Agent {
         self.pacer.is_closed() && OperationRunner::is_replacing_datastore(&self.shared)
     }
 
-    /// Limits the agent to the tasks that the released types can express.
-    pub(crate) fn use_released_tasks(&mut self) {
-        self.operate.use_released_tasks(&mut self.shared);
-    }
-
     pub(super) fn update_leadership(&mut self) {
         let shared = &mut self.shared;
         let current = self.election.leadership(shared);

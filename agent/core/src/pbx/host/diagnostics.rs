@@ -52,22 +52,11 @@ const REDACTED: &str = "[a line that may hold a secret was left out]";
 pub fn bundle(collected: impl IntoIterator<Item = (Section, Vec<LogLine>)>) -> DiagCollectResult {
     let redact = |lines: Vec<LogLine>| lines.into_iter().map(without_secret).collect();
     let sections = collected.into_iter().map(|(it, lines)| (it, redact(lines)));
-    pack(sections.collect())
+    bundle_redacted(sections.collect())
 }
 
-/// Shared between this project's crates, and not offered to other programs.
-#[doc(hidden)]
-pub mod internal {
-    use super::{DiagCollectResult, Section};
-
-    /// Like [`bundle`](super::bundle), for lines that the host has redacted with its knowledge of
-    /// the secrets.
-    pub fn bundle_redacted(sections: Vec<(Section, Vec<String>)>) -> DiagCollectResult {
-        super::pack(sections)
-    }
-}
-
-fn pack(mut sections: Vec<(Section, Vec<String>)>) -> DiagCollectResult {
+/// Like [`bundle`], for lines that the host has redacted with its knowledge of the secrets.
+pub fn bundle_redacted(mut sections: Vec<(Section, Vec<String>)>) -> DiagCollectResult {
     let mut truncated = false;
     for (_, lines) in &mut sections {
         let surplus = lines.len().saturating_sub(SECTION_LINES_MAX);

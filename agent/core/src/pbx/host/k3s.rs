@@ -11,8 +11,6 @@ use super::cron;
 use super::task::DropIns;
 use crate::pbx::addon::object::MANAGED_LABEL;
 
-pub use crate::deprecated::in_pbx_k3s::*;
-
 pub const SNAPSHOTS_DROP_IN: &str = "50-pbx-snapshots.yaml";
 pub const INGRESS_DROP_IN: &str = "50-pbx-ingress.yaml";
 

@@ -19,10 +19,6 @@ pub use super::uid::Uid;
 use crate::pbx::addon::object::ObjectId;
 pub use crate::work::DocumentStep;
 
-pub use crate::deprecated::in_pbx_task::*;
-#[expect(clippy::disallowed_types, reason = "released path")]
-pub use crate::deprecated::pbx::{Task, TaskOutput};
-
 /// The number of hex digits in a [`SubjectHash`].
 const SUBJECT_HASH_DIGITS: usize = 16;
 

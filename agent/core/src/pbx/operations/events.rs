@@ -10,10 +10,11 @@ use std::sync::Arc;
 
 use protocol::hash::Sha256Hex;
 use protocol::id::OperationId;
-use protocol::internal::OperationResult;
 use protocol::limits::{LOG_CALL_BYTES_MAX, LOG_TAIL_LINES_MAX};
 use protocol::mutant;
-use protocol::pbx::operation::{EventState, OperationEvent, OperationOffer, Reason, Step};
+use protocol::pbx::operation::{
+    EventState, OperationEvent, OperationOffer, OperationResult, Reason, Step,
+};
 use protocol::text::escape_controls;
 use protocol::time::Timestamp;
 

@@ -10,11 +10,10 @@ mod replacement;
 use std::sync::Arc;
 
 use protocol::id::{KeyId, OperationId, ReleaseVersion};
-use protocol::internal::Params;
 use protocol::limits::LOG_TAIL_LINES_MAX;
 use protocol::mutant;
 use protocol::pbx::call::{Reply, Request};
-use protocol::pbx::operation::{OperationOffer, ParamsError, Reason, Step};
+use protocol::pbx::operation::{OperationOffer, Params, ParamsError, Reason, Step};
 use protocol::time::Timestamp;
 use protocol::verified::SignedManifest;
 

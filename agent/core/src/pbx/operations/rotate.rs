@@ -15,10 +15,9 @@
 
 use std::sync::Arc;
 
-use protocol::internal::OperationResult;
 use protocol::mutant;
 use protocol::pbx::call::Request;
-use protocol::pbx::operation::{AgentRotateKeyResult, Step};
+use protocol::pbx::operation::{AgentRotateKeyResult, OperationResult, Step};
 use protocol::pbx::rotate::RotateKeyRequest;
 use protocol::time::Timestamp;
 

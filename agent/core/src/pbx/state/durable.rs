@@ -37,8 +37,6 @@ use crate::pbx::host::uid::Uid;
 pub use crate::reason::{BanReason, IdleReason};
 pub use crate::work::{EnrollStep, UpdateStep};
 
-pub use crate::deprecated::in_pbx_durable::*;
-
 /// The schema version that this binary writes, and the newest that it reads.
 pub const SCHEMA: u32 = 1;
 

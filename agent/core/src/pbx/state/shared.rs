@@ -44,9 +44,6 @@ pub(crate) struct Shared {
     pub(crate) update_error: Option<Box<str>>,
     /// Whether this agent is the leader, as of the current input (SYNC-6).
     pub(crate) leadership: Leadership,
-    /// Set for a host that knows only the released tasks, and so can neither verify nor undo a
-    /// restore or a rejoin.
-    pub(crate) has_released_host: bool,
     /// The portal's time in the last sync response, and when that arrived.
     pub(crate) last_portal_time: Option<PortalTime>,
     /// The recent failures of recurring work (FAIL-8).
@@ -114,7 +111,6 @@ impl Shared {
             log_events: VecDeque::new(),
             conditions: None,
             k3s_restarted_at: None,
-            has_released_host: false,
             now,
             previous_input_at: now.monotonic,
             started_at: now.monotonic,

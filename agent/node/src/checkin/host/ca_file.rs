@@ -2,7 +2,7 @@
 
 use std::io;
 
-use agent_core::internal::checkin::{CaFile, CaFileError};
+use agent_core::checkin::{CaFile, CaFileError};
 use agent_drive::files::Root;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;

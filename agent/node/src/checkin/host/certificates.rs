@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use agent_core::checkin::nginx::PATH;
-use agent_core::internal::checkin::{CertificateDetails, HostState};
+use agent_core::checkin::{CertificateDetails, HostState};
 use agent_drive::tls::KeyPairProblem;
 use memchr::memmem;
 use protocol::time::Timestamp;

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::{fs, io};
 
+use agent_core::checkin::MANAGED_HEADER;
 use agent_core::checkin::task::{FileReplacement, backup_path, staged};
-use agent_core::internal::checkin::MANAGED_HEADER;
 use agent_drive::files::{Durability, link, replace};
 use protocol::hash::Sha256Hex;
 

@@ -10,16 +10,17 @@ use std::path::PathBuf;
 use std::sync::MutexGuard;
 use std::{fs, io};
 
+use agent_core::checkin::mail::forwarding::POSTSRSD_UNIT;
 use agent_core::checkin::nginx::LIMITS;
 use agent_core::checkin::task::Load;
-use agent_core::internal::checkin::{
-    Activity, Enablement, MANAGED, ManagedService, POSTSRSD_UNIT, Suspension, TaskOutput,
-    UnitStatus,
+use agent_core::checkin::{
+    Activity, Enablement, MANAGED, ManagedService, Suspension, TaskOutput, UnitStatus,
 };
 use agent_core::port::Clock as _;
 use agent_drive::files::{Durability, rename, replace, temp_path};
 use agent_drive::{NodeClock, crash_point};
-use protocol::checkin::{Service, UnitState};
+use protocol::checkin::Service;
+use protocol::pbx::sync::UnitState;
 use tokio::time::sleep;
 
 use super::start_failure::with_reason;
@@ -64,7 +65,6 @@ impl Host<'_> {
     }
 
     /// The units that this run has found down and started.
-    #[doc(hidden)]
     pub fn revived_units(&self) -> Vec<&'static str> {
         let revivals = self.revivals();
         revivals

@@ -5,9 +5,10 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use agent_core::internal::checkin::milter_socket;
+use agent_core::checkin::mail::milter_socket;
 use agent_drive::files::{Durability, replace};
-use protocol::checkin::{Service, UnitState};
+use protocol::checkin::Service;
+use protocol::pbx::sync::UnitState;
 use ring::rand::SystemRandom;
 use ring::signature::{RSA_PKCS1_SHA256, RsaKeyPair};
 use rustls::pki_types::pem::PemObject as _;

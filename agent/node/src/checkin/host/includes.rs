@@ -4,8 +4,7 @@ use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Component, Path, PathBuf};
 
-use agent_core::checkin::nginx::PATH;
-use agent_core::internal::checkin::IncludedFile;
+use agent_core::checkin::nginx::{IncludedFile, PATH};
 use agent_drive::files::Root;
 use glob::{MatchOptions, Pattern};
 

@@ -7,10 +7,11 @@ use std::{fs, io};
 
 use agent_core::checkin::nginx::certificate_files;
 use agent_core::checkin::task::FileState;
-use agent_core::internal::checkin::{HostState, InspectRequest, LocalSettings, ManagedService};
+use agent_core::checkin::{HostState, InspectRequest, LocalSettings, ManagedService};
 use agent_drive::tls::check_key_pair;
-use protocol::checkin::{Service, UnitState};
+use protocol::checkin::Service;
 use protocol::hash::Sha256Hex;
+use protocol::pbx::sync::UnitState;
 
 use super::certificates::{self, SuspectedProblem};
 use super::{Host, Owners, ca_file, entry_exists, read_regular_file};

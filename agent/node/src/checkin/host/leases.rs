@@ -3,9 +3,7 @@
 use std::collections::BTreeSet;
 use std::{fs, io};
 
-use agent_core::internal::checkin::{
-    LEASES, ManagedService, RESERVATIONS, TaskOutput, corrected_leases,
-};
+use agent_core::checkin::{LEASES, ManagedService, RESERVATIONS, TaskOutput, corrected_leases};
 use agent_drive::crash_point;
 use agent_drive::files::{Durability, replace};
 use protocol::checkin::Service;

@@ -4,8 +4,8 @@
 use std::net::Ipv4Addr;
 use std::{fs, io};
 
+use agent_core::checkin::LocalSettings;
 use agent_core::checkin::task::FileState;
-use agent_core::internal::checkin::LocalSettings;
 use agent_drive::files::{Durability, replace};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;

@@ -8,12 +8,10 @@ use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use agent_core::checkin::mail::MAIN_CF;
-use agent_core::checkin::mail::forwarding::{SRS_PORTS, uses_postsrsd};
-use agent_core::checkin::probe::Probe;
-use agent_core::internal::checkin::{
-    HostState, POSTSRSD_UNIT as POSTSRSD, ProbeFailure, Suspension, TaskOutput,
-};
-use protocol::checkin::UnitState;
+use agent_core::checkin::mail::forwarding::{POSTSRSD_UNIT as POSTSRSD, SRS_PORTS, uses_postsrsd};
+use agent_core::checkin::probe::{Probe, ProbeFailure};
+use agent_core::checkin::{HostState, Suspension, TaskOutput};
+use protocol::pbx::sync::UnitState;
 use rustix::process::geteuid;
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};

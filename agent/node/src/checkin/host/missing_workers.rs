@@ -3,10 +3,10 @@
 use std::time::Duration;
 use std::{fs, io};
 
-use agent_core::internal::checkin::{
-    IncompleteReload, ManagedService, MissingWorkers, WorkerCount,
-};
-use protocol::checkin::{Service, UnitState};
+use agent_core::checkin::ManagedService;
+use agent_core::checkin::nginx::{IncompleteReload, MissingWorkers, WorkerCount};
+use protocol::checkin::Service;
+use protocol::pbx::sync::UnitState;
 use rustix::process::{Resource, Rlimit, prlimit};
 use tokio::time::sleep;
 
@@ -160,7 +160,6 @@ impl Host<'_> {
     ///
     /// # Errors
     /// Fails if the record of the last reload cannot be removed.
-    #[doc(hidden)]
     pub fn forget_incomplete_reload(&self) -> io::Result<()> {
         remove_if_exists(&self.path(INCOMPLETE_RELOAD))
     }

@@ -9,9 +9,8 @@ use std::fs;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use agent_core::internal::checkin::{
-    HostState, InspectRequest, follow_includes, own_http_directives,
-};
+use agent_core::checkin::nginx::{follow_includes, own_http_directives};
+use agent_core::checkin::{HostState, InspectRequest};
 use futures_util::future::join;
 use futures_util::stream::{self, StreamExt as _};
 use tokio::time::{Instant, timeout_at};

@@ -6,8 +6,7 @@ use std::net::UdpSocket;
 use std::path::Path;
 use std::time::Duration;
 
-use agent_core::checkin::probe::Probe;
-use agent_core::internal::checkin::ProbeFailure;
+use agent_core::checkin::probe::{Probe, ProbeFailure};
 use futures_util::stream::{self, StreamExt as _};
 use rustix::io::Errno;
 use tokio::time::{Instant, timeout_at};

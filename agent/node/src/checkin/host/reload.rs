@@ -5,7 +5,7 @@ use std::io::{Read as _, Seek as _, SeekFrom};
 use std::path::Path;
 use std::time::Duration;
 
-use agent_core::internal::checkin::MissingWorkers;
+use agent_core::checkin::nginx::MissingWorkers;
 use rustix::process::{Signal, kill_process};
 use tokio::time::sleep;
 

@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
-use agent_core::internal::checkin::ProbeFailure;
+use agent_core::checkin::probe::ProbeFailure;
 use agent_drive::dns;
 use nix::ifaddrs::getifaddrs;
 

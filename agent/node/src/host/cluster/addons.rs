@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering::Relaxed;
 
-use agent_core::internal::pbx::TaskOutput;
+use agent_core::pbx::TaskOutput;
 use agent_core::pbx::addon::object::{
     ADDON_LABEL, Content, MANAGED_LABEL, Object, ObjectId, ObjectKind, PLATFORM_ADDON,
 };

@@ -1,6 +1,6 @@
 //! Cluster health around an upgrade, a restore or a rejoin (OP-5, OP-6, OP-13).
 
-use agent_core::internal::pbx::KubeletStatus;
+use agent_core::pbx::KubeletStatus;
 use agent_core::pbx::boot::{BootId, Rollout};
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::Deployment;

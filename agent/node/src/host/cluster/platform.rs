@@ -4,7 +4,7 @@
 //! Other products also have a kind named `Platform`, so only one with the add-on's labels is ever
 //! changed.
 
-use agent_core::internal::pbx::PlatformLookupFailure;
+use agent_core::pbx::PlatformLookupFailure;
 use agent_core::pbx::addon::object::{
     ADDON_LABEL, MANAGED_LABEL, ObjectId, ObjectKind, PLATFORM_ADDON,
 };

@@ -16,9 +16,9 @@ use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
-use agent_core::internal::pbx::TaskOutput;
 use agent_core::limits::OPERATION_LOG_BYTES_MAX;
 use agent_core::machine::Evidence;
+use agent_core::pbx::TaskOutput;
 use agent_drive::crash_point;
 use agent_drive::files::{Durability, Root, replace};
 use protocol::id::{OperationId, SnapshotName};

@@ -7,8 +7,8 @@
 use std::fs;
 use std::sync::{Mutex, MutexGuard};
 
-use agent_core::internal::pbx::snapshot_deadline;
 use agent_core::pbx::k3s::SNAPSHOTS_DROP_IN;
+use agent_core::pbx::snapshot_deadline;
 use agent_drive::files::Root;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;

@@ -2,8 +2,8 @@
 
 use std::time::{Duration, SystemTime};
 
-use agent_core::internal::checkin::{Activity, Enablement};
-use agent_core::internal::pbx::TaskOutput;
+use agent_core::checkin::{Activity, Enablement};
+use agent_core::pbx::TaskOutput;
 use agent_drive::crash_point;
 use jiff::Timestamp;
 use protocol::id::NodeName;

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use agent_drive::internal::error_chain;
+use agent_drive::error_chain;
 use agent_drive::tls::{Trust, client_config, provider};
 use agent_drive::unmeasured::client_builder;
 use base64::Engine as _;

@@ -5,7 +5,7 @@
 
 use std::fmt;
 
-use agent_core::internal::checkin::{Activity, Enablement};
+use agent_core::checkin::{Activity, Enablement};
 
 use super::files::UNIT;
 

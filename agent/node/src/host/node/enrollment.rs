@@ -1,7 +1,7 @@
 //! Collects the settings that an enrollment depends on, so that a corrected one is noticed
 //! (ENR-12).
 
-use agent_core::internal::pbx::EnrollmentSettings;
+use agent_core::pbx::EnrollmentSettings;
 use agent_core::pbx::durable::Durable;
 use protocol::dialect::Dialect;
 use protocol::hash::Sha256Hex;
@@ -13,7 +13,6 @@ use crate::config::Config;
 impl Node<'_> {
     /// Reopens an enrollment whose settings have changed. Call it before the agent boots from
     /// `durable`.
-    #[doc(hidden)]
     pub fn review_enrollment(&self, durable: &mut Durable, config: &Config, dialect: &Dialect) {
         let (None, Some(token)) = (&durable.identity, &config.agent.token) else {
             return;

@@ -4,11 +4,11 @@ use std::fs;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use agent_core::internal::pbx::{Task, TaskOutput};
 use agent_core::journal::{Recorded, Work};
 use agent_core::machine::Evidence;
 use agent_core::pbx::k3s::{Value, secrets};
 use agent_core::pbx::task::{Secrets, StopReason};
+use agent_core::pbx::{Task, TaskOutput};
 use agent_drive::crash_point;
 use protocol::pbx::enroll::BootstrapSecrets;
 use protocol::pbx::operation::DrainOptions;

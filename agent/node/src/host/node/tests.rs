@@ -16,11 +16,11 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 
-use agent_core::internal::pbx::{Reversal, Undone};
+use agent_core::pbx::resolution::{Reversal, Undone};
 use agent_core::pbx::task::RestoreSource;
 use agent_drive::tls::Trust;
-use mock_portal::internal::kubernetes::Kubernetes;
-use mock_portal::internal::node_services::etcd_snapshot;
+use mock_portal::kubernetes::Kubernetes;
+use mock_portal::node_services::etcd_snapshot;
 use protocol::id::OperationId;
 use protocol::pbx::operation::ServerRejoinParams;
 use protocol::seal::seal;
@@ -84,7 +84,7 @@ impl Server {
         let config = format!(
             "portal: https://{address}\ncluster_id: c-1\nnode_name: n-1\nmetadata_url: http://{address}/id\n"
         );
-        let config = Config::parse(&config).unwrap();
+        let config = Config::parse(&config, &Default::default()).unwrap();
         let version = "1.4.0".parse().unwrap();
         let downloads = Downloads::new(&Trust::Only(Vec::new()), None).unwrap();
         let records = Records::open(state_dir).unwrap().0;

@@ -3,9 +3,9 @@
 
 use std::{fs, io};
 
-use agent_core::internal::pbx::{Resolution, Reversal};
 use agent_core::pbx::durable::StepData;
 use agent_core::pbx::k3s::token_hash;
+use agent_core::pbx::resolution::{Resolution, Reversal};
 use agent_drive::crash_point;
 use agent_drive::files::{Durability, Root, replace};
 use protocol::id::OperationId;

@@ -12,8 +12,9 @@ mod plan;
 
 use std::time::Duration;
 
-use agent_core::internal::pbx::{Resolution, Reversal, Situation, TaskOutput, Undone, resolve};
+use agent_core::pbx::TaskOutput;
 use agent_core::pbx::k3s::token_hash;
+use agent_core::pbx::resolution::{Resolution, Reversal, Situation, Undone, resolve};
 use agent_drive::crash_point;
 use agent_drive::files::Root;
 use protocol::id::{NodeName, OperationId};

@@ -3,7 +3,7 @@
 use std::fs;
 use std::time::Duration;
 
-use agent_core::internal::pbx::{ClusterStatus, K3sStatus, TaskOutput};
+use agent_core::pbx::{ClusterStatus, K3sStatus, TaskOutput};
 use protocol::id::{NodeName, OperationId};
 use protocol::pbx::sync::UnitState;
 

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use agent_core::internal::checkin::{Activity, Enablement};
+use agent_core::checkin::{Activity, Enablement};
 use protocol::pbx::sync::UnitState;
 
 use super::bus::with_reconnect;

@@ -6,8 +6,8 @@
 
 use std::time::Duration;
 
-use agent_core::internal::pbx::TaskOutput;
 use agent_core::limits::Limits;
+use agent_core::pbx::TaskOutput;
 use agent_core::pbx::task::Program;
 use agent_drive::files::Root;
 use protocol::text::mask_urls;

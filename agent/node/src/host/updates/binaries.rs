@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
 use std::time::Duration;
 
-use agent_core::internal::release::PROGRAM_BYTES_MAX;
+use agent_core::pbx::release::PROGRAM_BYTES_MAX;
 use agent_core::pbx::task::Program;
 use agent_drive::crash_point;
 use agent_drive::files::{self, Durability, Root, replace};

@@ -9,7 +9,7 @@ use std::ffi::OsString;
 use std::path::Path;
 use std::time::Duration;
 
-use agent_drive::internal::error_chain;
+use agent_drive::error_chain;
 use protocol::text::printable;
 use tokio::process::Command;
 use tokio::time::timeout;

@@ -25,8 +25,8 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 use std::time::SystemTime;
 
-use agent_core::internal::pbx::TaskOutput;
 use agent_core::machine::Evidence;
+use agent_core::pbx::TaskOutput;
 use agent_core::pbx::boot::{BootId, Booted, Image};
 use agent_drive::crash_point;
 use agent_drive::files::{self, Durability, Root};
@@ -47,8 +47,6 @@ use crate::host::download::{DownloadError, Downloads, FileDigest};
 use crate::host::support::{hash_file, if_exists};
 use crate::host::systemd::{UNITS, UnitError, Units};
 use crate::state::{self, StateDir, StateError};
-
-pub use crate::deprecated::in_host_slots::*;
 
 /// The timer that rolls back an uncommitted image.
 const RETURN_TIMER: &str = "pbx-upgrade-return.timer";

@@ -3,10 +3,10 @@
 use std::fs;
 use std::time::Duration;
 
-use agent_core::internal::pbx::{Task, TaskOutput};
 use agent_core::journal::Recorded;
 use agent_core::limits::Limits;
 use agent_core::pbx::boot::{Health, Image, NodeFacts};
+use agent_core::pbx::{Task, TaskOutput};
 use agent_drive::files::Root;
 use jiff::Timestamp;
 use protocol::id::{EntryName, NodeName};

@@ -8,8 +8,7 @@ use std::cmp::Reverse;
 
 use ratatui::buffer::Buffer;
 use ratatui::layout::Rect;
-use record::internal::pluralize;
-use record::micros::Window;
+use record::{Window, pluralize};
 
 use super::below;
 use crate::fault::Fault;

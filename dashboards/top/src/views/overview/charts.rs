@@ -1,7 +1,7 @@
 //! The data of the overview's charts of latency and of requests.
 
-use record::Endpoint;
-use record::evaluation::grouped;
+use protocol::endpoint::Endpoint;
+use record::grouped;
 
 use crate::text::format_rate;
 use crate::theme::Tone;

@@ -2,9 +2,8 @@
 
 use std::cmp::Reverse;
 
-use record::Quantity;
-use record::evaluation::grouped;
-use record::internal::{RequestError, pluralize};
+use record::traffic::RequestError;
+use record::{Quantity, grouped, pluralize};
 
 use super::charts::without_idle_periods;
 use crate::labels;

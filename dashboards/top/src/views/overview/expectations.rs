@@ -2,8 +2,8 @@
 //! first.
 
 use ratatui::text::Line;
-use record::evaluation::Bound;
-use record::{Evaluation, Quantity, Snapshot, Verdict};
+use record::snapshot::Snapshot;
+use record::{Bound, Evaluation, Quantity, Verdict};
 
 use super::panels::Panel;
 use crate::text::{display_width, fit_width, rule, span, wrapped, wrapped_lines};

@@ -5,10 +5,9 @@
 use ratatui::buffer::Buffer;
 use ratatui::layout::Rect;
 use ratatui::text::Line;
-use record::Micros;
-use record::evaluation::grouped;
-use record::internal::GroupSizes;
-use record::series::Gauge;
+use record::population::GroupSizes;
+use record::traffic::Gauge;
+use record::{Micros, grouped};
 
 use super::below;
 use crate::labels;

@@ -16,7 +16,7 @@ mod panels;
 use ratatui::buffer::Buffer;
 use ratatui::layout::Rect;
 use ratatui::text::{Line, Span};
-use record::internal::pluralize;
+use record::pluralize;
 
 pub(super) use self::expectations::in_full as expectations_in_full;
 use self::fleet::Priority;

@@ -2,8 +2,8 @@
 //! activity.
 
 use ratatui::text::Line;
-use record::evaluation::grouped;
-use record::series::Gauge;
+use record::grouped;
+use record::traffic::Gauge;
 
 use crate::fault::{Fault, countdown};
 use crate::text::{column_width, flow, span};

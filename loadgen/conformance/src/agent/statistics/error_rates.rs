@@ -2,7 +2,7 @@
 //! prints the table of `docs/agent-checks.md`.
 
 use fastrand::Rng;
-use fleet_base::process::monitor::backoff::least_total;
+use fleet::process::monitor::backoff::least_total;
 
 use super::*;
 

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use fleet_base::content::{difference, join_tokens};
+use fleet::content::{difference, join_tokens};
 use protocol::hash::Sha256Hex;
 use protocol::id::AgentId;
 use protocol::verified::SignedManifest;
-use record::timeline::Capability;
+use record::run::Capability;
 use serde::Deserialize as _;
 use serde_json::{Value, json};
 

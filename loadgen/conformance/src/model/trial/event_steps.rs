@@ -1,6 +1,6 @@
 //! The events of operations.
 
-use fleet_base::content::difference;
+use fleet::content::difference;
 use protocol::limits::EVENTS_PER_CALL_MAX;
 use protocol::pbx::operation::OperationKind;
 use serde::Deserialize as _;

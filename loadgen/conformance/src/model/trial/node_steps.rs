@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use fleet_base::content::REVOCATION_SECONDS;
-use fleet_base::plan::population::{artifact_hash, first_release};
+use fleet::content::REVOCATION_SECONDS;
+use fleet::plan::population::{artifact_hash, first_release};
 use portal_core::control::TokenLine;
 use serde_json::{Value, json};
 

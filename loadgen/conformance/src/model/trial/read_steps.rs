@@ -1,6 +1,6 @@
 //! Compares the records that the adapter shows with the model's.
 
-use fleet_base::content::report_difference;
+use fleet::content::report_difference;
 use serde_json::Value;
 
 use super::{Flow, Trial, was_performed};

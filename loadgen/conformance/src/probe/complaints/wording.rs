@@ -1,6 +1,6 @@
 //! Reads the sentences with which validation libraries report a missing or an unknown field.
 
-use fleet_base::evidence::normalize;
+use fleet::evidence::normalize;
 
 use super::Problem::{Missing, Unknown};
 use super::{Complaint, Location, Naming, Part, Problem, is_name, is_one_of, part_named};

@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use record::internal::{Incident, Recovery, Row, Symptom};
+use record::diagnosis::{Incident, Recovery, Row};
+use record::traffic::Symptom;
 
 use super::log::{End, Request};
 

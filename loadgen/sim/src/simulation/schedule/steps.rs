@@ -10,8 +10,8 @@ use std::time::Duration;
 use agent_core::time::Monotonic;
 use protocol::pbx::operation::OperationKind;
 use protocol::problem::ProblemCode;
+use scenario::Scenario;
 use scenario::draft::{Draft, duration_value};
-use scenario::internal::Scenario;
 use serde_json::{Value, json};
 
 use super::{FAULT_MINUTES, RECOVERY_MINUTES, REJOIN, UPGRADES, Work};
@@ -57,7 +57,6 @@ pub struct Schedule {
 impl Schedule {
     /// Generates a schedule for the populations and the initial document of `scenario`, whose file
     /// is `fleet`.
-    #[doc(hidden)]
     pub fn generate(seed: u64, scenario: &Scenario, fleet: &Draft) -> Self {
         let mut rng = SeededRng::new(seed, 1, Purpose::Profile);
         let populations = || scenario.populations.iter();
@@ -474,14 +473,13 @@ impl Builder {
 
 #[cfg(test)]
 mod tests {
-    use scenario::internal::shipped;
 
     use super::*;
 
     #[test]
     fn schedules_are_valid_distinct_and_repeatable() {
         for name in ["steady", "two-servers", "soak", "ramp-to-1000"] {
-            let source = shipped::find(name).unwrap().text;
+            let source = scenario::shipped::find(name).unwrap().text;
             let scenario = Scenario::parse(name, source).unwrap();
             let fleet = Draft::from_source(&scenario, source).unwrap();
             let mut timelines = BTreeSet::new();

@@ -12,8 +12,8 @@ use protocol::pbx::operation::{EventsResponse, OperationEvents, OperationOffer};
 use protocol::pbx::sync::{DesiredState, SyncResponse};
 use protocol::time::Timestamp;
 use protocol::verified::SignedManifest;
-use scenario::fault::kind::{Document, Manifest, Operation};
-use scenario::internal::{Fault, fault_family};
+use scenario::fault::{Document, Fault, Manifest, Operation};
+use scenario::fault_family;
 use serde_json::{from_slice, to_vec};
 
 use crate::fault::Sender;

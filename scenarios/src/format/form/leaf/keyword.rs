@@ -5,17 +5,14 @@ use std::collections::BTreeMap;
 use serde_json::{Value, json};
 use toml::de::DeValue;
 
+use protocol::StringEnum;
 use protocol::endpoint::Endpoint;
-use protocol::internal::StringEnum;
 use protocol::pbx::operation::{OperationKind, Step};
 use protocol::pbx::sync::{IngressMode, Weekday};
 use protocol::problem::ProblemCode;
-use record::fleet::OperationEnd;
-use record::internal::HttpClient;
-use record::label::Label;
-use record::outcome::Outcome;
-use record::result::Protocol;
-use record::series::Gauge;
+use record::population::{OperationEnd, Protocol};
+use record::traffic::{Gauge, HttpClient};
+use record::{Label, Outcome};
 
 use crate::format::form::{FromToml, Node, Reader, table_fields};
 use crate::format::validation::{Suggestion, sanitize};
@@ -78,13 +75,13 @@ macro_rules! impl_keyword {
 
             /// The help text.
             pub fn help(self) -> &'static str {
-                <Self as protocol::internal::StringEnum>::DESCRIPTIONS[self as usize]
+                <Self as protocol::StringEnum>::DESCRIPTIONS[self as usize]
             }
         }
 
         impl_keyword!(
             $Type,
-            <Self as protocol::internal::StringEnum>::WHAT,
+            <Self as protocol::StringEnum>::WHAT,
             $crate::format::form::leaf::labels(),
             $crate::format::form::leaf::documented_keywords_schema::<Self>
         );
@@ -134,7 +131,7 @@ impl_keyword!(Weekday, "weekday", labels());
 impl_keyword!(
     OperationKind,
     "operation kind",
-    protocol::internal::Kind::ALL
+    protocol::pbx::operation::Kind::ALL
         .iter()
         .map(|kind| (kind.as_str(), kind.as_str().into()))
         .collect()

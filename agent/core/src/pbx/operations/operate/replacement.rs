@@ -46,7 +46,7 @@ impl OperationRunner {
             StepData::ClusterRestore { .. } | StepData::ServerRejoin
         );
         let is_committed = running.step == Step::ForgetStaleNodes;
-        (replaces_datastore && !is_committed && !shared.has_released_host).then_some(running.step)
+        (replaces_datastore && !is_committed).then_some(running.step)
     }
 
     fn undo(&self) -> Option<&Undo> {
@@ -195,13 +195,5 @@ impl OperationRunner {
                 "the portal rejected the agent with 401 before the datastore was replaced";
             self.fail_after_undo(shared, message.to_owned(), None, Vec::new());
         }
-    }
-
-    /// Call it directly after [`Self::boot`].
-    pub(in crate::pbx) fn use_released_tasks(&mut self, shared: &mut Shared) {
-        if let Some(StepFailure { message, reason }) = self.undo().map(Undo::cause) {
-            self.fail(shared, message, reason, Vec::new());
-        }
-        shared.has_released_host = true;
     }
 }

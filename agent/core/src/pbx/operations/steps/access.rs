@@ -4,10 +4,9 @@
 //! way between steps, so a crash neither loses nor exposes it. The resulting kubeconfig can be
 //! decrypted only by the requester.
 
-use protocol::internal::{OperationResult, Params};
 use protocol::pbx::operation::{
-    AccessIssueParams, AccessIssueResult, AccessRevokeParams, AccessRevokeResult, ParamsError,
-    Reason, Step,
+    AccessIssueParams, AccessIssueResult, AccessRevokeParams, AccessRevokeResult, OperationResult,
+    Params, ParamsError, Reason, Step,
 };
 use protocol::time::Timestamp;
 

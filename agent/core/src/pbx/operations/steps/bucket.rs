@@ -1,8 +1,7 @@
 //! `s3.verify`: tests bucket credentials before they are used (OP-10).
 
-use protocol::internal::OperationResult;
 use protocol::pbx::enroll::S3Access;
-use protocol::pbx::operation::{S3VerifyResult, Step};
+use protocol::pbx::operation::{OperationResult, S3VerifyResult, Step};
 
 use super::common::{Progress, StepAction, StepFailure, unexpected_output};
 use crate::pbx::host::host_task::{Task, TaskOutput};

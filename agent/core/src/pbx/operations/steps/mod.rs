@@ -22,8 +22,7 @@ mod servers;
 mod snapshot;
 pub(crate) mod upgrade;
 
-use protocol::internal::{OperationResult, Params};
-use protocol::pbx::operation::{OperationOffer, Step};
+use protocol::pbx::operation::{OperationOffer, OperationResult, Params, Step};
 use protocol::time::Timestamp;
 
 use self::common::{Progress, StepAction, StepFailure};

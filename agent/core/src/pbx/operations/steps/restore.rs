@@ -5,9 +5,9 @@
 //! all others. So all issued accounts go. Their tokens last a day at most, and can be issued again.
 //! The host goes on with whatever the operation cannot delete (OP-16).
 
-use protocol::internal::{OperationResult, Params};
 use protocol::pbx::operation::{
-    ClusterRestoreParams, ClusterRestoreResult, ParamsError, SnapshotSource, Step,
+    ClusterRestoreParams, ClusterRestoreResult, OperationResult, Params, ParamsError,
+    SnapshotSource, Step,
 };
 
 use super::access;

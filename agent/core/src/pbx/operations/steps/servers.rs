@@ -3,10 +3,9 @@
 //! A rejoin writes the join configuration before moving the datastore, so that a power cut cannot
 //! found a second cluster. A Node is deleted by UID, so that one that registered again survives.
 
-use protocol::internal::{DrainParams, OperationResult};
 use protocol::pbx::operation::{
-    NodeDrainResult, NodeForgetResult, NodeParams, Reason, ServerRejoinParams, ServerRejoinResult,
-    Step,
+    DrainParams, NodeDrainResult, NodeForgetResult, NodeParams, OperationResult, Reason,
+    ServerRejoinParams, ServerRejoinResult, Step,
 };
 
 use super::common::{Progress, StepAction, StepFailure, unexpected_output};

@@ -15,10 +15,9 @@ pub(in crate::pbx) mod contact;
 mod deployments;
 
 use protocol::id::{Arch, ReleaseVersion, SnapshotName};
-use protocol::internal::{OperationResult, Params};
 use protocol::pbx::call::Request;
 use protocol::pbx::operation::{
-    ClusterUpgradeParams, ClusterUpgradeResult, ParamsError, Reason, Step,
+    ClusterUpgradeParams, ClusterUpgradeResult, OperationResult, Params, ParamsError, Reason, Step,
 };
 use protocol::pbx::release::Manifest;
 use protocol::verified::ManifestRejected;

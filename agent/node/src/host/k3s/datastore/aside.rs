@@ -11,8 +11,8 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, symlink};
 use std::path::{Path, PathBuf};
 
-use agent_core::internal::pbx::TaskOutput;
 use agent_core::machine::Evidence;
+use agent_core::pbx::TaskOutput;
 use agent_drive::crash_point;
 use agent_drive::files::{self, Durability};
 use protocol::id::OperationId;

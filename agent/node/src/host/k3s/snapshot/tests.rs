@@ -3,7 +3,7 @@ use crypto_secretbox::{AeadInPlace as _, XSalsa20Poly1305};
 use serde_json::{Value, json};
 
 use super::*;
-use mock_portal::internal::node_services::etcd_snapshot::{PAGE_BYTES, bootstrap, snapshot};
+use mock_portal::node_services::etcd_snapshot::{PAGE_BYTES, bootstrap, snapshot};
 
 type Write = (String, Option<Vec<u8>>);
 

@@ -1,6 +1,6 @@
 //! Collects the facts for [`resolve`], and turns its result into a plan.
 
-use agent_core::internal::pbx::{Before, NewData, Resolution, Reversal, Situation, resolve};
+use agent_core::pbx::resolution::{Before, NewData, Resolution, Reversal, Situation, resolve};
 
 use super::Undo;
 use crate::host::k3s;

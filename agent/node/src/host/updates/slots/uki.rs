@@ -7,7 +7,7 @@ use std::fs::File;
 use std::io::{self, Read as _};
 use std::path::Path;
 
-use agent_core::internal::release::{UKI_HEADER_BYTES_MAX, UkiDefect, check_uki};
+use agent_core::pbx::release::{UKI_HEADER_BYTES_MAX, UkiDefect, check_uki};
 use protocol::id::Arch;
 
 /// Fails with [`io::ErrorKind::InvalidData`] if the image cannot boot.

@@ -1,0 +1,314 @@
+//! The resource usage of this process (CPU time by thread group, memory, open files) and the
+//! resources of the machine.
+//!
+//! Values are read from procfs on demand, so they cost nothing between samples. An unreadable value
+//! counts as zero, because a missing measurement must not end a run.
+
+mod cgroup;
+pub mod contention;
+mod portable;
+
+use std::fs;
+use std::io;
+use std::net::UdpSocket;
+use std::sync::{LazyLock, Mutex};
+
+use record::HostInfo;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use rustix::time::{ClockId, clock_gettime};
+use serde::{Deserialize, Serialize};
+
+/// A group of threads, identified by the prefix of their names. The kernel truncates thread names
+/// to 15 characters.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ThreadGroup {
+    /// The agents, with their drivers and collectors.
+    Agents,
+    /// The embedded portal.
+    Portal,
+}
+
+impl ThreadGroup {
+    pub const fn thread_name(self) -> &'static str {
+        match self {
+            ThreadGroup::Agents => "agents",
+            ThreadGroup::Portal => "portal",
+        }
+    }
+}
+
+/// The CPU time of a thread group in microseconds. Threads that have exited do not count. Without
+/// procfs, the whole process counts as the agents.
+pub fn cpu_us(group: ThreadGroup) -> u64 {
+    let Ok(threads) = fs::read_dir("/proc/self/task") else {
+        return match group {
+            ThreadGroup::Agents => process_cpu_us(),
+            ThreadGroup::Portal => 0,
+        };
+    };
+    threads
+        .flatten()
+        .filter(|thread| {
+            let name = fs::read_to_string(thread.path().join("comm")).unwrap_or_default();
+            name.trim_end().starts_with(group.thread_name())
+        })
+        .map(|thread| {
+            let text = fs::read_to_string(thread.path().join("schedstat")).unwrap_or_default();
+            nanoseconds_on_cpu(&text) / 1_000
+        })
+        .sum()
+}
+
+/// The first field of `schedstat`.
+fn nanoseconds_on_cpu(schedstat: &str) -> u64 {
+    let first = schedstat.split_whitespace().next();
+    first.and_then(|text| text.parse().ok()).unwrap_or(0)
+}
+
+/// The highest resident memory of this process so far.
+pub fn rss_bytes_peak() -> u64 {
+    fs::read_to_string("/proc/self/status").map_or_else(
+        |_| portable::rss_bytes_peak(),
+        |status| kilobytes(&status, "VmHWM:") * 1024,
+    )
+}
+
+/// Lowers the peak of [`rss_bytes_peak`] to the current resident memory. Without procfs, the peak
+/// stays.
+pub fn reset_rss_peak() {
+    /// See `proc_pid_clear_refs(5)`.
+    const RESET_PEAK: &str = "5";
+    let _ = fs::write("/proc/self/clear_refs", RESET_PEAK);
+}
+
+/// The CPU time of this process in microseconds, including threads that have exited.
+pub fn process_cpu_us() -> u64 {
+    cpu_us_of(ClockId::ProcessCPUTime)
+}
+
+/// The CPU time of this thread in microseconds.
+pub fn thread_cpu_us() -> u64 {
+    cpu_us_of(ClockId::ThreadCPUTime)
+}
+
+fn cpu_us_of(clock: ClockId) -> u64 {
+    let time = clock_gettime(clock);
+    let seconds = u64::try_from(time.tv_sec).unwrap_or(0);
+    seconds * 1_000_000 + u64::try_from(time.tv_nsec).unwrap_or(0) / 1_000
+}
+
+/// A sample of a process's resource usage.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct ProcessUsage {
+    /// CPU time so far, in microseconds.
+    pub cpu_us: u64,
+    /// Resident memory.
+    pub rss_bytes: u64,
+    /// The number of open files, if they were counted. Counting thousands of them is slow.
+    pub files: Option<u64>,
+}
+
+/// Checks that `count` more threads can be started. Call it before building a runtime, which
+/// assumes that they can.
+pub fn check_thread_capacity(count: usize) -> io::Result<()> {
+    let gate = Mutex::new(());
+    std::thread::scope(|scope| {
+        let guard = gate.lock();
+        let wait = || drop(gate.lock());
+        let started: io::Result<Vec<_>> = (0..count)
+            .map(|_| std::thread::Builder::new().spawn_scoped(scope, wait))
+            .collect();
+        drop(guard);
+        started.map(drop).map_err(|error| {
+            let message =
+                format!("cannot start {count} more threads: {error} (`ulimit -u`, `ulimit -v`)");
+            io::Error::new(error.kind(), message)
+        })
+    })
+}
+
+/// The number of worker threads of a multi-threaded runtime.
+pub fn runtime_threads() -> usize {
+    std::thread::available_parallelism().map_or(1, std::num::NonZero::get)
+}
+
+/// Samples the resource usage of this process.
+pub fn process(count_files: bool) -> ProcessUsage {
+    ProcessUsage {
+        cpu_us: process_cpu_us(),
+        rss_bytes: rss_bytes(),
+        files: count_files.then(open_files),
+    }
+}
+
+/// The current resident memory of this process, or its peak without procfs.
+pub fn rss_bytes() -> u64 {
+    fs::read_to_string("/proc/self/statm").map_or_else(
+        |_| portable::rss_bytes_peak(),
+        |statm| resident_pages(&statm) * rustix::param::page_size() as u64,
+    )
+}
+
+/// The resident memory of this process that files back, mostly its code. All processes of a run
+/// share it, and the kernel can reclaim it.
+pub fn file_backed_bytes() -> u64 {
+    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
+    kilobytes(&status, "RssFile:") * 1024
+}
+
+/// The second field of `statm`.
+fn resident_pages(statm: &str) -> u64 {
+    let second = statm.split_whitespace().nth(1);
+    second.and_then(|text| text.parse().ok()).unwrap_or(0)
+}
+
+/// The current number of open files of this process.
+pub fn open_files() -> u64 {
+    // Since Linux 6.2, the directory's size is the count. Listing it takes time in proportion to
+    // the connections.
+    match fs::metadata("/proc/self/fd").map_or(0, |it| it.len()) {
+        0 => portable::open_files(),
+        count => count,
+    }
+}
+
+/// The memory that is available without swapping and within the limits of this process's cgroups,
+/// if the kernel reports it.
+pub fn memory_bytes_available() -> Option<u64> {
+    let text = fs::read_to_string("/proc/meminfo").ok()?;
+    let on_machine = Some(kilobytes(&text, "MemAvailable:") * 1024).filter(|bytes| *bytes > 0);
+    let read = |path: &str| fs::read_to_string(path).ok();
+    let own_bytes = kilobytes(&read("/proc/self/status").unwrap_or_default(), "RssAnon:") * 1024;
+    on_machine
+        .into_iter()
+        .chain(cgroup::memory_bytes_available(own_bytes, &read))
+        .min()
+}
+
+/// The machine's memory, or the limit of this process's cgroups if that is lower.
+pub fn memory_limit() -> u64 {
+    let on_machine = host_info().memory_bytes;
+    cgroup::memory_limit(&|path: &str| fs::read_to_string(path).ok())
+        .map_or(on_machine, |limit| limit.min(on_machine))
+}
+
+/// Whether the kernel gives transparent huge pages to an allocator that asks for them.
+pub(crate) fn has_huge_pages() -> bool {
+    fs::read_to_string("/sys/kernel/mm/transparent_hugepage/enabled")
+        .is_ok_and(|setting| !setting.contains("[never]"))
+}
+
+/// The cores that this process can use. Unlike the number of CPUs, this does not round the quota of
+/// a cgroup.
+pub fn cores_available() -> f64 {
+    let machine = contention::Contention::read();
+    match machine.throttling {
+        Some(limit) => limit.cores.min(machine.cores.max(1).into()),
+        None => host_info().cpus.into(),
+    }
+}
+
+/// Parses the value of a `name: 123 kB` line.
+fn kilobytes(text: &str, name: &str) -> u64 {
+    let line = text.lines().find_map(|line| line.strip_prefix(name));
+    line.and_then(|rest| rest.split_whitespace().next()?.parse().ok())
+        .unwrap_or(0)
+}
+
+/// Raises the limit on open files as far as is possible without privileges, and returns the new
+/// limit.
+pub fn raise_files_limit() -> u64 {
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    portable::search_limit(files_limit(), maximum.unwrap_or(1 << 20), |limit| {
+        setrlimit(
+            Resource::Nofile,
+            Rlimit {
+                current: Some(limit),
+                maximum,
+            },
+        )
+        .is_ok()
+    });
+    let limit = files_limit();
+    reserve_descriptors(limit);
+    limit
+}
+
+/// Grows the kernel's table of file descriptors in one step. Otherwise it doubles as connections
+/// open, and each time the thread that opens one waits 10 ms or more for an RCU grace period.
+fn reserve_descriptors(count: u64) {
+    /// The table takes 8 bytes for each.
+    const RESERVED_MAX: u64 = 1 << 17;
+    let highest = count.min(RESERVED_MAX).saturating_sub(1) as i32;
+    // After an error, the table still grows on demand.
+    drop(rustix::io::fcntl_dupfd_cloexec(io::stderr(), highest));
+}
+
+/// Whether all of 127.0.0.0/8 can be a source address. macOS has only 127.0.0.1.
+pub fn has_loopback_range() -> bool {
+    static HAS_RANGE: LazyLock<bool> = LazyLock::new(|| {
+        !UdpSocket::bind("127.1.2.3:0")
+            .is_err_and(|it| it.kind() == io::ErrorKind::AddrNotAvailable)
+    });
+    *HAS_RANGE
+}
+
+/// How many files this process may have open.
+pub fn files_limit() -> u64 {
+    // `None` means unlimited.
+    getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)
+}
+
+/// Describes the machine for the result.
+pub fn host_info() -> HostInfo {
+    let system = rustix::system::uname();
+    let text = |bytes: &std::ffi::CStr| bytes.to_string_lossy().into_owned();
+
+    HostInfo {
+        cpus: u32::try_from(runtime_threads()).unwrap_or(u32::MAX),
+        memory_bytes: fs::read_to_string("/proc/meminfo").map_or_else(
+            |_| portable::memory_bytes(),
+            |it| kilobytes(&it, "MemTotal:") * 1024,
+        ),
+        files_limit: files_limit(),
+        kernel: format!("{} {}", text(system.sysname()), text(system.release())),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parses_procfs_fields() {
+        assert_eq!(nanoseconds_on_cpu("123456789 42 7\n"), 123_456_789);
+        assert_eq!(nanoseconds_on_cpu(""), 0);
+        assert_eq!(
+            kilobytes("VmPeak:\t 9 kB\nVmHWM:\t  2048 kB\n", "VmHWM:"),
+            2048
+        );
+        assert_eq!(kilobytes("VmPeak:\t 9 kB\n", "VmHWM:"), 0);
+        assert_eq!(resident_pages("900 123 45 6 0 7 0\n"), 123);
+        assert_eq!(resident_pages(""), 0);
+    }
+
+    #[test]
+    fn reports_nonzero_usage_for_this_process() {
+        assert!(rss_bytes_peak() > 1 << 20);
+        assert!(rss_bytes() > 1 << 20);
+        assert!(process_cpu_us() > 0);
+        assert!(open_files() >= 3);
+        assert!(memory_bytes_available().unwrap() > 1 << 20);
+        let host = host_info();
+        assert!(host.cpus >= 1 && host.memory_bytes > 1 << 20 && host.kernel.starts_with("Linux "));
+        assert_eq!(raise_files_limit(), host_info().files_limit);
+    }
+
+    #[test]
+    fn descriptor_table_has_its_size_before_connections_open() {
+        let limit = raise_files_limit();
+        let status = fs::read_to_string("/proc/self/status").unwrap();
+        let size = kilobytes(&status, "FDSize:");
+        assert!(size >= limit.min(100_000), "{size} of {limit}");
+    }
+}
