@@ -1,5 +1,5 @@
 //! Fault injection for lifecycle tests of the agent binaries. Builds for the `real-node` tier
-//! contain the injection points (`agent/drive/src/crash.rs`).
+//! contain the injection points (`agent/agent-drive/src/crash.rs`).
 
 use std::collections::BTreeSet;
 use std::fs;

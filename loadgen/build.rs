@@ -6,7 +6,11 @@ use std::{fs, io};
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut names = BTreeSet::new();
-    for sources in ["../agent/core/src", "../mock-portal/core/src", "sim/src"] {
+    for sources in [
+        "../agent/agent-core/src",
+        "../mock-portal/portal-core/src",
+        "fleet-sim/src",
+    ] {
         find_mutants(Path::new(sources), &mut names)?;
     }
     // In upper case, so that a search of the binary for a name finds only the mutant itself.

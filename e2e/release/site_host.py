@@ -9,7 +9,7 @@ from pathlib import Path
 
 from release_files import CHECKOUT, sh
 
-# The image of the tests in agent/opensource/tests/site.
+# The image of the tests in agent/opensource-agent/tests/site.
 IMAGE = "site-host trixie nginx,libnginx-mod-stream,libnginx-mod-http-js,dnsmasq,ssl-cert,openssl,curl,busybox"
 OPTIONS = (
     "--pull=never --network=none --cap-add=SYS_ADMIN --cap-add=NET_ADMIN --security-opt=apparmor=unconfined"

@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use clap::{Arg, Args};
-use console::Usage;
-use console::mode::Mode;
-use console::options::{LiveArgs, ScenarioArgs};
-use console::read::load_for_live_run;
-use console::run::{Frontend, run_loaded};
 use fleet::live::capacity::Settings;
 use fleet::worker::Program;
-use record::Exit;
+use fleet_cli::Usage;
+use fleet_cli::mode::Mode;
+use fleet_cli::options::{LiveArgs, ScenarioArgs};
+use fleet_cli::read::load_for_live_run;
+use fleet_cli::run::{Frontend, run_loaded};
+use results::Exit;
 use scenario::read_duration;
 
 use crate::observe::{ObserveArgs, ObserveCommand as _};
@@ -109,7 +109,7 @@ pub(crate) fn search(options: Options, program: Program) -> Result<Exit, Usage> 
         program,
         keeps_results: true,
         show: |run: &fleet::live::run::Run, _: &_| {
-            observer.start(run, console::output::print_diagnostic);
+            observer.start(run, fleet_cli::output::print_diagnostic);
             None
         },
     };

@@ -1,9 +1,9 @@
 //! `loadgen check`: validates scenarios and reports all their errors at once.
 
-use console::Usage;
-use console::output::{print_diagnostic, print_line};
-use console::read::{LoadError, LoadedScenario};
-use record::{Exit, pluralize};
+use fleet_cli::Usage;
+use fleet_cli::output::{print_diagnostic, print_line};
+use fleet_cli::read::{LoadError, LoadedScenario};
+use results::{Exit, pluralize};
 use scenario::Scenario;
 use serde_json::Value;
 

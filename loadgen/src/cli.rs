@@ -6,13 +6,13 @@ use std::str::FromStr;
 use clap::{Arg, Args, Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
 use command_line::LogFormat;
-use console::options::heading::{self, EndHeading as _};
-use console::options::{
+use fleet::virtual_time::DIFFERENCES_FROM_LIVE;
+use fleet_cli::options::heading::{self, EndHeading as _};
+use fleet_cli::options::{
     ClientArgs, EXIT_CODES, LOG, LiveArgs, OutputArgs, PaceArgs, ScenarioArgs, WorkerOptions,
     yes_or_no,
 };
-use console::read::{LoadError, ScenarioLoader};
-use fleet::virtual_time::DIFFERENCES_FROM_LIVE;
+use fleet_cli::read::{LoadError, ScenarioLoader};
 use scenario::Scenario;
 
 use crate::help::ArrangeHelp as _;
@@ -47,7 +47,7 @@ pub(crate) struct Cli<C: Subcommand> {
     #[command(flatten)]
     pub terminal: TerminalOptions,
     #[command(flatten)]
-    pub summary: console::summary::SummaryOption,
+    pub summary: fleet_cli::summary::SummaryOption,
 }
 
 /// Terminal capabilities.
@@ -317,7 +317,7 @@ pub(crate) struct LiveRunOptions {
         env = "LOADGEN_SHARD",
         help_heading = heading::PROCESSES
     )]
-    pub shard: Option<record::ShardId>,
+    pub shard: Option<results::ShardId>,
     /// Start time of all shards, such as 2027-01-15T10:00:00Z.
     #[arg(
         long,

@@ -4,14 +4,14 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
-use console::Usage;
-use console::options::yes_or_no;
-use console::output::{one_line, print_diagnostic, print_line};
-use console::run::print_verdict;
-use record::{Decision, Exit, RunInfo, Verdict};
+use fleet_cli::Usage;
+use fleet_cli::options::yes_or_no;
+use fleet_cli::output::{one_line, print_diagnostic, print_line};
+use fleet_cli::run::print_verdict;
 use report::compare::{
     BaselineComparison, ComparedRun, Difference, Limits, LoadComparison, Statistic,
 };
+use results::{Decision, Exit, RunInfo, Verdict};
 use scenario::{load_differences, read_duration};
 use serde_json::json;
 

@@ -7,16 +7,16 @@ use std::time::Duration;
 
 use clap::Args;
 use clap::builder::PossibleValuesParser;
-use console::Usage;
-use console::options::{heading, yes_or_no};
-use console::output::print_diagnostic;
-use console::run::{SignalEffect, create_listener, interrupted, not_started, prepare};
 use fleet::plan::NotStarted;
 use fleet::plan::credentials::TokenCommand;
+use fleet_cli::Usage;
+use fleet_cli::options::{heading, yes_or_no};
+use fleet_cli::output::print_diagnostic;
+use fleet_cli::run::{SignalEffect, create_listener, interrupted, not_started, prepare};
 use fleet_conformance::{
     Basis, Case, MAX_LAG, ModelOptions, NOT_COVERED, Session, Steps, aliases, cases,
 };
-use record::Exit;
+use results::Exit;
 
 use self::table::{OutputArgs, Row, Table};
 use crate::target::{PortalArgs, SharedArgs};

@@ -4,10 +4,10 @@
 use clap::builder::PossibleValuesParser;
 use clap::{Command, CommandFactory as _};
 use clap_complete::Shell;
-use console::Usage;
-use console::options::SCENARIO;
-use console::output::{print_bytes, print_line};
-use record::Exit;
+use fleet_cli::Usage;
+use fleet_cli::options::SCENARIO;
+use fleet_cli::output::{print_bytes, print_line};
+use results::Exit;
 use scenario::shipped::shipped;
 
 use crate::cli::{self, Cli, CompletionsOptions, ManOptions, SchemaKind, SchemaOptions};
@@ -20,7 +20,7 @@ pub(crate) fn reference() -> Exit {
 pub(crate) fn schema(options: &SchemaOptions) -> Exit {
     let schema = match options.file {
         SchemaKind::Scenario => scenario::schema(),
-        SchemaKind::Result => record::RunResult::schema().to_value(),
+        SchemaKind::Result => results::RunResult::schema().to_value(),
         SchemaKind::Dialect => protocol::dialect::Dialect::schema(),
     };
     print_bytes(format!("{schema:#}\n").as_bytes());

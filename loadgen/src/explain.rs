@@ -6,14 +6,14 @@
 
 use std::collections::BTreeMap;
 
-use console::Usage;
-use console::output::{print_diagnostic, print_line};
 use fleet::live::measure_resources;
 use fleet::plan::forecast::Forecast;
 use fleet::plan::preflight::{Requirements, ResourcePlan, Split};
-use record::invariant::{Definition, Invariant};
-use record::run::Unavailable;
-use record::{Exit, Micros, Quantity, grouped, pluralize};
+use fleet_cli::Usage;
+use fleet_cli::output::{print_diagnostic, print_line};
+use results::invariant::{Definition, Invariant};
+use results::run::Unavailable;
+use results::{Exit, Micros, Quantity, grouped, pluralize};
 use scenario::{InvariantSet, PortalKind, Scenario};
 use serde_json::{Value, json};
 

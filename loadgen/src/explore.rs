@@ -7,16 +7,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
-use console::Usage;
-use console::options::{ScenarioArgs, yes_or_no};
-use console::output::{self, one_line, print_diagnostic, print_line};
-use console::read::{LoadError, LoadedScenario, ScenarioLoader};
-use console::run::{
+use fleet::explore::{Explorer, Search};
+use fleet_cli::Usage;
+use fleet_cli::options::{ScenarioArgs, yes_or_no};
+use fleet_cli::output::{self, one_line, print_diagnostic, print_line};
+use fleet_cli::read::{LoadError, LoadedScenario, ScenarioLoader};
+use fleet_cli::run::{
     RESULTS, check_result_directory, create_listener, create_result_directory, decision_json,
     not_started, print_verdict,
 };
-use fleet::explore::{Explorer, Search};
-use record::{Exit, Findings, Micros, decide, pluralize};
+use results::{Exit, Findings, Micros, decide, pluralize};
 use scenario::draft::Draft;
 use scenario::finding::Check;
 use scenario::shrink::Case;

@@ -3,10 +3,10 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use console::Usage;
-use console::reports::Format;
-use record::Exit;
+use fleet_cli::Usage;
+use fleet_cli::reports::Format;
 use report::runs::RunTable;
+use results::Exit;
 
 use crate::{result_file, table};
 
@@ -37,7 +37,7 @@ pub(crate) fn report(options: &Options) -> Result<Exit, Usage> {
             render(&table::read(&options.results)?)
         }
     };
-    console::output::print_bytes(text.as_bytes());
+    fleet_cli::output::print_bytes(text.as_bytes());
     Ok(Exit::Held)
 }
 

@@ -5,20 +5,20 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use fleet::outlook;
-use record::run::{Step, StepStatus};
-use record::{Micros, RunResult};
+use results::run::{Step, StepStatus};
+use results::{Micros, RunResult};
 use scenario::Scenario;
 use scenario::fault::{FaultPeriod, Injection};
 use scenario::timeline::Action;
 
 /// The faults of a finished run of `scenario`.
-pub(crate) fn of_result(scenario: Scenario, result: &RunResult) -> Vec<top::Fault> {
+pub(crate) fn of_result(scenario: Scenario, result: &RunResult) -> Vec<tui::Fault> {
     let periods = scenario.fault_periods(result);
     FaultTracker::new(Arc::new(scenario)).describe(periods, &result.timeline)
 }
 
 /// The parts of a scenario that the dashboard shows, other than its faults.
-pub(crate) fn outline(scenario: &Scenario) -> top::Outline {
+pub(crate) fn outline(scenario: &Scenario) -> tui::Outline {
     let is_ordinary = |action: &Action| match action {
         Action::SetDocument { .. }
         | Action::SetSite { .. }
@@ -32,8 +32,8 @@ pub(crate) fn outline(scenario: &Scenario) -> top::Outline {
         | Action::RestartPortal { .. } => false,
     };
     let entries = scenario.timeline.iter().enumerate();
-    top::Outline {
-        titles: console::summary::titles(scenario),
+    tui::Outline {
+        titles: fleet_cli::summary::titles(scenario),
         ordinary_steps: entries
             .filter_map(|(index, entry)| is_ordinary(&entry.action).then_some(index))
             .collect(),
@@ -66,7 +66,7 @@ impl FaultTracker {
 
     /// The faults that a live run has injected, with their expected ends. Returns `None` if the
     /// timeline has not changed.
-    pub(crate) fn update(&mut self, timeline: &Arc<[Step]>) -> Option<Vec<top::Fault>> {
+    pub(crate) fn update(&mut self, timeline: &Arc<[Step]>) -> Option<Vec<tui::Fault>> {
         if self.timeline.replace(Arc::clone(timeline)).as_ref() == Some(timeline) {
             return None;
         }
@@ -75,7 +75,7 @@ impl FaultTracker {
     }
 
     /// Adds details to the periods, and drops those whose step is pending or was rejected.
-    fn describe(&mut self, periods: Vec<FaultPeriod>, timeline: &[Step]) -> Vec<top::Fault> {
+    fn describe(&mut self, periods: Vec<FaultPeriod>, timeline: &[Step]) -> Vec<tui::Fault> {
         let scenario = Arc::clone(&self.scenario);
         // A period has only a name, and belongs to the latest earlier step with that name.
         let mut steps = BTreeMap::new();
@@ -99,7 +99,7 @@ impl FaultTracker {
         let describe = |period: FaultPeriod| {
             let name = period.name;
             let earlier = (name.clone(), Micros::ZERO)..=(name.clone(), period.window.from);
-            let mut fault = top::Fault::new(name, period.window);
+            let mut fault = tui::Fault::new(name, period.window);
             let injection = match steps.range(earlier).next_back() {
                 Some((_, step)) if !step.took_effect => return None,
                 Some((_, &FaultStep { index, .. })) => match &scenario.timeline[index].action {
@@ -141,7 +141,7 @@ impl FaultTracker {
 
 #[cfg(test)]
 mod tests {
-    use record::run::StepOutcome;
+    use results::run::StepOutcome;
 
     use super::*;
 

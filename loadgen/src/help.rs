@@ -3,7 +3,7 @@
 
 use clap::builder::Resettable;
 use clap::{Arg, Command};
-use console::options::heading;
+use fleet_cli::options::heading;
 
 struct CommandGroup {
     /// The end of a heading that starts with "Commands".

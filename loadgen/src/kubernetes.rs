@@ -7,14 +7,6 @@ mod verdict;
 
 use std::path::Path;
 
-use console::options::{OutputArgs, fleet_options};
-use console::output::{one_line, print_bytes, print_diagnostic};
-use console::read::{LoadedScenario, load_for_live_run};
-use console::run::{
-    RESULTS, check_result_directory, create_listener, interrupted_before_start, not_started,
-    prepare,
-};
-use console::{Usage, reserve_out};
 use fleet::live::capacity::Plan;
 use fleet::live::distributed::{Goal, assign_shards};
 use fleet::live::run::Interrupt;
@@ -22,8 +14,16 @@ use fleet::plan::NotStarted;
 use fleet::plan::credentials::TokenCommand;
 use fleet::setup::external::run_id;
 use fleet::worker::Program;
+use fleet_cli::options::{OutputArgs, fleet_options};
+use fleet_cli::output::{one_line, print_bytes, print_diagnostic};
+use fleet_cli::read::{LoadedScenario, load_for_live_run};
+use fleet_cli::run::{
+    RESULTS, check_result_directory, create_listener, interrupted_before_start, not_started,
+    prepare,
+};
+use fleet_cli::{Usage, reserve_out};
 use fleet_kubernetes::{Cluster, Outcome, manifests, run_name, run_shard, yaml};
-use record::Exit;
+use results::Exit;
 use tokio::sync::watch;
 
 use self::launch::launch;

@@ -2,9 +2,9 @@
 
 use std::io::{self, IsTerminal as _};
 
-use console::Usage;
-use console::output::{print_bytes, print_line};
-use record::{Exit, Micros, grouped};
+use fleet_cli::Usage;
+use fleet_cli::output::{print_bytes, print_line};
+use results::{Exit, Micros, grouped};
 use scenario::Scenario;
 use serde::Serialize;
 

@@ -39,9 +39,9 @@ use std::io::{self, IsTerminal as _};
 use std::process::ExitCode;
 
 use command_line::LogFormat;
-use console::{Usage, output, worker};
 use fleet::worker::Program;
-use record::Exit;
+use fleet_cli::{Usage, output, worker};
+use results::Exit;
 
 use cli::{AnyCommand, Cli, Command, TerminalOptions};
 
@@ -73,7 +73,7 @@ fn main() -> ExitCode {
     if let AnyCommand::User(command) = &cli.command
         && let Some(exit) = out::reserve(command)
     {
-        return console::exit_code(Ok(exit));
+        return fleet_cli::exit_code(Ok(exit));
     }
     let colors = cli.terminal.has_colors();
     let result = init_logging(&cli.log, cli.log_format, colors).and_then(|()| match cli.command {
@@ -86,7 +86,7 @@ fn main() -> ExitCode {
         }
         AnyCommand::Worker(options) => worker::work(options),
     });
-    console::exit_code(result)
+    fleet_cli::exit_code(result)
 }
 
 fn dispatch(

@@ -1,7 +1,7 @@
 //! Finds the options that have a placeholder instead of a credential, as in a printed command.
 
 use clap::{Arg, CommandFactory as _};
-use console::{Usage, placeholders};
+use fleet_cli::{Usage, placeholders};
 
 use crate::cli::{AnyCommand, Cli};
 

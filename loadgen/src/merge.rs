@@ -4,11 +4,11 @@ use std::fs;
 use std::path::PathBuf;
 
 use clap::Args;
-use console::options::yes_or_no;
-use console::run::{SavedResult, conclude_run, create_result_directory, not_started};
-use console::{Usage, parse_tags, reserve_out};
 use fleet::metrics::report::redacted_tags;
-use record::Exit;
+use fleet_cli::options::yes_or_no;
+use fleet_cli::run::{SavedResult, conclude_run, create_result_directory, not_started};
+use fleet_cli::{Usage, parse_tags, reserve_out};
+use results::Exit;
 
 pub(crate) const EXAMPLES: &str = "\
 Examples:

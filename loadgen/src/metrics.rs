@@ -10,7 +10,7 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use record::exposition::{self, Exposition};
+use results::exposition::{self, Exposition};
 use tokio::net::TcpListener;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::watch;
@@ -58,7 +58,7 @@ fn listen(address: SocketAddr) -> io::Result<(Runtime, TcpListener)> {
         .enable_all()
         .build()?;
     let listener = runtime.block_on(TcpListener::bind(address))?;
-    console::output::print_diagnostic(&format!(
+    fleet_cli::output::print_diagnostic(&format!(
         "metrics: http://{}/metrics",
         listener.local_addr()?
     ));

@@ -2,9 +2,9 @@
 
 use clap::builder::Resettable;
 use clap::{Arg, ArgGroup, Args, Command};
-use console::Usage;
-use console::options::TargetArgs;
 use fleet::live::{ObserveOptions, Observer};
+use fleet_cli::Usage;
+use fleet_cli::options::TargetArgs;
 use scenario::Scenario;
 
 const HEADING: &str = "The target's metrics";
@@ -44,7 +44,7 @@ impl ObserveArgs {
 pub(crate) fn mark_observed(scenario: &mut Scenario, is_observing: bool, is_shard: bool) {
     scenario.is_observed = is_observing || is_shard;
     if is_shard && !is_observing && !scenario.expected_metrics().is_empty() {
-        console::output::print_diagnostic(
+        fleet_cli::output::print_diagnostic(
             "note: the `metric` expectations are judged only if one other shard has --observe",
         );
     }

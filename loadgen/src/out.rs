@@ -7,9 +7,9 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::PathBuf;
 
 use clap::CommandFactory as _;
-use console::reserve_out;
-use console::run::not_started;
-use record::Exit;
+use fleet_cli::reserve_out;
+use fleet_cli::run::not_started;
+use results::Exit;
 
 use crate::cli::{AnyCommand, Cli, Command};
 

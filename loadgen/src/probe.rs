@@ -5,17 +5,17 @@ use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use console::Usage;
-use console::options::{heading, yes_or_no};
-use console::output::{print_diagnostic, print_line};
-use console::run::{
+use fleet::plan::NotStarted;
+use fleet::plan::credentials::TokenCommand;
+use fleet_cli::Usage;
+use fleet_cli::options::{heading, yes_or_no};
+use fleet_cli::output::{print_diagnostic, print_line};
+use fleet_cli::run::{
     create_listener, decision_json, interrupted, not_started, prepare, print_verdict,
     unless_interrupted,
 };
-use fleet::plan::NotStarted;
-use fleet::plan::credentials::TokenCommand;
 use fleet_conformance::probe::{Probe, Report, Status};
-use record::Exit;
+use results::Exit;
 use serde_json::json;
 
 use crate::target::{PortalArgs, SharedArgs};

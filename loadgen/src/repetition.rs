@@ -7,9 +7,9 @@ use std::path::Path;
 use agent_drive::secrets::{add_own_path, redact, redact_known, scrub};
 use clap::CommandFactory as _;
 use clap::parser::ValueSource;
-use console::placeholders;
+use fleet_cli::placeholders;
 use protocol::text::mask_urls;
-use record::{Micros, RunInfo};
+use results::{Micros, RunInfo};
 use scenario::draft::duration_value;
 use scenario::{InvalidChange, Repetition, Scenario};
 

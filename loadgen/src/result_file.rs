@@ -3,10 +3,10 @@
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
-use console::Usage;
-use console::read::{open, unreadable};
-use console::run::RESULT;
-use record::{RunResult, SUITE_FILE, Suite};
+use fleet_cli::Usage;
+use fleet_cli::read::{open, unreadable};
+use fleet_cli::run::RESULT;
+use results::{RunResult, SUITE_FILE, Suite};
 
 const FILE_BYTES_MAX: u64 = 256 << 20;
 

@@ -5,15 +5,15 @@ use std::time::Duration;
 
 use agent_drive::secrets::is_secret_label;
 use command_line::LogFormat;
-use console::Usage;
-use console::mode::{Mode, Preparer};
-use console::read::load_for_live_run;
-use console::run::{Frontend, not_started, run_loaded};
 use fleet::plan::NotStarted;
 use fleet::setup::options::ExternalOptions;
 use fleet::worker::Program;
+use fleet_cli::Usage;
+use fleet_cli::mode::{Mode, Preparer};
+use fleet_cli::read::load_for_live_run;
+use fleet_cli::run::{Frontend, not_started, run_loaded};
 use fleet_conformance::prepare_processes;
-use record::{Exit, RunInfo};
+use results::{Exit, RunInfo};
 
 use crate::agent_build::BuildArgs;
 use crate::cli::{LiveRunOptions, TerminalOptions};
@@ -25,7 +25,7 @@ use crate::{repetition, suite};
 /// Returns the command that starts a worker process with the same log settings.
 pub(crate) fn worker_program(log: &str, format: LogFormat) -> Program {
     let arguments = ["--log", log, "--log-format", format.as_str(), "worker"];
-    console::worker::program(NAME, &arguments)
+    fleet_cli::worker::program(NAME, &arguments)
 }
 
 pub(crate) fn run(
@@ -56,7 +56,7 @@ pub(crate) fn run(
         program,
         keeps_results: true,
         show: |run: &fleet::live::run::Run, out: &_| {
-            observer.start(run, console::output::print_diagnostic);
+            observer.start(run, fleet_cli::output::print_diagnostic);
             metrics.iter_mut().for_each(|server| server.start(run));
             screen::spawn_live(screen_config, run, out, panic_at)
         },

@@ -16,15 +16,15 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use agent_drive::files::{Durability, replace};
-use console::output::{self, print_diagnostic};
 use fleet::live::FaultControl;
 use fleet::live::run::{DashboardRequest, Interrupt, Run};
-use record::snapshot::Snapshot;
-use record::{Dashboard, RunResult, replay};
+use fleet_cli::output::{self, print_diagnostic};
+use results::snapshot::Snapshot;
+use results::{Dashboard, RunResult, replay};
 use scenario::Scenario;
 use tokio::sync::watch;
 use tokio::time::Instant;
-use top::{FaultRequest, InjectionError, Input, Replay, Screen, Terminal, Theme, UserCommand};
+use tui::{FaultRequest, InjectionError, Input, Replay, Screen, Terminal, Theme, UserCommand};
 
 use crate::cli::{ScreenChoice, ScreenOptions, TerminalOptions};
 use crate::faults::{self, FaultTracker};

@@ -13,22 +13,22 @@ use std::panic::resume_unwind;
 use std::path::Path;
 use std::time::Duration;
 
-use console::Usage;
-use console::output::{self, print_diagnostic, print_line};
-use console::read::ScenarioLoader;
-use console::run::{
-    Interrupts, RESULTS, SavedResult, check_result_directory, create_listener,
-    create_result_directory, decision_json, not_started, print_steps, report_write_failure,
-    summary_json,
-};
-use console::summary::print_summary;
 use fleet::plan::NotStarted;
 use fleet::virtual_time::outcome::SimulationOutcome;
 use fleet::virtual_time::trace::Trace;
 use fleet::virtual_time::{Options, Processors, Progress, simulate_scenario};
+use fleet_cli::Usage;
+use fleet_cli::output::{self, print_diagnostic, print_line};
+use fleet_cli::read::ScenarioLoader;
+use fleet_cli::run::{
+    Interrupts, RESULTS, SavedResult, check_result_directory, create_listener,
+    create_result_directory, decision_json, not_started, print_steps, report_write_failure,
+    summary_json,
+};
+use fleet_cli::summary::print_summary;
 use fleet_sim::simulation::Wire;
-use record::run::Unavailable;
-use record::{Decision, Exit, Findings, Micros, decide};
+use results::run::Unavailable;
+use results::{Decision, Exit, Findings, Micros, decide};
 use scenario::{PortalKind, Scenario};
 use tokio::runtime::Runtime;
 use tokio::time::{Instant, Interval, interval_at};

@@ -7,10 +7,10 @@ use std::path::{Path, PathBuf};
 
 use agent_drive::files::{Durability, replace};
 use agent_drive::secrets::{add_own_path, scrub};
-use console::Usage;
-use console::reports::{HTML, JUNIT};
-use record::{Exit, SUITE_FILE, Suite, SuiteRun, Verdict};
+use fleet_cli::Usage;
+use fleet_cli::reports::{HTML, JUNIT};
 use report::runs::{Parsers, Run, RunTable};
+use results::{Exit, SUITE_FILE, Suite, SuiteRun, Verdict};
 use scenario::Scenario;
 
 use crate::compare::compare_load;
@@ -212,7 +212,7 @@ impl Reader<'_> {
         let name = shown.display().to_string();
         let mut run = Run::of_result(name, &result, &added_steps.unwrap_or_default());
 
-        let is_run_directory = file.ends_with(console::run::RESULT);
+        let is_run_directory = file.ends_with(fleet_cli::run::RESULT);
         if is_run_directory && file.with_file_name(HTML).is_file() {
             let report = if path.is_dir() {
                 shown.join(HTML)

@@ -3,13 +3,13 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use console::options::heading::{self, EndHeading as _};
-use console::options::{
+use fleet::plan::credentials::{TokenCommand, TokenSource};
+use fleet::setup::options::{ExternalOptions, ExternalPortal, Options};
+use fleet_cli::options::heading::{self, EndHeading as _};
+use fleet_cli::options::{
     ConnectionArgs, ControlArgs, DeclarationsArgs, DialectArgs, PreflightArgs, in_process_options,
     yes_or_no,
 };
-use fleet::plan::credentials::{TokenCommand, TokenSource};
-use fleet::setup::options::{ExternalOptions, ExternalPortal, Options};
 
 use crate::version::VERSION;
 

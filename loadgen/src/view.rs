@@ -8,13 +8,13 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use console::Usage;
-use console::output::{print_diagnostic, print_line};
-use console::run::{Interrupts, check_lines};
 use fleet::usage::check_thread_capacity;
-use record::{Distribution, Exit, RunResult, grouped, replay};
+use fleet_cli::Usage;
+use fleet_cli::output::{print_diagnostic, print_line};
+use fleet_cli::run::{Interrupts, check_lines};
+use results::{Distribution, Exit, RunResult, grouped, replay};
 use tokio::runtime::{Builder, Runtime};
-use top::{Screen, Theme};
+use tui::{Screen, Theme};
 
 use crate::cli::{TerminalOptions, ViewOptions};
 use crate::result_file::read;
@@ -87,12 +87,12 @@ fn to_lines(result: &RunResult, style: Theme) -> Vec<String> {
     let mut lines = overview(result);
     lines.extend(screen.text_summary());
     lines.extend(latencies(result));
-    lines.extend(record::summary::sparklines(&result.series));
-    lines.extend(record::summary::whole_errors(result));
-    lines.extend(record::summary::histories(result));
+    lines.extend(results::summary::sparklines(&result.series));
+    lines.extend(results::summary::whole_errors(result));
+    lines.extend(results::summary::histories(result));
     lines.extend(check_lines(result));
     lines.extend(result.details.content_violations.lines(&result.referees));
-    lines.extend(console::findings::with_incidents(&result.details));
+    lines.extend(fleet_cli::findings::with_incidents(&result.details));
     lines
 }
 
@@ -121,9 +121,9 @@ fn latencies(result: &RunResult) -> Vec<String> {
     lines.extend(responses);
     let lateness = statistics.lateness.as_ref();
     lines.extend(lateness.map(|times| distribution_row("lateness, window", times)));
-    if record::requests::has_warm_up(result) {
+    if results::requests::has_warm_up(result) {
         lines.push(row(["response, run", "ok", "p50", "p95", "p99", "max"]));
-        lines.extend(record::requests::whole_run(result).iter().map(|requests| {
+        lines.extend(results::requests::whole_run(result).iter().map(|requests| {
             let [p50, p95, p99, max] = requests.percentiles();
             row([
                 requests.endpoint.label(),

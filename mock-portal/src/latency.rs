@@ -7,7 +7,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use protocol::endpoint::Endpoint;
-use record::{ByLabel, Histogram, Micros};
+use results::{ByLabel, Histogram, Micros};
 use schemars::JsonSchema;
 use serde::Serialize;
 

@@ -16,8 +16,8 @@ SECTIONS {
     *(.text.*5btree3map*4Iter* .text.*_5Mutex*4lock* .text.*_8VecDeque*4grow* .text.*7observe8Observer*)
   }
   .text.unused : {
-    *(.text.*_5fleet?* .text.*_10fleet_base?* .text.*_10fleet_live?* .text.*_17fleet_conformance?*)
-    *(.text.*_9fleet_sim?* .text.*_8scenario?* .text.*_6record?* .text.*_6report?* .text.*_11portal_core?*)
+    *(.text.*_5fleet?* .text.*_7verdict?*)
+    *(.text.*_9fleet_sim?* .text.*_8scenario?* .text.*_7results?* .text.*_6report?* .text.*_11portal_core?*)
     *(.text.*_9minijinja?* .text.*_11hickory_net?* .text.*_13hickory_proto?* .text.*_16hickory_resolver?* .text.*_4moka?*)
     *(.text.*_13jsonpath_rust?* .text.*_4pest?* .text.*_14regex_automata?* .text.*_12regex_syntax?* .text.*_12aho_corasick?*)
     *(.text.*_5gimli?* .text.*_9addr2line?* .text.*_17annotate_snippets?*)

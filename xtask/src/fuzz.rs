@@ -1,4 +1,4 @@
-//! Runs the fuzz targets in `fuzz/`, which cover the parsers of external input.
+//! Runs the fuzz targets in `xtask/fuzz/`, which cover the parsers of external input.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -9,7 +9,7 @@ use anyhow::{Context as _, Result};
 use crate::binaries::Build;
 use crate::project::Project;
 
-/// The fuzz targets. Each has a directory in `fuzz/corpus/`.
+/// The fuzz targets. Each has a directory in `xtask/fuzz/corpus/`.
 pub(crate) const TARGETS: &[&str] = &[
     "sync-answer",
     "manifest",
@@ -53,7 +53,7 @@ impl Fuzzer {
             ))
             .args(["-print_final_stats=1", "-timeout=10", "-max_len=16384"])
             .arg(&corpus_dir)
-            .arg(project.root.join("fuzz/corpus").join(target));
+            .arg(project.root.join("xtask/fuzz/corpus").join(target));
         let output = project
             .run(&format!("fuzz-{target}"), &mut fuzz)?
             .ensure_success(&format!(

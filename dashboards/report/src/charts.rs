@@ -9,11 +9,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use protocol::endpoint::Endpoint;
-use record::capacity::{Capacity, Measurement};
-use record::diagnosis::Incident;
-use record::summary::finding_title;
-use record::traffic::{Gauge, LatencyKind};
-use record::{Label as _, Micros, RunResult, Window, pluralize};
+use results::capacity::{Capacity, Measurement};
+use results::diagnosis::Incident;
+use results::summary::finding_title;
+use results::traffic::{Gauge, LatencyKind};
+use results::{Label as _, Micros, RunResult, Window, pluralize};
 use serde_json::Value;
 
 use crate::marks::{Kind, Mark};

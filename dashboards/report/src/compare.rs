@@ -19,7 +19,7 @@ mod significance;
 mod steps;
 
 use protocol::endpoint::Endpoint;
-use record::{Histogram, Micros, Quantity, RunResult, Verdict, requests};
+use results::{Histogram, Micros, Quantity, RunResult, Verdict, requests};
 use serde::Serialize;
 
 pub use self::baselines::BaselineComparison;

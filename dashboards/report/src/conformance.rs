@@ -1,7 +1,7 @@
 //! The HTML report of a conformance check.
 
-use record::Verdict;
-use record::traffic::RecordedExchange;
+use results::Verdict;
+use results::traffic::RecordedExchange;
 use serde_json::json;
 
 use crate::tables::Table;

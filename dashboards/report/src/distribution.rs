@@ -1,7 +1,7 @@
 //! The distribution of the response times of successful requests in the measurement window.
 
 use protocol::endpoint::Endpoint;
-use record::{Histogram, Micros, Quantity, RunResult, grouped};
+use results::{Histogram, Micros, Quantity, RunResult, grouped};
 use serde_json::{Value, json};
 
 const BINS_MAX: u64 = 12;

@@ -1,8 +1,8 @@
 //! The exchanges of the failed checks and the unexplained errors, as values for the HTML template
 //! and as a table.
 
-use record::traffic::{RecordedExchange, RecordedMessage};
-use record::{Details, ERRORS_FILE};
+use results::traffic::{RecordedExchange, RecordedMessage};
+use results::{Details, ERRORS_FILE};
 use serde_json::{Value, json};
 
 use crate::tables::{Table, or_dash};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use record::Window;
+use results::Window;
 
 use crate::FaultBand;
 use crate::tables::Table;

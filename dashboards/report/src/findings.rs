@@ -1,8 +1,8 @@
 //! Findings as each report lists them.
 
-use record::diagnosis::{Finding, Incident};
-use record::summary::finding_title;
-use record::{Details, pluralize};
+use results::diagnosis::{Finding, Incident};
+use results::summary::finding_title;
+use results::{Details, pluralize};
 use serde_json::{Value, json};
 
 use crate::text;

@@ -1,7 +1,7 @@
 //! The histories of the agents that failed expectations name, as values for the HTML template.
 
-use record::RunResult;
-use record::population::{AgentHistory, HistoryEvent};
+use results::RunResult;
+use results::population::{AgentHistory, HistoryEvent};
 use serde_json::{Value, json};
 
 /// One entry for each expectation that has histories.

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use record::traffic::error_name;
-use record::{RunResult, Verdict};
+use results::traffic::error_name;
+use results::{RunResult, Verdict};
 use serde_json::{Value, json};
 
 use crate::{findings, tables, text};

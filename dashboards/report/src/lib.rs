@@ -1,4 +1,4 @@
-//! Renders a [`record::RunResult`] as HTML, JUnit XML, Markdown or CSV, and [compares](compare) two
+//! Renders a [`results::RunResult`] as HTML, JUnit XML, Markdown or CSV, and [compares](compare) two
 //! results. This crate does no I/O.
 //!
 //! Start with the `result.json` of a run, and pass it to [`html`], [`markdown`], [`csv()`] or
@@ -6,7 +6,7 @@
 //!
 //! ```
 //! # let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/pictures/example.json");
-//! let result = record::RunResult::read(&std::fs::read(path)?)?;
+//! let result = results::RunResult::read(&std::fs::read(path)?)?;
 //! assert!(report::markdown(&result).starts_with("# PASS: storm-426"));
 //! assert!(report::junit::of_run(&result).contains("<testcase"));
 //! # Ok::<(), Box<dyn std::error::Error>>(())
@@ -38,7 +38,7 @@ mod text;
 
 use std::collections::BTreeMap;
 
-use record::{Conclusion, RunResult, Window};
+use results::{Conclusion, RunResult, Window};
 use serde_json::json;
 pub use spreadsheet::csv_report;
 

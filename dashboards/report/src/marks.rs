@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use record::Window;
+use results::Window;
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -212,7 +212,7 @@ fn lane(mut labels: Vec<Label<'_>>) -> Vec<Value> {
 
 #[cfg(test)]
 mod tests {
-    use record::Micros;
+    use results::Micros;
 
     use super::*;
 

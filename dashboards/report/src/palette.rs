@@ -1,7 +1,7 @@
 //! The colours of chart lines. Errors are red, and only success is green. All are legible on light
 //! and dark backgrounds.
 
-use record::{Label as _, Outcome};
+use results::{Label as _, Outcome};
 use serde::Serialize;
 
 /// For lines that are neither good nor bad.

@@ -6,7 +6,7 @@
 
 use std::ops::Range;
 
-use record::{Micros, grouped};
+use results::{Micros, grouped};
 use serde::Serialize;
 use serde_json::{Value, json};
 

@@ -14,7 +14,7 @@ mod run;
 use std::time::Duration;
 
 use protocol::endpoint::Endpoint;
-use record::{Decision, RunInfo};
+use results::{Decision, RunInfo};
 
 use self::columns::Columns;
 pub use self::run::Run;

@@ -1,6 +1,6 @@
 //! The CSV report: one value per row, with unformatted numbers.
 
-use record::{Details, Distribution, Label as _, RunResult, requests};
+use results::{Details, Distribution, Label as _, RunResult, requests};
 
 use crate::{tables, text};
 

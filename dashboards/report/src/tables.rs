@@ -3,11 +3,11 @@
 use std::cmp::Reverse;
 
 use protocol::endpoint::Endpoint;
-use record::capacity::Measurement;
-use record::population::OperationEnd;
-use record::run::StepStatus;
-use record::traffic::{ErrorCount, ErrorKind, LoggedRequest, error_name};
-use record::{
+use results::capacity::Measurement;
+use results::population::OperationEnd;
+use results::run::StepStatus;
+use results::traffic::{ErrorCount, ErrorKind, LoggedRequest, error_name};
+use results::{
     Caption, Details, EndpointStatistics, Evaluation, Label as _, Micros, Outcome, Quantity,
     RunResult, Verdict, grouped, invariant, pluralize, requests, summary,
 };

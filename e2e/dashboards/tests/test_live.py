@@ -163,7 +163,7 @@ def test_every_grafana_query_and_catalogued_metric_has_data(start, loadgen):
     for panel in json.loads((PROJECT / "dashboards/grafana.json").read_text())["panels"]:
         for query in panel["targets"]:
             wait_for_data(query["expr"].replace("$job", ".*").replace("$__rate_interval", "10s"))
-    names = re.findall(r'\w = "((?:loadgen|agent|mock_portal)_\w+)",', (PROJECT / "record/src/catalogue.rs").read_text())
+    names = re.findall(r'\w = "((?:loadgen|agent|mock_portal)_\w+)",', (PROJECT / "results/src/catalogue.rs").read_text())
     assert len(names) >= 39
     for name in names:
         wait_for_data(f"{name} or {name}_count")

@@ -42,8 +42,8 @@ use protocol::id::{AgentId, ClusterId, Generation, NodeName, ReleaseVersion};
 use protocol::pbx::call::{Request, ResponseBody};
 use protocol::pbx::operation::OperationEvents;
 use protocol::pbx::release::Manifest;
-use record::Micros;
-use record::population::AgentName;
+use results::Micros;
+use results::population::AgentName;
 use scenario::Scenario;
 use scenario::fault::{Fault, ResponseChange};
 use scenario::timeline::Action;
@@ -66,8 +66,8 @@ use self::secrets::DecryptedContent;
 pub use self::secrets::{Secrets, foreign_canary, unseal};
 pub use self::template::Template;
 use crate::evidence::Source;
-use record::invariant::Invariant;
-use record::traffic::ContentKind;
+use results::invariant::Invariant;
+use results::traffic::ContentKind;
 
 /// The agents' invariant that a secret in clear from the portal would violate too.
 pub const NO_SECRET_LEAK: u8 = Invariant::NoSecretLeak.number();

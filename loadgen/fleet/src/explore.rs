@@ -12,8 +12,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread;
 
 use fleet_sim::simulation::schedule::Schedule;
-use record::population::Protocol;
-use record::{Exit, grouped, pluralize};
+use results::population::Protocol;
+use results::{Exit, grouped, pluralize};
 use scenario::Scenario;
 use scenario::draft::Draft;
 use scenario::finding::{Check, Failure};

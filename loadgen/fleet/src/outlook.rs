@@ -2,9 +2,9 @@
 
 use protocol::endpoint::Endpoint;
 use protocol::time::Timestamp;
-use record::RunResult;
-use record::population::Protocol;
-use record::run::{Step, StepOutcome, StepStatus};
+use results::RunResult;
+use results::population::Protocol;
+use results::run::{Step, StepOutcome, StepStatus};
 use scenario::fault::{FaultPeriod, Injection};
 use scenario::{Population, Scenario};
 

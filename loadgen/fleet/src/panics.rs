@@ -9,7 +9,7 @@ use std::panic::{self, PanicHookInfo};
 use std::sync::{Arc, Mutex, MutexGuard, Once, PoisonError};
 
 use agent_drive::secrets::redact;
-use record::run::Panic;
+use results::run::Panic;
 
 /// The number of source locations whose first panic is kept.
 const PANICS_MAX: usize = 8;

@@ -20,7 +20,7 @@ use std::io;
 use std::process::ExitStatus;
 use std::time::Duration;
 
-use record::population::Protocol;
+use results::population::Protocol;
 use tokio::task::block_in_place;
 use tokio::time::{Instant, sleep_until};
 

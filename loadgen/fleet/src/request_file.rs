@@ -12,7 +12,7 @@ pub(crate) mod portal_faults;
 pub(crate) mod row;
 mod writer;
 
-use record::run::RowCounts;
+use results::run::RowCounts;
 use serde::{Deserialize, Serialize};
 
 pub use self::portal_faults::{FaultIndex, PortalFaults};

@@ -13,7 +13,7 @@ use std::io;
 use std::net::UdpSocket;
 use std::sync::{LazyLock, Mutex};
 
-use record::HostInfo;
+use results::HostInfo;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use rustix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize};

@@ -30,9 +30,9 @@ use std::time::Duration;
 
 use agent_core::time::Monotonic;
 use protocol::time::Timestamp;
-use record::population::Protocol;
-use record::traffic::{Gauge, RequestCounters};
-use record::{ByLabel, Generator, Micros, RunInfo, RunResult, Window};
+use results::population::Protocol;
+use results::traffic::{Gauge, RequestCounters};
+use results::{ByLabel, Generator, Micros, RunInfo, RunResult, Window};
 use scenario::Scenario;
 
 use fleet_sim::simulation::{Digest, STARTED_AT, Wire};

@@ -18,8 +18,8 @@ use protocol::endpoint::Endpoint;
 use protocol::pbx::call::Reply;
 use protocol::pbx::operation::OperationKind;
 use protocol::verified::ReleaseKeys;
-use record::traffic::{Recorder, Sample};
-use record::{Micros, Outcome, Window};
+use results::traffic::{Recorder, Sample};
+use results::{Micros, Outcome, Window};
 use serde_json::json;
 use serde_json::value::to_raw_value;
 

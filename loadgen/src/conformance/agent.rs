@@ -7,15 +7,15 @@ use std::time::Duration;
 use agent_drive::client::read_dialect;
 use clap::Args;
 use clap::builder::{PossibleValuesParser, TypedValueParser as _};
-use console::Usage;
-use console::options::heading;
-use console::output::print_diagnostic;
-use console::read::load_declarations;
-use console::run::{create_listener, interrupted, not_started};
 use fleet::plan::NotStarted;
+use fleet_cli::Usage;
+use fleet_cli::options::heading;
+use fleet_cli::output::print_diagnostic;
+use fleet_cli::read::load_declarations;
+use fleet_cli::run::{create_listener, interrupted, not_started};
 use fleet_conformance::{AgentSuite, SuiteEvent, SuiteOptions, agent_cases, not_covered};
-use record::population::Protocol;
-use record::{Exit, Micros, pluralize};
+use results::population::Protocol;
+use results::{Exit, Micros, pluralize};
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
 
 use super::table::{OutputArgs, Row, Table};
@@ -158,7 +158,7 @@ pub(super) fn check(options: Options) -> Result<Exit, Usage> {
     let panics = suite.panics();
     drop(suite);
     if is_complete && !panics.is_empty() {
-        return Ok(console::run::panicked(&panics, json));
+        return Ok(fleet_cli::run::panicked(&panics, json));
     }
     Ok(if is_complete {
         table.conclude(&not_covered)

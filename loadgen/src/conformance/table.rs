@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use agent_drive::secrets::{add_own_path, mask_command, scrub};
 use clap::Args;
-use console::options::{heading, yes_or_no};
-use console::output::{print_diagnostic, print_line};
-use console::run::{decision_json, print_verdict, report_write_failure};
+use fleet_cli::options::{heading, yes_or_no};
+use fleet_cli::output::{print_diagnostic, print_line};
+use fleet_cli::run::{decision_json, print_verdict, report_write_failure};
 use fleet_conformance::{Basis, CaseOutcome, Coverage, Finding, decide};
-use record::traffic::har;
-use record::{Decision, Declarations, Exit, ExpectedFailures, Verdict, shared_secrets_clause};
 use report::conformance::CaseReport;
+use results::traffic::har;
+use results::{Decision, Declarations, Exit, ExpectedFailures, Verdict, shared_secrets_clause};
 use serde::Serialize;
 use serde_json::{Value, json};
 use tokio::time::Instant;

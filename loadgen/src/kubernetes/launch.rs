@@ -3,9 +3,9 @@
 use std::cell::Cell;
 use std::path::PathBuf;
 
-use console::output::print_diagnostic;
-use console::run::{Interrupts, SignalEffect, raise_interrupt};
 use fleet::live::run::Interrupt;
+use fleet_cli::output::print_diagnostic;
+use fleet_cli::run::{Interrupts, SignalEffect, raise_interrupt};
 use fleet_kubernetes::{Cluster, Outcome};
 use serde_json::Value;
 use tokio::sync::watch;

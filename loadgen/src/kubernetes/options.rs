@@ -4,9 +4,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use console::options::{EXIT_CODES, LiveArgs, heading, yes_or_no};
+use fleet_cli::options::{EXIT_CODES, LiveArgs, heading, yes_or_no};
 use fleet_kubernetes::{JobOptions, Limits, thousandths};
-use record::SHARDS_MAX;
+use results::SHARDS_MAX;
 
 use crate::capacity::{self, SearchArgs};
 use crate::observe::ObserveCommand as _;

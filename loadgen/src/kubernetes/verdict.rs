@@ -3,11 +3,13 @@
 use std::path::{Path, PathBuf};
 
 use agent_drive::files::{Durability, replace};
-use console::output::{one_line, print_diagnostic};
-use console::run::{SavedResult, conclude_run, create_result_directory, interrupted, not_started};
 use fleet::live::distributed::merge_shards;
+use fleet_cli::output::{one_line, print_diagnostic};
+use fleet_cli::run::{
+    SavedResult, conclude_run, create_result_directory, interrupted, not_started,
+};
 use fleet_kubernetes::Outcome;
-use record::{Decision, Exit, RunResult};
+use results::{Decision, Exit, RunResult};
 
 use crate::merge::directory_name;
 

@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use fleet::live::FaultControl;
 use fleet::outlook::count_selected_agents;
-use record::{Micros, grouped, pluralize};
+use results::{Micros, grouped, pluralize};
 use scenario::fault::RuleDuration;
 use scenario::timeline::Action;
 use scenario::{FaultChange, Scenario, Share};
-use top::{FaultChoice, FaultPreview, FaultRequest, InjectionError, Screen};
+use tui::{FaultChoice, FaultPreview, FaultRequest, InjectionError, Screen};
 
 /// The common faults. Each takes a `share`, and meets the expectations of `playground`.
 pub(super) fn choices(scenario: &Scenario) -> Vec<FaultChoice> {

@@ -15,10 +15,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use record::snapshot::Snapshot;
-use record::{Caption, Dashboard, RunResult, replay};
+use results::snapshot::Snapshot;
+use results::{Caption, Dashboard, RunResult, replay};
 use scenario::Scenario;
-use top::{FaultRequest, KeyDecoder, Screen, Theme, screenshot};
+use tui::{FaultRequest, KeyDecoder, Screen, Theme, screenshot};
 
 use super::injection;
 use crate::faults::{self, FaultTracker};

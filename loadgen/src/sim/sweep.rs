@@ -6,14 +6,14 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use console::output::{self, one_line, print_diagnostic, print_line};
-use console::run::{Interrupts, SavedResult, create_result_directory, decision_json};
-use console::summary::print_conclusion;
 use fleet::plan::NotStarted;
 use fleet::usage::runtime_threads;
 use fleet::virtual_time::outcome::SimulationOutcome;
 use fleet::virtual_time::{Options, Processors, Progress, simulate_scenario};
-use record::{Conclusion, Decision, Exit, Findings, RunResult, decide, grouped, pluralize};
+use fleet_cli::output::{self, one_line, print_diagnostic, print_line};
+use fleet_cli::run::{Interrupts, SavedResult, create_result_directory, decision_json};
+use fleet_cli::summary::print_conclusion;
+use results::{Conclusion, Decision, Exit, Findings, RunResult, decide, grouped, pluralize};
 use scenario::Scenario;
 use tokio::runtime::Runtime;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
@@ -215,7 +215,7 @@ impl Sweep<'_> {
             let message = format!("interrupted: {}", self.progress());
             self.findings.interrupted.push(message);
         }
-        let mut decision = record::decide_runs(&self.findings);
+        let mut decision = results::decide_runs(&self.findings);
         if decision.exit == Exit::Held {
             decision.reason = format!("{} passed", pluralize(self.findings.held, "seed"));
             if !self.options.faults.fault.is_empty() {

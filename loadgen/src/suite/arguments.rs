@@ -5,8 +5,8 @@ use std::path::Path;
 use std::str::FromStr;
 
 use clap::{Arg, Args, CommandFactory as _};
-use console::Usage;
-use console::options::{SCENARIO, ScenarioArgs, heading};
+use fleet_cli::Usage;
+use fleet_cli::options::{SCENARIO, ScenarioArgs, heading};
 use scenario::{Assignment, InvalidAssignment};
 
 use super::sources::{has_extension, is_directory};

@@ -8,12 +8,12 @@ use std::path::PathBuf;
 
 use agent_drive::files::{Durability, replace};
 use agent_drive::secrets::{add_own_path, scrub};
-use console::output::{one_line, print_diagnostic, print_line};
-use console::reports::{FILE_MODE, HTML};
-use console::run::{
+use fleet_cli::output::{one_line, print_diagnostic, print_line};
+use fleet_cli::reports::{FILE_MODE, HTML};
+use fleet_cli::run::{
     create_result_directory, not_started, print_verdict, report_write_failure, set_suite_aside,
 };
-use record::{Exit, SUITE_FILE, Suite, SuiteRun};
+use results::{Exit, SUITE_FILE, Suite, SuiteRun};
 use serde_json::{Value, json};
 
 use super::outcome::Outcome;
@@ -225,7 +225,7 @@ impl<'a> Ledger<'a> {
 
 pub(super) fn verdict(outcome: &Outcome) -> &'static str {
     let verdict = outcome.decision.verdict();
-    verdict.map_or("", record::Verdict::capitals)
+    verdict.map_or("", results::Verdict::capitals)
 }
 
 /// The name, and after two spaces the values.

@@ -9,20 +9,20 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use agent_drive::secrets::{mask_command, redact};
-use console::Usage;
-use console::mode::Mode;
-use console::options::{ScenarioArgs, in_process_options};
-use console::output::print_diagnostic;
-use console::read::load_source_for_live_run;
-use console::run::{Frontend, Interrupts, LiveRun, NoResult, SavedResult, create_listener};
 use fleet::live::run::Run;
 use fleet::plan::NotStarted;
 use fleet::plan::credentials::{TokenCommand, TokenSource};
 use fleet::setup::external::check_target_options;
 use fleet::worker::Program;
+use fleet_cli::Usage;
+use fleet_cli::mode::Mode;
+use fleet_cli::options::{ScenarioArgs, in_process_options};
+use fleet_cli::output::print_diagnostic;
+use fleet_cli::read::load_source_for_live_run;
+use fleet_cli::run::{Frontend, Interrupts, LiveRun, NoResult, SavedResult, create_listener};
 use fleet_conformance::check_populations;
 use protocol::text::mask_urls;
-use record::{Decision, Exit};
+use results::{Decision, Exit};
 use scenario::Scenario;
 use tokio::runtime::Runtime;
 

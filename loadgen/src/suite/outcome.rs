@@ -2,10 +2,10 @@
 
 use std::path::{Path, PathBuf};
 
-use console::run::{SavedResult, decision_json};
-use console::summary::conclusion;
 use fleet::plan::NotStarted;
-use record::{Conclusion, Decision, Exit, Findings, RunResult, decide};
+use fleet_cli::run::{SavedResult, decision_json};
+use fleet_cli::summary::conclusion;
+use results::{Conclusion, Decision, Exit, Findings, RunResult, decide};
 use serde_json::{Value, json};
 
 #[derive(Debug, Clone)]

@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use console::Usage;
-use console::options::ScenarioArgs;
-use record::grouped;
+use fleet_cli::Usage;
+use fleet_cli::options::ScenarioArgs;
+use results::grouped;
 use scenario::{Assignment, Scenario};
 
 use super::arguments::Each;

@@ -5,9 +5,9 @@ use std::path::Path;
 use std::{fs, io};
 
 use agent_drive::secrets::add_own_path;
-use console::options::ScenarioArgs;
-use console::output::print_diagnostic;
-use console::read::{LoadError, ScenarioLoader};
+use fleet_cli::options::ScenarioArgs;
+use fleet_cli::output::print_diagnostic;
+use fleet_cli::read::{LoadError, ScenarioLoader};
 use scenario::{Assignment, Parameters};
 
 const EXTENSION: &str = ".toml";

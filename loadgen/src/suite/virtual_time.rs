@@ -6,13 +6,13 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 
-use console::Usage;
-use console::options::ScenarioArgs;
-use console::output::{self, print_diagnostic};
-use console::run::{Interrupts, SavedResult, create_listener, create_result_directory};
 use fleet::usage::runtime_threads;
 use fleet::virtual_time::{Options, Processors, Progress, simulate_scenario};
-use record::Exit;
+use fleet_cli::Usage;
+use fleet_cli::options::ScenarioArgs;
+use fleet_cli::output::{self, print_diagnostic};
+use fleet_cli::run::{Interrupts, SavedResult, create_listener, create_result_directory};
+use results::Exit;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 use super::arguments::{Restriction, enforce};

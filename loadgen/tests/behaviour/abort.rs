@@ -1,6 +1,6 @@
 //! Tests of `loadgen run --abort-on-failure`.
 
-use record::Micros;
+use results::Micros;
 
 use super::program::{TestDir, assert_counters_consistent, small_scenario};
 

@@ -3,7 +3,7 @@
 //!
 //! The manual lists the same expectations, and the parts of the rows that a portal cannot see.
 
-use record::{Evaluation, Verdict};
+use results::{Evaluation, Verdict};
 
 use super::program::TestDir;
 

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::SeqCst};
 
 use protocol::endpoint::Endpoint;
-use record::capacity::{Capacity, LimitedBy, Purpose};
-use record::{Outcome, Verdict};
+use results::capacity::{Capacity, LimitedBy, Purpose};
+use results::{Outcome, Verdict};
 
 use super::observe::Exporter;
 use super::portal::{Message, Portal, Proxy, ProxyAction};

@@ -1,7 +1,7 @@
 //! Tests of check-in hosts in virtual time, and of their agreement with live runs.
 
 use protocol::endpoint::Endpoint;
-use record::{Exit, Outcome, RunResult};
+use results::{Exit, Outcome, RunResult};
 
 use super::live_vs_sim::{assert_same_verdicts, assert_similar_counts, run_live_and_simulated};
 use super::pauses::repeat_after_pauses;
@@ -306,7 +306,7 @@ fn documents_and_sites_reach_one_population_and_hosts_crash() {
         let targets: Vec<u64> = result
             .timeline
             .iter()
-            .map(|it| it.outcome_at(record::Micros(u64::MAX)).unwrap().meant)
+            .map(|it| it.outcome_at(results::Micros(u64::MAX)).unwrap().meant)
             .collect();
         assert_eq!(targets, [2, 3, 7, 7]);
         assert!(

@@ -5,8 +5,8 @@ use std::fs;
 use std::path::Path;
 
 use jsonschema::Validator;
-use record::Micros;
-use record::run::StepStatus;
+use results::Micros;
+use results::run::StepStatus;
 use serde_json::Value;
 
 use super::program::{

@@ -1,6 +1,6 @@
 //! A run that has shown what its scenario asks gets a verdict, and a dead fleet still gets none.
 
-use record::Verdict;
+use results::Verdict;
 
 use crate::program::{ProcessOutput, TestDir};
 

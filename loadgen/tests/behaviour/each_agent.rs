@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use record::{Micros, Verdict};
+use results::{Micros, Verdict};
 
 use super::conformance::with_agent;
 use super::portal::Portal;

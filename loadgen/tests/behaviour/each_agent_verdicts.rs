@@ -1,7 +1,7 @@
 //! Which triggers and reactions count for an `each_agent` expectation, and whether the advice of
 //! each `NO_DATA` gives a verdict.
 
-use record::Verdict::{self, Fail, NoData, Pass};
+use results::Verdict::{self, Fail, NoData, Pass};
 
 use super::program::{TestDir, small_scenario};
 

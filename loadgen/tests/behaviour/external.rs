@@ -14,7 +14,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::sync::{Arc, Mutex};
 
 use protocol::endpoint::Endpoint;
-use record::Outcome;
+use results::Outcome;
 
 use super::portal::{Portal, Proxy, ProxyAction, call_control, serve_text};
 use super::program::{
@@ -528,7 +528,7 @@ fn run_clock_starts_after_preparation() {
     let elapsed_ms = result.run.ended_at.unix_ms() - result.run.started_at.unix_ms();
     assert!((2_000..4_000).contains(&elapsed_ms), "{elapsed_ms}");
     let latest = result.figures.lateness.unwrap().max;
-    assert!(latest < record::Micros::from_seconds(3), "{latest}");
+    assert!(latest < results::Micros::from_seconds(3), "{latest}");
 }
 
 #[test]

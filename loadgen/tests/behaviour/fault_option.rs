@@ -2,8 +2,8 @@
 
 use std::fs;
 
-use record::RunResult;
-use record::run::StepStatus;
+use results::RunResult;
+use results::run::StepStatus;
 use serde_json::Value;
 
 use crate::portal::Portal;

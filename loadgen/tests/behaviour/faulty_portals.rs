@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use protocol::endpoint::Endpoint;
 use protocol::problem::ProblemCode;
-use record::traffic::Gauge;
-use record::{Micros, Outcome};
+use results::traffic::Gauge;
+use results::{Micros, Outcome};
 
 use super::external::{DOCUMENT, clusters};
 use super::portal::{Message, Portal, Proxy, ProxyAction, call_control, sleep};

@@ -1,6 +1,6 @@
 //! `--client go` without a front end. The `front-ends` tier tests it over HTTP/2.
 
-use record::RunResult;
+use results::RunResult;
 
 use crate::program::{ENROLLED, TestDir, scenario_expecting};
 

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use record::{RunResult, Verdict};
+use results::{RunResult, Verdict};
 use scenario::Scenario;
 
 use super::program::{DOCUMENT, ENROLLED, TestDir, scenario_expecting, small_scenario};

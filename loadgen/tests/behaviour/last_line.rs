@@ -3,7 +3,7 @@
 
 use std::fs;
 
-use record::{Quantity, RunResult, Verdict};
+use results::{Quantity, RunResult, Verdict};
 use scenario::Scenario;
 
 use crate::program::{ProcessOutput, TestDir};

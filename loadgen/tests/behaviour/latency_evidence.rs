@@ -2,8 +2,8 @@
 
 use std::fs;
 
-use record::traffic::RecordedExchange;
-use record::{Micros, RunResult};
+use results::traffic::RecordedExchange;
+use results::{Micros, RunResult};
 
 use super::program::TestDir;
 

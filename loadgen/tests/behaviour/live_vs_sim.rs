@@ -8,7 +8,7 @@
 use std::collections::BTreeSet;
 
 use protocol::endpoint::Endpoint;
-use record::{Exit, RunResult, Verdict};
+use results::{Exit, RunResult, Verdict};
 
 use super::pauses::repeat_after_pauses;
 use super::program::{DOCUMENT, TestDir, assert_counters_consistent, small_scenario};

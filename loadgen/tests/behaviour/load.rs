@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use protocol::endpoint::Endpoint;
-use record::{Histogram, Micros, Outcome};
+use results::{Histogram, Micros, Outcome};
 
 use super::pauses::repeat_after_pauses;
 use super::portal::{Portal, Proxy, ProxyAction};

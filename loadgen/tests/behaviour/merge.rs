@@ -6,7 +6,7 @@ use agent_core::port::Clock as _;
 use agent_drive::SystemClock;
 use protocol::endpoint::Endpoint;
 use protocol::time::Timestamp;
-use record::{Outcome, RunResult};
+use results::{Outcome, RunResult};
 use serde_json::Value;
 
 use super::portal::{Portal, Proxy};
@@ -72,7 +72,7 @@ fn merges_complete_shard_set_exactly() {
             .response
             .clone()
     };
-    let mut combined = record::Histogram::new();
+    let mut combined = results::Histogram::new();
     shards.iter().for_each(|it| combined.add(&syncs(it)));
     assert_eq!(syncs(&merged), combined);
     assert_eq!(

@@ -1,4 +1,4 @@
-//! The `metric` expectation in whole runs. `fleet-live::observer` tests its rules, and
+//! The `metric` expectation in whole runs. `fleet::live::observer` tests its rules, and
 //! `e2e/reference_portal` tests real leaks.
 
 use std::fs;
@@ -6,7 +6,7 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use protocol::time::Timestamp;
-use record::Verdict;
+use results::Verdict;
 
 use super::observe::Exporter;
 use super::program::{ENROLLED, RunningProcess, TestDir, now, scenario_expecting};

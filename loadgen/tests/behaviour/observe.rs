@@ -7,8 +7,8 @@ use std::net::{SocketAddr, TcpListener};
 use std::sync::{Arc, Mutex};
 
 use protocol::time::Timestamp;
-use record::RunResult;
-use record::run::ObservedTarget;
+use results::RunResult;
+use results::run::ObservedTarget;
 
 use super::portal::Portal;
 use super::program::{ENROLLED, RunningProcess, TestDir, scenario_expecting};

@@ -1,6 +1,6 @@
 //! Runs that cannot pass, or that did not test what they say.
 
-use record::Micros;
+use results::Micros;
 
 use super::program::{ENROLLED, TestDir, scenario_expecting, small_scenario};
 

@@ -4,8 +4,8 @@ use std::fs::File;
 use std::io::Read as _;
 use std::sync::{Arc, OnceLock};
 
-use record::RunResult;
-use record::diagnosis::Recovery;
+use results::RunResult;
+use results::diagnosis::Recovery;
 use rustix::fs::{Mode, OFlags};
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 use rustix::termios::{Winsize, tcsetwinsize};

@@ -1,6 +1,6 @@
 //! Classes and HTTP statuses as the `outcome` of an expectation or a condition.
 
-use record::{Quantity, Verdict};
+use results::{Quantity, Verdict};
 
 use super::program::TestDir;
 

@@ -6,7 +6,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::process::Stdio;
 
-use record::RunResult;
+use results::RunResult;
 use rustix::fs::{Mode, OFlags};
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 use serde_json::{Value, json};
@@ -26,7 +26,7 @@ fn last_line_matches_result_file() {
     assert_eq!(last, format!("PASS {}", result.reason));
     assert_eq!(
         (result.verdict, result.exit_code),
-        (record::Verdict::Pass, 0)
+        (results::Verdict::Pass, 0)
     );
     assert!(!result.interrupted);
     // Results go to stdout, and informational messages to stderr.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use record::Micros;
+use results::Micros;
 
 use super::portal::sleep;
 use super::program::{ENROLLED, RunningProcess, TestDir, scenario_expecting};

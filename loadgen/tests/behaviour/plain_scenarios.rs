@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use record::Verdict;
+use results::Verdict;
 
 use super::program::TestDir;
 

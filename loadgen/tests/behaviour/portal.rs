@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use mock_portal::tls::Certificate;
 use mock_portal::{Config, RunningServer, Server};
-use record::traffic::PortalCounters;
+use results::traffic::PortalCounters;
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 

@@ -9,7 +9,7 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::{Duration, Instant};
 
-use record::RunResult;
+use results::RunResult;
 use tempfile::TempDir;
 
 use super::pauses::ProgramPanicked;

@@ -5,9 +5,9 @@ use std::fs;
 use std::sync::mpsc::channel;
 
 use protocol::time::Timestamp;
-use record::requests::{measured, whole_run};
-use record::run::RequestFile;
-use record::{RunResult, grouped};
+use results::requests::{measured, whole_run};
+use results::run::RequestFile;
+use results::{RunResult, grouped};
 
 use crate::conformance::with_agent;
 use crate::portal::{Portal, Proxy, ProxyAction};

@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use std::process::Command;
 
 use protocol::endpoint::Endpoint;
-use record::population::IndexRange;
-use record::traffic::Gauge;
-use record::{Outcome, RunResult};
+use results::population::IndexRange;
+use results::traffic::Gauge;
+use results::{Outcome, RunResult};
 
 use super::portal::{Portal, Proxy};
 use super::program::{

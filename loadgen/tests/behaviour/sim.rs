@@ -3,7 +3,7 @@
 use std::fs;
 
 use protocol::endpoint::Endpoint;
-use record::Outcome;
+use results::Outcome;
 use serde_json::Value;
 
 use super::program::{
@@ -255,10 +255,10 @@ operations = { kind = "snapshot.save", state = "succeeded", at_least = 1, allow_
 #[test]
 fn timeline_steps_match_live_run() {
     let dir = TestDir::with_scenario(&small_scenario(&format!("{DOCUMENT}{STEPS}")));
-    let describe_steps = |result: record::RunResult| {
+    let describe_steps = |result: results::RunResult| {
         assert_counters_consistent(&result);
         let steps = result.timeline.into_iter().map(|step| match step.became {
-            record::run::StepStatus::Done(details) => format!("{}: {details}", step.what),
+            results::run::StepStatus::Done(details) => format!("{}: {details}", step.what),
             other => format!("{}: {other:?}", step.what),
         });
         steps.collect::<Vec<_>>()

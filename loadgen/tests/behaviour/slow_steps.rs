@@ -4,8 +4,8 @@ use std::fs;
 use std::sync::mpsc::{Receiver, channel};
 use std::sync::{Arc, OnceLock};
 
-use record::run::StepStatus;
-use record::{Micros, RunResult};
+use results::run::StepStatus;
+use results::{Micros, RunResult};
 
 use super::portal::{Portal, Proxy, ProxyAction, address};
 use super::program::{ENROLLED, RunningProcess, TestDir, small_scenario};

@@ -71,7 +71,7 @@ fn warm_up_enrollments_have_own_percentiles() {
         "{rows:?}"
     );
     assert!(output(&["report", "out", "--format=html"]).contains(">2.03 s<"));
-    let median = record::requests::whole_run(&dir.result())[0]
+    let median = results::requests::whole_run(&dir.result())[0]
         .response
         .unwrap()
         .p50;

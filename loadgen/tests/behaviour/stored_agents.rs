@@ -1,6 +1,6 @@
 //! Expectations about enrollment, in a run whose agents `--identities` has restored.
 
-use record::Verdict;
+use results::Verdict;
 
 use super::portal::Portal;
 use super::program::{ENROLLED, ProcessOutput, TestDir, scenario_expecting, small_scenario};

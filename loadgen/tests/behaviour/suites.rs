@@ -3,7 +3,7 @@
 use std::fs;
 use std::os::unix::fs::symlink;
 
-use record::{Exit, RunResult, Suite};
+use results::{Exit, RunResult, Suite};
 use serde_json::Value;
 
 use super::portal::{Portal, unreachable_url};

@@ -1,8 +1,8 @@
 //! The compact summary, as a terminal shows it.
 
-use record::RunResult;
-use record::diagnosis::Incident;
-use record::traffic::Origin;
+use results::RunResult;
+use results::diagnosis::Incident;
+use results::traffic::Origin;
 
 use crate::program::{ENROLLED, TestDir};
 
@@ -82,7 +82,7 @@ fn end_of_a_failure_says_what_failed_when_and_with_which_error() {
         );
         let lines = screen(&dir, "sim s.toml");
         let end = words(&lines[lines.len().saturating_sub(24)..]);
-        let failed = dir.result().account.total().ended[record::Outcome::Status5xx];
+        let failed = dir.result().account.total().ended[results::Outcome::Status5xx];
         assert!(end.contains("agents 3 min"), "{end}");
         let row = format!("{endpoint} HTTP 502 {failed} of {failed} all 30 Caused by ");
         assert!(end.contains(&row), "{end}");
@@ -106,7 +106,7 @@ fn titled_expectation_has_its_formula_only_in_the_details() {
          [[expect]]\ntitle = 'few errors'\ncount = { outcome = 'other_5xx', at_most = 3 }",
     );
     let lines = screen(&dir, "sim s.toml");
-    let errors = dir.result().account.total().ended[record::Outcome::Status5xx];
+    let errors = dir.result().account.total().ended[results::Outcome::Status5xx];
     let failure = format!(
         "fail  few errors: {errors} requests ended as `other_5xx` (expected at most 3; whole run)"
     );
@@ -158,9 +158,9 @@ fn every_request_is_counted_once_by_its_start() {
         let text = std::fs::read(dir.path("out/result.json")).unwrap();
         let result = RunResult::read(&text).unwrap();
         let sent = &result.details.sent;
-        let steps = sent.steps(record::Window {
-            from: record::Micros::ZERO,
-            until: record::Micros(u64::MAX),
+        let steps = sent.steps(results::Window {
+            from: results::Micros::ZERO,
+            until: results::Micros(u64::MAX),
         });
         let outcomes = sent.counts_by_outcome(&steps);
         for (index, step) in steps.iter().enumerate() {

@@ -1,7 +1,7 @@
 //! Tests of `--tempo` and `--real-pace`, and of a `--duration` that is too short for skipped steps.
 
 use protocol::endpoint::Endpoint;
-use record::Verdict;
+use results::Verdict;
 use scenario::Scenario;
 
 use super::portal::Portal;

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use record::Verdict::{self, Fail, NoData, Pass};
+use results::Verdict::{self, Fail, NoData, Pass};
 
 use super::program::{TestDir, small_scenario};
 

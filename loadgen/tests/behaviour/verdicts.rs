@@ -1,8 +1,8 @@
 //! Tests of verdicts on fleets that lose agents, on misleading responses, and on runs that end too
 //! early.
 
-use record::Verdict::{self, Fail, NoData, Pass};
-use record::{Quantity, RunResult};
+use results::Verdict::{self, Fail, NoData, Pass};
+use results::{Quantity, RunResult};
 
 use super::program::TestDir;
 

@@ -13,10 +13,10 @@ use http::StatusCode;
 use http::header::CONTENT_TYPE;
 use portal_core::control::AgentState;
 use protocol::endpoint::Endpoint;
-use record::catalogue::Metric;
-use record::exposition::Exposition;
-use record::population::Kind;
-use record::{ByLabel, Label as _, Outcome};
+use results::catalogue::Metric;
+use results::exposition::Exposition;
+use results::population::Kind;
+use results::{ByLabel, Label as _, Outcome};
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::Serialize;
 
@@ -33,7 +33,7 @@ pub(super) fn metrics(api: &ControlApi) -> Response {
     add_state(&mut exposition, api);
     add_requests(&mut exposition, api);
     (
-        [(CONTENT_TYPE, record::exposition::CONTENT_TYPE)],
+        [(CONTENT_TYPE, results::exposition::CONTENT_TYPE)],
         exposition.into_text() + &process_metrics::text(),
     )
         .into_response()

@@ -5,7 +5,7 @@
 
 use std::fs;
 
-use record::run::{PROCESS_CPU, PROCESS_FILES, PROCESS_MEMORY};
+use results::run::{PROCESS_CPU, PROCESS_FILES, PROCESS_MEMORY};
 use rustix::param::{clock_ticks_per_second, page_size};
 use rustix::process::{Resource, getrlimit};
 use rustix::time::{ClockId, clock_gettime};

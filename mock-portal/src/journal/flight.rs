@@ -18,7 +18,7 @@ use protocol::id::AgentId;
 use protocol::pbx::call::ResponseBody;
 use protocol::problem::ProblemCode;
 use protocol::time::Timestamp;
-use record::Micros;
+use results::Micros;
 use tokio::sync::mpsc::OwnedPermit;
 use tokio::time::Instant;
 

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use mock_portal::control_api::metrics::{HEALTH_PATH, METRICS_PATH};
 use portal_core::control::HetznerServer;
 use protocol::id::ServerId;
-use record::catalogue::Metric;
+use results::catalogue::Metric;
 use serde_json::json;
 use tokio::net::TcpStream;
 

@@ -10,7 +10,7 @@ use mock_portal::wire::ConnectionTimeouts;
 use mock_portal::{Config, RunningServer, Server, StartError};
 use protocol::endpoint::Endpoint;
 use protocol::problem::ProblemCode;
-use record::Outcome;
+use results::Outcome;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};

@@ -26,7 +26,7 @@ pub(super) enum Workload {
     Baseline,
     /// `loadgen explore` with each mutant, and without one.
     Explore,
-    /// Each target in `fuzz/`, for a minute.
+    /// Each target in `xtask/fuzz/`, for a minute.
     Fuzz,
     /// Each scenario of `scenarios/herds/` in real time, over real connections.
     Live,
@@ -66,11 +66,11 @@ pub(super) struct Cases {
 /// The sources of a fleet in virtual time.
 const SIMULATION_PATHS: &[&str] = &[
     "protocol",
-    "agent/core",
-    "mock-portal/core",
-    "loadgen/sim",
+    "agent/agent-core",
+    "mock-portal/portal-core",
+    "loadgen/fleet-sim",
     "scenarios",
-    "record",
+    "results",
     "Cargo.lock",
 ];
 /// The sources of the agents and of the portal that they are tested against.
@@ -156,8 +156,8 @@ pub(super) const EXTENDED_TESTS: &[ExtendedTest] = &[
         description: "1,000 live agents meet the same peak limits, allowing for random variation",
         workload: Workload::Live,
         paths: &[
-            "agent/core",
-            "loadgen/base",
+            "agent/agent-core",
+            "loadgen/fleet",
             "loadgen/live",
             "loadgen/fleet",
         ],

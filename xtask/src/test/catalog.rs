@@ -37,9 +37,9 @@ pub(super) enum Selection {
 
 const LOADGEN: Input = Program("loadgen");
 const PORTAL: Input = Program("mock-portal");
-const PBX_AGENT: Input = Program("agent/program");
-const SITE_AGENT: Input = Program("agent/opensource");
-const RELEASE_TOOL: Input = Program("release");
+const PBX_AGENT: Input = Program("agent/pbx-agent");
+const SITE_AGENT: Input = Program("agent/opensource-agent");
+const RELEASE_TOOL: Input = Program("agent/pbx-release");
 const COMMANDS: Input = Files("xtask/src/test/tiers.rs");
 const PYTEST: Input = Files("xtask/src/test/pytest.rs");
 
@@ -188,7 +188,7 @@ pub(super) const TIERS: &[Tier] = &[
         name: "git-dependency",
         description: "a package outside the workspace runs a load test through a git dependency",
         inputs: &[
-            Program("loadgen/api"),
+            Program("loadgen/load-test"),
             Files("e2e/git-dependency"),
             Files("docs/own-portal.md"),
             Files("xtask/src/test/git_dependency.rs"),
@@ -418,8 +418,8 @@ pub(super) const TIERS: &[Tier] = &[
         description: "a short fuzzing run finds no failure in the parsers of external input",
         inputs: &[
             COMMANDS,
-            Program("fuzz"),
-            Files("fuzz"),
+            Program("xtask/fuzz"),
+            Files("xtask/fuzz"),
             Files("xtask/src/fuzz.rs"),
         ],
         subject: subjects::FUZZ,
@@ -541,13 +541,13 @@ pub(super) const TIERS: &[Tier] = &[
             Files("docs/fleet.md"),
             Files("dashboards/alerts.yml"),
             Files("e2e/release"),
-            Files("agent/program/examples"),
+            Files("agent/pbx-agent/examples"),
             PORTAL,
             PBX_AGENT,
             SITE_AGENT,
             Files("agent/packaging"),
-            Files("agent/program/tests"),
-            Files("agent/opensource/tests"),
+            Files("agent/pbx-agent/tests"),
+            Files("agent/opensource-agent/tests"),
             Files("e2e/*.rs"),
             Files("e2e/container"),
             Files("e2e/testcontainers"),

@@ -120,18 +120,18 @@ mod tests {
         let minutes = |files: &[&str]| schedule::minutes(selected(files));
         assert_eq!(minutes(&["dashboards/report/src/report.js"]), 14);
         let expectation = [
-            "scenarios/src/search/capacity.rs",
-            "scenarios/src/expect/expectation.rs",
-            "scenarios/src/coverage/skip/processes.rs",
+            "scenarios/scenario/src/search/capacity.rs",
+            "scenarios/scenario/src/expect/expectation.rs",
+            "scenarios/scenario/src/coverage/skip/processes.rs",
             "docs/scenario.md",
         ];
         assert_eq!(minutes(&expectation), 33);
         let fault = [
-            "scenarios/src/fault/catalog.rs",
-            "scenarios/src/fault/periods.rs",
-            "mock-portal/core/src/fault.rs",
-            "loadgen/base/src/metrics/attribution.rs",
-            "loadgen/conformance/src/agent/catalog.rs",
+            "scenarios/scenario/src/fault/catalog.rs",
+            "scenarios/scenario/src/fault/periods.rs",
+            "mock-portal/portal-core/src/fault.rs",
+            "loadgen/fleet/src/metrics/attribution.rs",
+            "loadgen/fleet-conformance/src/agent/catalog.rs",
             "docs/faults.md",
         ];
         assert_eq!(minutes(&fault), 68);
@@ -139,7 +139,7 @@ mod tests {
 
     #[test]
     fn change_to_a_restore_starts_with_the_real_servers() {
-        let tiers = selected(&["agent/node/src/host/recovery/fence.rs"]);
+        let tiers = selected(&["agent/agent-node/src/host/recovery/fence.rs"]);
         let names: Vec<_> = tiers.iter().map(|it| it.name).collect();
         assert_eq!(names[6..], ["cluster", "real-node", "k3s"]);
     }
@@ -147,14 +147,17 @@ mod tests {
     #[test]
     fn tiers_are_selected_by_the_files_in_which_they_have_found_faults() {
         for (tier, file) in [
-            ("cluster", "redaction/src/decode.rs"),
-            ("findings", "record/src/diagnosis/drift.rs"),
-            ("kubelet", "agent/node/src/host/cluster/helm_errors.rs"),
-            ("own-agent", "loadgen/conformance/src/agent/runner.rs"),
-            ("own-portal", "scenarios/src/search/capacity.rs"),
-            ("real-node", "agent/core/src/checkin/apply.rs"),
+            ("cluster", "support/redaction/src/decode.rs"),
+            ("findings", "results/src/diagnosis/drift.rs"),
+            (
+                "kubelet",
+                "agent/agent-node/src/host/cluster/helm_errors.rs",
+            ),
+            ("own-agent", "loadgen/fleet-conformance/src/agent/runner.rs"),
+            ("own-portal", "scenarios/scenario/src/search/capacity.rs"),
+            ("real-node", "agent/agent-core/src/checkin/apply.rs"),
             ("real-node", "agent/packaging/opensource/deb/postinst"),
-            ("shipped-scenarios", "loadgen/base/src/process/activity.rs"),
+            ("shipped-scenarios", "loadgen/fleet/src/process/activity.rs"),
             ("shipped-scenarios", "mock-portal/src/node_services/s3.rs"),
         ] {
             assert!(

@@ -57,7 +57,7 @@ impl<'a> Inputs<'a> {
                     inputs.pathspecs.extend(sources);
                     inputs
                         .pathspecs
-                        .extend(["*/build.rs".into(), "build-id".into()]);
+                        .extend(["*/build.rs".into(), "support/build-id".into()]);
                 }
                 #[expect(
                     clippy::disallowed_methods,

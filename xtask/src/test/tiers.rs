@@ -21,7 +21,7 @@ pub(crate) const PRODUCT_PATHS: &[&str] = &[
     "loadgen",
     "redaction",
     "scenarios",
-    "record",
+    "results",
     "Cargo.lock",
 ];
 

@@ -191,32 +191,32 @@ mod tests {
         let rows: &[(&str, &str, &[&str], &str)] = &[
             (
                 "portal-core",
-                "mock-portal/core",
+                "mock-portal/portal-core",
                 &["protocol", "record"],
                 "",
             ),
             ("scenario", "scenarios", &["record"], ""),
             (
                 "portal-core",
-                "mock-portal/core",
+                "mock-portal/portal-core",
                 &["fleet"],
                 "only lower layers",
             ),
             (
                 "fleet-sim",
-                "loadgen/sim",
+                "loadgen/fleet-sim",
                 &["mock-portal"],
                 "only lower layers",
             ),
             (
                 "agent-core",
-                "agent/core",
+                "agent/agent-core",
                 &["portal-core"],
                 "share only the protocol crate",
             ),
             (
                 "agent-core",
-                "agent/core",
+                "agent/agent-core",
                 &["scenario"],
                 "must not know that it is being tested",
             ),
@@ -245,7 +245,10 @@ mod tests {
 
     #[test]
     fn reports_transitive_runtime_dependency() {
-        let mut tree = Tree::in_memory(&[], &[("portal-core", "mock-portal/core", &["indirect"])]);
+        let mut tree = Tree::in_memory(
+            &[],
+            &[("portal-core", "mock-portal/portal-core", &["indirect"])],
+        );
         tree.crates[0].transitive_dependencies = ["indirect".to_owned()].into();
         assert!(check_runtimes(&tree).violations.is_empty());
         tree.crates[0]

@@ -104,8 +104,8 @@ mod tests {
         ];
         for (text, clean) in rows {
             let tree = Tree::in_memory(
-                &[("agent/core/src/lib.rs", text)],
-                &[("agent-core", "agent/core", &[])],
+                &[("agent/agent-core/src/lib.rs", text)],
+                &[("agent-core", "agent/agent-core", &[])],
             );
             assert_eq!(check(&tree).violations.is_empty(), *clean, "{text}");
         }
@@ -118,8 +118,8 @@ mod tests {
             ("use rand_chacha::ChaCha8Rng;", true),
         ] {
             let tree = Tree::in_memory(
-                &[("loadgen/sim/src/lib.rs", text)],
-                &[("fleet-sim", "loadgen/sim", &[])],
+                &[("loadgen/fleet-sim/src/lib.rs", text)],
+                &[("fleet-sim", "loadgen/fleet-sim", &[])],
             );
             assert_eq!(check(&tree).violations.is_empty(), clean, "{text}");
         }

@@ -4,8 +4,8 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use protocol::endpoint::Endpoint;
-use record::traffic::{ErrorStatuses, RequestError, error_name};
-use record::{ByLabel, Outcome, Window};
+use results::traffic::{ErrorStatuses, RequestError, error_name};
+use results::{ByLabel, Outcome, Window};
 use serde_json::Value;
 
 use super::TimeCharts;

@@ -2,10 +2,10 @@
 
 mod levels;
 
-use record::run::{
+use results::run::{
     OBSERVED_STEPS_MAX, ObservedSeries, ObservedTarget, PROCESS_CPU, PROCESS_FILES, PROCESS_MEMORY,
 };
-use record::{Micros, Window};
+use results::{Micros, Window};
 use serde_json::{Value, json};
 
 use self::levels::Level;

@@ -3,8 +3,8 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use record::diagnosis::{INCIDENTS_SHOWN, Problem};
-use record::{Label as _, Outcome, Window};
+use results::diagnosis::{INCIDENTS_SHOWN, Problem};
+use results::{Label as _, Outcome, Window};
 use serde_json::{Value, json};
 
 use super::{QUANTILES, TimeCharts, micros};

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use protocol::endpoint::Endpoint;
-use record::{Decision, Quantity, RunResult};
+use results::{Decision, Quantity, RunResult};
 
 use super::outliers::{Outlier, remove_outliers};
 use super::run::ComparedRun;

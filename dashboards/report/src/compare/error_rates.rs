@@ -2,7 +2,7 @@
 //! comes from 1,000 pairs of runs with seeded response times.
 
 use protocol::endpoint::Endpoint;
-use record::{Exit, Histogram, Micros};
+use results::{Exit, Histogram, Micros};
 
 use super::significance::{Proportion, assess};
 use super::steps::Steps;

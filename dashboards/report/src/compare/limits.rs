@@ -1,6 +1,6 @@
 //! Decides which differences are regressions.
 
-use record::{Decision, Exit, Micros, Quantity};
+use results::{Decision, Exit, Micros, Quantity};
 
 use super::steps::Steps;
 use super::{Comparison, Difference, WHOLE_RUN};

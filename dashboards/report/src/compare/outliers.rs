@@ -5,7 +5,7 @@
 //! median throughput. It must also differ by more than the sampling error, and by more than five
 //! times the baselines' median deviation.
 
-use record::Quantity;
+use results::Quantity;
 
 use super::Estimate;
 
@@ -63,7 +63,7 @@ fn is_far_worse(estimate: &Estimate, median: &Estimate) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use record::Micros;
+    use results::Micros;
 
     use super::super::share;
     use super::*;

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use record::RunResult;
-use record::run::StepStatus;
+use results::RunResult;
+use results::run::StepStatus;
 
 static NO_STEPS: BTreeSet<usize> = BTreeSet::new();
 

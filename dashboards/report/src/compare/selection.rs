@@ -2,7 +2,7 @@
 //! overloaded run or an edited scenario does not block a job until it has left the history, and an
 //! outage does not make later outages look normal.
 
-use record::{Verdict, pluralize};
+use results::{Verdict, pluralize};
 
 use super::run::ComparedRun;
 use super::{Comparison, setup_differences, unreliability};

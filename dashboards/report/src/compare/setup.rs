@@ -1,7 +1,7 @@
 //! The properties of a run that change its statistics although the target is the same.
 
-use record::run::StepStatus;
-use record::{RunResult, Verdict};
+use results::run::StepStatus;
+use results::{RunResult, Verdict};
 
 pub(super) fn capacity(result: &RunResult) -> String {
     match &result.capacity {

@@ -8,7 +8,7 @@
 //! however slow they are. Weaker evidence therefore counts if the change is large, which chance
 //! seldom makes it.
 
-use record::{Histogram, Micros};
+use results::{Histogram, Micros};
 use serde::{Serialize, Serializer};
 
 use super::Estimate;

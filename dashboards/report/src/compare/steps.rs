@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use record::pluralize;
+use results::pluralize;
 
 use super::run::ComparedRun;
 use super::selection::Baseline;

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use record::{Quantity, Verdict};
+use results::{Quantity, Verdict};
 use serde_json::{Value, json};
 
 use super::RunTable;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use record::is_built_in_column;
+use results::is_built_in_column;
 
 use super::differences::TEMPO_OPTION;
 use super::run::Run;

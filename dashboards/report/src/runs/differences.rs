@@ -7,7 +7,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use protocol::endpoint::Endpoint;
-use record::RunResult;
+use results::RunResult;
 
 use super::Parsers;
 use super::columns::{AGENTS, TEMPO};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use record::{Quantity, Verdict};
+use results::{Quantity, Verdict};
 
 use super::columns::{Column, Source};
 use super::run::Run;

@@ -1,7 +1,7 @@
 //! The table and its charts as a self-contained page without scripts.
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-use record::{Label as _, Verdict, pluralize};
+use results::{Label as _, Verdict, pluralize};
 use serde_json::{Value, json};
 
 use super::axis::{self, Axis};

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use protocol::endpoint::Endpoint;
-use record::{RunInfo, RunResult, SuiteRun, Verdict, pluralize};
+use results::{RunInfo, RunResult, SuiteRun, Verdict, pluralize};
 
 use super::differences::Setup;
 use crate::compare::{ComparedRun, Estimate, Statistic, estimate};

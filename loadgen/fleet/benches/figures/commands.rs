@@ -5,8 +5,8 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use fleet::usage::ThreadGroup;
 use protocol::endpoint::Endpoint;
-use record::traffic::LatencyKind;
-use record::{Micros, Outcome, Window};
+use results::traffic::LatencyKind;
+use results::{Micros, Outcome, Window};
 
 use crate::loadgen::{finish, modified, only_syncs, run, start, syncs};
 use crate::machine::{ProcessTree, has_thread, uptime_seconds, wait};

@@ -6,7 +6,7 @@ use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context as _, Result, ensure};
 use protocol::endpoint::Endpoint;
-use record::{Outcome, RunResult};
+use results::{Outcome, RunResult};
 use tempfile::NamedTempFile;
 use toml::Table;
 

@@ -34,7 +34,7 @@ const STAGES: &[(&str, &[&str])] = &[
             "fleet::live::run",
             "fleet::metrics::sum",
             "fleet::targets::embedded",
-            "console::",
+            "fleet_cli::",
             "loadgen::",
         ],
     ),

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use protocol::id::{ClusterId, NodeName, OperationId};
 use protocol::pbx::operation::EventState;
 use protocol::pbx::sync::OperationState;
-use record::population::OperationEnd;
+use results::population::OperationEnd;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -18,8 +18,8 @@ use super::queue::{Queued, Queues};
 use super::{CheckResults, Findings, Recipient, Unchecked, Violation};
 use crate::content::operations::Receipt;
 use crate::evidence::Source;
-use record::invariant::Invariant;
-use record::traffic::ContentKind;
+use results::invariant::Invariant;
+use results::traffic::ContentKind;
 
 /// An operation's events and result, as the portal reports them.
 #[derive(Debug, Clone, Serialize, Deserialize)]

@@ -15,8 +15,8 @@ use super::removals::{leftover, secret_options};
 use super::secrets::{DecryptedDocument, Secrets, foreign_canary, unseal};
 use super::{Findings, Recipient, Template, Unchecked};
 use crate::evidence::Source;
-use record::invariant::Invariant;
-use record::traffic::ContentKind;
+use results::invariant::Invariant;
+use results::traffic::ContentKind;
 
 /// How many of a cluster's latest generations are remembered.
 const GENERATIONS_MAX: usize = 8;

@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use record::invariant::{Invariant, InvariantReport, UNCHECKED};
-pub(crate) use record::traffic::ContentKind;
-use record::{ContentViolations, KindCount, VIOLATION_EXAMPLES_MAX};
+use results::invariant::{Invariant, InvariantReport, UNCHECKED};
+pub(crate) use results::traffic::ContentKind;
+use results::{ContentViolations, KindCount, VIOLATION_EXAMPLES_MAX};
 use serde::{Deserialize, Serialize};
 
 use crate::evidence::{Offences, Source};

@@ -4,7 +4,7 @@ use portal_core::fault::relay::INJECTED_OPERATION;
 use protocol::hash::Sha256Hex;
 use protocol::id::OperationId;
 use protocol::pbx::operation::{EventState, OperationEvents, OperationOffer, Params, Step};
-use record::Micros;
+use results::Micros;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
@@ -12,8 +12,8 @@ use super::compare::{difference, fingerprint};
 use super::secrets::{DecryptedOffer, foreign_canary};
 use super::{Findings, Recipient};
 use crate::evidence::Source;
-use record::invariant::Invariant;
-use record::traffic::ContentKind;
+use results::invariant::Invariant;
+use results::traffic::ContentKind;
 
 /// Longer strings in a result, such as a diagnostics bundle, are kept as a hash.
 const STRING_BYTES_MAX: usize = 80;

@@ -5,8 +5,8 @@ use std::sync::{Arc, Mutex};
 
 use fleet_sim::host::TOKEN_MARK;
 use protocol::id::ClusterId;
-use record::Declarations;
 use redaction::Patterns;
+use results::Declarations;
 use scenario::Scenario;
 use scenario::timeline::Action;
 use serde_json::Value;

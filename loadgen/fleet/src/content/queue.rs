@@ -7,15 +7,15 @@
 use std::collections::BTreeMap;
 
 use protocol::id::{ClusterId, NodeName, OperationId};
-use record::Micros;
-use record::population::OperationEnd;
+use results::Micros;
+use results::population::OperationEnd;
 use serde::{Deserialize, Serialize};
 
 use super::{Findings, Recipient};
 use crate::content::operations::Receipt;
 use crate::evidence::Source;
-use record::invariant::Invariant;
-use record::traffic::ContentKind;
+use results::invariant::Invariant;
+use results::traffic::ContentKind;
 
 /// How long a replica may lag behind a write.
 pub const REPLICA_LAG: Micros = Micros::from_seconds(15);

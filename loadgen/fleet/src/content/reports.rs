@@ -5,14 +5,14 @@ use std::sync::Arc;
 use protocol::dialect::{Dialect, Message};
 use protocol::id::AgentId;
 use protocol::pbx::sync::SyncReport;
-use record::Micros;
+use results::Micros;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::compare::difference;
 use super::operations::condense;
 use super::{Recipient, Violation};
-use record::traffic::ContentKind;
+use results::traffic::ContentKind;
 
 /// How many agents of a collector are compared. Each takes one control call.
 pub(super) const SAMPLE: usize = 25;

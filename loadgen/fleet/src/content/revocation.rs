@@ -1,10 +1,10 @@
 //! Invariant 20: the portal accepts no request of an agent that it has revoked.
 
-use record::traffic::{ContentKind, Sample};
-use record::{Class, Micros};
+use results::traffic::{ContentKind, Sample};
+use results::{Class, Micros};
 
 use super::Checker;
-use record::invariant::Invariant;
+use results::invariant::Invariant;
 
 /// How long a revocation may take to reach all of a portal's instances.
 pub const REVOCATION_SECONDS: u64 = 2;

@@ -6,7 +6,7 @@ use protocol::id::{Generation, OperationId};
 use protocol::pbx::call::{Request, ResponseBody};
 use protocol::pbx::operation::EventsResponse;
 use protocol::seal::Sealed;
-use record::population::OperationEnd;
+use results::population::OperationEnd;
 use scenario::Scenario;
 use serde_json::{Value, json};
 

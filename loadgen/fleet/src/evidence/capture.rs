@@ -8,8 +8,8 @@ use http::header::{ACCEPT_ENCODING, CONTENT_TYPE};
 use http::{HeaderMap, HeaderValue, Method};
 use protocol::text::printable;
 use protocol::time::Timestamp;
-use record::Micros;
-use record::traffic::HttpVersion;
+use results::Micros;
+use results::traffic::HttpVersion;
 use serde_json::Value;
 
 /// The response headers in which frameworks and gateways return their own ID.

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use record::traffic::RECORDED_BODY_BYTES_MAX;
+use results::traffic::RECORDED_BODY_BYTES_MAX;
 
 use super::public_values::normalize;
 

@@ -1,8 +1,8 @@
 //! Recognizes the requests that exceed the limit of a latency expectation.
 
-use record::population::{ViolationKind, ViolationRule};
-use record::traffic::Sample;
-use record::{Micros, Outcome, Window};
+use results::population::{ViolationKind, ViolationRule};
+use results::traffic::Sample;
+use results::{Micros, Outcome, Window};
 use scenario::Scenario;
 use scenario::expect::{Expectation, Expected};
 

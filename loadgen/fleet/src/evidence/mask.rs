@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use agent_drive::secrets::{redact, redact_known, redact_start};
 use protocol::text::printable;
-use record::traffic::RECORDED_BODY_BYTES_MAX;
 use redaction::{REDACTED, SecretSet};
+use results::traffic::RECORDED_BODY_BYTES_MAX;
 use serde_json::Value;
 
 use super::excerpts::Excerpts;

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use record::GROUPS_PER_TOPIC;
-use record::population::AgentName;
-use record::traffic::ContentKind;
+use results::GROUPS_PER_TOPIC;
+use results::population::AgentName;
+use results::traffic::ContentKind;
 use serde::{Deserialize, Serialize};
 
 use super::store::StoredCapture;

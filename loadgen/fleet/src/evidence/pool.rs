@@ -4,9 +4,9 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use record::population::AgentName;
-use record::traffic::RecordedExchange;
-use record::{ExchangeGroup, ExchangePool, GROUPS_PER_TOPIC, Micros, Topic};
+use results::population::AgentName;
+use results::traffic::RecordedExchange;
+use results::{ExchangeGroup, ExchangePool, GROUPS_PER_TOPIC, Micros, Topic};
 
 use super::{Capture, Offences, StoredCapture};
 use crate::evidence::latency_limit::Excess;

@@ -10,8 +10,8 @@ use http::HeaderName;
 use protocol::dialect::{Dialect, HeaderField, Message};
 use protocol::endpoint::{Endpoint, route};
 use protocol::text::mask_url;
-use record::traffic::{HttpVersion, RecordedExchange, RecordedMessage};
 use redaction::{REDACTED, SecretSet};
+use results::traffic::{HttpVersion, RecordedExchange, RecordedMessage};
 
 use super::capture::{Capture, ID_HEADERS};
 use super::error_text;
@@ -286,8 +286,8 @@ mod tests {
     use agent_drive::transport::{Exchange, RawResponse, TimeoutMode};
     use http::HeaderMap;
     use protocol::time::Timestamp;
-    use record::Micros;
-    use record::traffic::RECORDED_BODY_BYTES_MAX;
+    use results::Micros;
+    use results::traffic::RECORDED_BODY_BYTES_MAX;
     use serde_json::json;
 
     use super::*;

@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 
 use agent_drive::secrets::{is_sensitive_name, redact_start};
-use record::traffic::EXAMPLE_CHARS_MAX;
 use redaction::{REDACTED, SecretSet};
+use results::traffic::EXAMPLE_CHARS_MAX;
 use serde_json::Value;
 
 use super::error_page::{MESSAGE_BYTES_MAX, error_text, title};

@@ -9,9 +9,9 @@ use std::sync::Arc;
 
 use http::HeaderValue;
 use protocol::endpoint::Endpoint;
-use record::population::AgentName;
-use record::traffic::WholeResponses;
-use record::{CheckCounts, GROUPS_PER_KIND, GROUPS_PER_TOPIC, Micros};
+use results::population::AgentName;
+use results::traffic::WholeResponses;
+use results::{CheckCounts, GROUPS_PER_KIND, GROUPS_PER_TOPIC, Micros};
 use scenario::CompiledChecks;
 
 use super::rejection::{AgentError, RejectionText};

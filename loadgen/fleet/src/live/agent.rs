@@ -34,7 +34,7 @@ use futures_util::FutureExt as _;
 use futures_util::future::OptionFuture;
 use protocol::checkin::SiteId;
 use protocol::id::ClusterId;
-use record::traffic::Gauge;
+use results::traffic::Gauge;
 use tokio::sync::watch;
 use tracing::Instrument as _;
 

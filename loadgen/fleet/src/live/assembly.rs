@@ -15,8 +15,8 @@ use crate::timeline::selection::Selection;
 use crate::worker::{Program, Service, WorkerHandle, WorkerProcess};
 use portal_core::control::TokenLine;
 use protocol::dialect::Dialect;
-use record::ShardId;
-use record::population::{IndexRange, Protocol};
+use results::ShardId;
+use results::population::{IndexRange, Protocol};
 use scenario::Scenario;
 use tokio::sync::Mutex;
 

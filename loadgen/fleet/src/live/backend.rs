@@ -24,8 +24,8 @@ use protocol::checkin::EntityTag;
 use protocol::id::{AgentId, ClusterId, Generation, OperationId};
 use protocol::pbx::release::Manifest;
 use protocol::time::Timestamp;
-use record::Micros;
-use record::invariant::Invariant;
+use results::Micros;
+use results::invariant::Invariant;
 use scenario::fault::Injection;
 
 use super::shard::{

@@ -19,9 +19,9 @@ use crate::worker::WorkerLost;
 use agent_drive::SystemClock;
 use protocol::dialect::Dialect;
 use protocol::endpoint::Endpoint;
-use record::population::Protocol;
-use record::traffic::Gauge;
-use record::{Micros, ShardId};
+use results::population::Protocol;
+use results::traffic::Gauge;
+use results::{Micros, ShardId};
 use scenario::{Arrival, Cost, NodeModel, Population, PortalSpec, Scenario, Share};
 use tokio::time::{Instant, sleep};
 

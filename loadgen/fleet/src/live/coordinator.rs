@@ -35,10 +35,10 @@ use agent_drive::SystemClock;
 use futures_util::FutureExt as _;
 use futures_util::future::{LocalBoxFuture, join_all};
 use protocol::time::Timestamp;
-use record::exposition::Exposition;
-use record::run::{GeneratorStatus, Step, StepOutcome, StepSpan, Unavailable};
-use record::snapshot::Snapshot;
-use record::{Dashboard, Decision, Micros, ProgressPeriod, RunResult};
+use results::exposition::Exposition;
+use results::run::{GeneratorStatus, Step, StepOutcome, StepSpan, Unavailable};
+use results::snapshot::Snapshot;
+use results::{Dashboard, Decision, Micros, ProgressPeriod, RunResult};
 use scenario::Scenario;
 use scenario::timeline::Action;
 use tokio::sync::mpsc::UnboundedReceiver;
@@ -65,7 +65,7 @@ pub(super) struct Coordinator {
     scenario: Arc<Scenario>,
     options: Options,
     clock: SystemClock,
-    window: record::Window,
+    window: results::Window,
     shards: Vec<ShardHandle>,
     is_split: bool,
     /// How often a shard was lost or missing from a sum. The first time ends the run.
@@ -355,8 +355,8 @@ impl Coordinator {
 
     /// The measurement window, cut off at `at`, so that rates exclude time in which no request was
     /// due.
-    fn window_so_far(&self, at: Micros) -> record::Window {
-        record::Window {
+    fn window_so_far(&self, at: Micros) -> results::Window {
+        results::Window {
             until: at.max(self.window.from).min(self.window.until),
             ..self.window
         }

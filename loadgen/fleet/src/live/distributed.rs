@@ -23,8 +23,8 @@ use agent_drive::SystemClock;
 use portal_core::control::TokenLine;
 use protocol::dialect::Dialect;
 use protocol::time::Timestamp;
-use record::population::{IndexRange, Protocol};
-use record::{Decision, Findings, Micros, RunResult, ShardId, decide};
+use results::population::{IndexRange, Protocol};
+use results::{Decision, Findings, Micros, RunResult, ShardId, decide};
 use scenario::timeline::Action;
 use scenario::{Population, Scenario, Tempo};
 use serde::{Deserialize, Serialize};
@@ -67,7 +67,7 @@ pub struct Assignment {
     #[serde(default)]
     tags: BTreeMap<String, String>,
     #[serde(default)]
-    declarations: record::Declarations,
+    declarations: results::Declarations,
     #[serde(default)]
     skips_memory_check: bool,
 }

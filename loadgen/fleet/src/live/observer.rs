@@ -31,9 +31,9 @@ use agent_drive::transport::{
 use agent_drive::{Failure, SystemClock};
 use http::header::{ACCEPT, AUTHORIZATION, USER_AGENT};
 use http::{HeaderMap, HeaderValue, Method};
-use record::run::{OBSERVED_URLS_MAX, ObservedTarget};
-use record::{Micros, RunResult, Window};
 use redaction::SecretSet;
+use results::run::{OBSERVED_URLS_MAX, ObservedTarget};
+use results::{Micros, RunResult, Window};
 use scenario::expect::Selector;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};

@@ -22,8 +22,8 @@ use mock_portal::kubernetes::Kubernetes;
 use portal_core::Settings;
 use protocol::dialect::Dialect;
 use protocol::id::EnrollmentToken;
-use record::ShardId;
-use record::population::Protocol;
+use results::ShardId;
+use results::population::Protocol;
 use scenario::{NodeUse, Scenario};
 
 use super::agent::process::ProcessAgent;

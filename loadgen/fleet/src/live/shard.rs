@@ -39,7 +39,7 @@ use portal_core::control::TokenLine;
 use protocol::checkin::SiteId;
 use protocol::dialect::Dialect;
 use protocol::verified::ReleaseKeys;
-use record::population::{IndexRange, Protocol};
+use results::population::{IndexRange, Protocol};
 use scenario::{Population, Scenario};
 use tokio::sync::watch;
 use tokio::task::JoinSet;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use record::population::AgentQuery;
+use results::population::AgentQuery;
 use scenario::{FaultChange, InvalidChange, Scenario};
 use tokio::sync::{mpsc, oneshot};
 

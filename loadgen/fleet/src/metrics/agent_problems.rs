@@ -9,8 +9,8 @@ use protocol::pbx::operation::OperationKind;
 use protocol::pbx::sync::{DocumentResult, OperationState};
 use protocol::problem::ProblemCode;
 use protocol::text::printable;
-use record::population::IdleWhy;
-use record::{Label as _, Outcome};
+use results::population::IdleWhy;
+use results::{Label as _, Outcome};
 use serde::{Deserialize, Serialize};
 
 use crate::metrics::attribution::Attribution;
@@ -19,7 +19,7 @@ use crate::metrics::attribution::Attribution;
 pub(super) fn counted(count: u64, one: &str, many: &str) -> String {
     format!(
         "{} {}",
-        record::grouped(count),
+        results::grouped(count),
         if count == 1 { one } else { many }
     )
 }

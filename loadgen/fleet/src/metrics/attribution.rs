@@ -8,8 +8,8 @@
 use std::collections::BTreeSet;
 
 use protocol::endpoint::Endpoint;
-use record::diagnosis::Cause;
-use record::{Class, Micros, Outcome, RunResult, Window};
+use results::diagnosis::Cause;
+use results::{Class, Micros, Outcome, RunResult, Window};
 use scenario::Scenario;
 
 /// How long after a fault's end a request that it affected can still time out (WIRE-7).

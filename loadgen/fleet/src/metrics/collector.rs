@@ -43,12 +43,14 @@ use fleet_sim::invariants::{AgentMonitor, Context, InvariantCheckers};
 use protocol::checkin::EntityTag;
 use protocol::id::{AgentId, ClusterId, Generation, NodeName, OperationId};
 use protocol::pbx::operation::OperationKind;
-use record::population::{
+use results::population::{
     AgentLog, AgentName, Composition, Fleet, Histories, Offenders, OperationEnd, Recovery,
     ViolationRule,
 };
-use record::traffic::{Clients, Gauge, InFlight, Recorder, RequestLog, RequestTrace, SentRecorder};
-use record::{ByLabel, Micros, Traffic, Window};
+use results::traffic::{
+    Clients, Gauge, InFlight, Recorder, RequestLog, RequestTrace, SentRecorder,
+};
+use results::{ByLabel, Micros, Traffic, Window};
 use scenario::Scenario;
 use scenario::expect::Expected;
 
@@ -102,7 +104,7 @@ pub struct MetricsCollector {
     effects: EffectsRecorder,
     /// By check-in host, the tag of the snapshot that it last applied fully.
     applied_tags: BTreeMap<usize, EntityTag>,
-    /// See [`record::Details::stored_agents`].
+    /// See [`results::Details::stored_agents`].
     stored_agents: BTreeMap<String, u64>,
     /// The IDs of the requests in flight, by agent.
     pub(crate) traces: BTreeMap<usize, RequestTrace>,
@@ -114,7 +116,7 @@ pub struct MetricsCollector {
     /// The population of all its agents, if an expectation needs separate metrics for it.
     pub(crate) scope: Option<String>,
     intent: Intent,
-    exported: Option<record::exposition::Exposition>,
+    exported: Option<results::exposition::Exposition>,
     is_external: bool,
     /// Present in a run with `--requests`.
     rows: Option<RowBuffer>,

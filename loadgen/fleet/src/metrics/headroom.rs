@@ -3,7 +3,7 @@
 
 use std::fmt;
 
-use record::Micros;
+use results::Micros;
 
 /// The peak use and the limit of each resource.
 #[derive(Debug, Clone, Copy, PartialEq, Default)]

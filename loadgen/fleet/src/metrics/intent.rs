@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use protocol::problem::ProblemCode;
-use record::Outcome;
+use results::Outcome;
 use scenario::Scenario;
 use scenario::fault::{Drops, Fault};
 

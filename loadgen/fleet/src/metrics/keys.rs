@@ -3,7 +3,7 @@
 //! The Manager locks out an address after a few failures, so a 429 can follow a rejection, or
 //! replace it for hosts that share an address.
 
-use record::{Micros, pluralize};
+use results::{Micros, pluralize};
 use serde::{Deserialize, Serialize};
 
 use super::sites::{CONFIRMATION_TIME, lowest};

@@ -3,8 +3,8 @@
 
 use std::ops::Add;
 
-use record::Micros;
-use record::run::{CpuPressure, CpuUsage};
+use results::Micros;
+use results::run::{CpuPressure, CpuUsage};
 
 use crate::usage::contention::Contention;
 
@@ -133,7 +133,7 @@ impl PressureMeter {
 
 #[cfg(test)]
 mod tests {
-    use record::run::LatenessCause;
+    use results::run::LatenessCause;
 
     use super::*;
 

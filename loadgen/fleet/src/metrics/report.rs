@@ -9,11 +9,11 @@ use protocol::id::AgentId;
 use protocol::problem::ProblemCode;
 use protocol::text::printable;
 use protocol::time::Timestamp;
-use record::population::Fleet;
-use record::run::{Step, StepStatus, Unavailable};
-use record::traffic::{PortalCounters, RequestMetrics};
-use record::{Class, Details, Outcome, Quantity, RunInfo, RunResult, SUSPECT_SHARE, Window};
 use redaction::REDACTED;
+use results::population::Fleet;
+use results::run::{Step, StepStatus, Unavailable};
+use results::traffic::{PortalCounters, RequestMetrics};
+use results::{Class, Details, Outcome, Quantity, RunInfo, RunResult, SUSPECT_SHARE, Window};
 use scenario::Scenario;
 
 use crate::metrics::GRACE;

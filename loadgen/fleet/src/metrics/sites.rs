@@ -6,8 +6,8 @@
 //! says nothing about the site.
 
 use protocol::checkin::SiteId;
-use record::traffic::Gauge;
-use record::{Micros, Outcome, grouped, pluralize};
+use results::traffic::Gauge;
+use results::{Micros, Outcome, grouped, pluralize};
 use scenario::expect::{Expectation, Expected, Limit, Outcomes};
 use scenario::{Scenario, Share, Skips};
 use serde::{Deserialize, Serialize};

@@ -5,10 +5,10 @@ use std::collections::{BTreeSet, HashSet};
 use agent_core::time::Now;
 use fleet_sim::invariants::{Context, InvariantCheckers};
 use protocol::id::{AgentId, OperationId};
-use record::invariant::InvariantReport;
-use record::population::{AgentName, Fleet, PopulationPart, WorstAgents};
-use record::traffic::RequestMetrics;
-use record::{Generator, Micros};
+use results::invariant::InvariantReport;
+use results::population::{AgentName, Fleet, PopulationPart, WorstAgents};
+use results::traffic::RequestMetrics;
+use results::{Generator, Micros};
 use serde::{Deserialize, Serialize};
 
 use crate::metrics::agent_problems::AgentProblems;

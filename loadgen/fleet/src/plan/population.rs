@@ -25,7 +25,7 @@ use protocol::id::{
 };
 use protocol::pbx::sync::BootReport;
 use protocol::verified::ReleaseKeys;
-use record::population::IndexRange;
+use results::population::IndexRange;
 use scenario::{Population, Scenario};
 
 pub use self::seed::{AgentSeed, Purpose};

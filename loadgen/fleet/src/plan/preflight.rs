@@ -7,7 +7,7 @@
 
 mod memory;
 
-use record::population::IndexRange;
+use results::population::IndexRange;
 use scenario::timeline::Action;
 use scenario::{Population, Scenario};
 

@@ -2,7 +2,7 @@
 
 use portal_core::control::TokenLine;
 use protocol::id::{ClusterId, NodeName};
-use record::population::{IndexRange, PopulationPart};
+use results::population::{IndexRange, PopulationPart};
 use scenario::Scenario;
 use scenario::timeline::ServerSelector;
 use serde::{Deserialize, Serialize};

@@ -12,7 +12,7 @@ use std::str::FromStr;
 
 use portal_core::control::TokenLine;
 use protocol::id::ServerId;
-use record::pluralize;
+use results::pluralize;
 use scenario::describe_invisible;
 use serde::de::{Deserializer as _, SeqAccess, Visitor};
 use serde_json::value::RawValue;

@@ -9,7 +9,7 @@ use mock_portal::keys::AnyKeyError;
 use portal_core::Settings;
 use protocol::id::AgentVersion;
 use protocol::sign::SigningKey;
-use record::population::Protocol;
+use results::population::Protocol;
 
 use super::placeholders::{PlaceholderError, expand, is_plain};
 use crate::plan::NotStarted;

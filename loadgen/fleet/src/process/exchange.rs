@@ -15,7 +15,7 @@ use protocol::json::{self, JsonError};
 use protocol::pbx::call::{ErrorResponse, Reply, Request, ResponseBody, read_reply};
 use protocol::pbx::sync::SyncReport;
 use protocol::problem::ProblemCode;
-use record::Outcome;
+use results::Outcome;
 use scenario::fault::Fault;
 use tokio::time::Instant;
 
@@ -182,7 +182,7 @@ impl fmt::Display for Exchange {
             f,
             "{} at {}, ended `{}`",
             self.name(),
-            record::Micros::from(self.began).format_precisely(),
+            results::Micros::from(self.began).format_precisely(),
             self.outcome
         )?;
         if let Some(SyncReport {

@@ -22,8 +22,8 @@ use protocol::endpoint::Endpoint;
 use protocol::id::AgentVersion;
 use protocol::problem::ProblemCode;
 use protocol::verified::ReleaseKeys;
-use record::invariant::Invariant;
-use record::population::{IdleWhy, Protocol};
+use results::invariant::Invariant;
+use results::population::{IdleWhy, Protocol};
 
 use super::exchange::Exchange;
 

@@ -20,7 +20,7 @@ use protocol::dialect::Dialect;
 use protocol::id::{ClusterId, NodeName, ServerId};
 use protocol::sign::VerifyingKey;
 use protocol::verified::ReleaseKeys;
-use record::population::Protocol;
+use results::population::Protocol;
 use tempfile::TempDir;
 use tokio::sync::mpsc::{Receiver, channel};
 

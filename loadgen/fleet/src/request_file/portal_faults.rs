@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 
 use protocol::endpoint::Endpoint;
 use protocol::id::AgentId;
-use record::population::AgentName;
-use record::{Micros, Outcome};
+use results::population::AgentName;
+use results::{Micros, Outcome};
 use serde::{Deserialize, Serialize};
 
 use crate::request_file::row::Row;

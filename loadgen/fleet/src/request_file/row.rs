@@ -12,8 +12,8 @@ use protocol::endpoint::Endpoint;
 use protocol::id::{AgentId, ClusterId, NodeName};
 use protocol::text::printable;
 use protocol::time::Timestamp;
-use record::run::RowCounts;
-use record::{Label as _, Micros, Outcome};
+use results::run::RowCounts;
+use results::{Label as _, Micros, Outcome};
 
 use super::Batch;
 

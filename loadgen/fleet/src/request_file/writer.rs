@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, mpsc};
 use std::time::Duration;
 
 use agent_drive::secrets::scrub;
-use record::run::{RequestFile, RowCounts};
+use results::run::{RequestFile, RowCounts};
 use tokio::sync::oneshot;
 
 use super::Batch;

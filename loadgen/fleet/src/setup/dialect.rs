@@ -2,7 +2,7 @@
 
 use agent_drive::client::read_dialect;
 use protocol::dialect::{Dialect, LabelError, Message};
-use record::population::Protocol;
+use results::population::Protocol;
 use scenario::Scenario;
 
 use super::options::{ExternalOptions, Options};

@@ -19,8 +19,8 @@ use agent_drive::transport::Transport;
 use http::header::AUTHORIZATION;
 use protocol::checkin::SiteId;
 use protocol::endpoint::Endpoint;
-use record::grouped;
-use record::traffic::Responses;
+use results::grouped;
+use results::traffic::Responses;
 use scenario::Scenario;
 use serde::{Deserialize, Serialize};
 

@@ -3,8 +3,8 @@
 use protocol::checkin::SiteId;
 use protocol::id::ReleaseVersion;
 use protocol::pbx::release::Manifest;
-use record::population::IndexRange;
-use record::run::{Capability, Unavailable};
+use results::population::IndexRange;
+use results::run::{Capability, Unavailable};
 use scenario::Scenario;
 use scenario::timeline::Action;
 

@@ -12,7 +12,7 @@ use protocol::pbx::release::{
     TemplateEngine,
 };
 use protocol::time::Timestamp;
-use record::population::OperationEnd;
+use results::population::OperationEnd;
 use scenario::fault::Injection;
 use scenario::timeline::ReleaseSpec;
 use scenario::{DocumentSpec, SiteSpec};

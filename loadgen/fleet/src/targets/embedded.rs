@@ -22,7 +22,7 @@ mod setup;
 use std::sync::Arc;
 
 use protocol::pbx::release::Manifest;
-use record::traffic::PortalCounters;
+use results::traffic::PortalCounters;
 use tokio::runtime::Runtime;
 
 pub use self::agents::{MakeTokens, Revoke};

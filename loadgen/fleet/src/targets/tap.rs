@@ -11,7 +11,7 @@ use agent_drive::{Observer, SystemClock};
 use protocol::dialect::Dialect;
 use protocol::endpoint::{Endpoint, route};
 use protocol::time::Timestamp;
-use record::traffic::RequestTrace;
+use results::traffic::RequestTrace;
 use scenario::CheckedResponse;
 use tokio::time::Instant;
 

@@ -6,8 +6,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use record::ByLabel;
-use record::traffic::{Gauge, RequestCounters};
+use results::ByLabel;
+use results::traffic::{Gauge, RequestCounters};
 use scenario::Scenario;
 use scenario::timeline::Condition;
 
@@ -115,7 +115,7 @@ impl Agenda {
 
 #[cfg(test)]
 mod tests {
-    use record::Outcome;
+    use results::Outcome;
 
     use super::*;
 

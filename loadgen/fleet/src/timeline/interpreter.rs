@@ -10,9 +10,9 @@ use std::time::Duration;
 use protocol::checkin::EntityTag;
 use protocol::id::{AgentId, Generation};
 use protocol::time::Timestamp;
-use record::Micros;
-use record::population::Protocol;
-use record::run::StepOutcome;
+use results::Micros;
+use results::population::Protocol;
+use results::run::StepOutcome;
 use scenario::expect::Expectation;
 use scenario::fault::Injection;
 use scenario::timeline::{Action, OperationSpec, TimelineEntry};
@@ -78,7 +78,7 @@ pub trait FleetControl {
 pub struct Interpreter {
     selection: Selection,
     ledger: Ledger,
-    /// See [`record::Details::counts_at_repeats`].
+    /// See [`results::Details::counts_at_repeats`].
     pub counts_at_repeats: BTreeMap<String, Vec<u64>>,
     /// The number of documents that got new secrets.
     documents_set: u64,

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use agent_core::limits::Limits;
 use protocol::id::{ClusterId, OperationId};
 use protocol::pbx::operation::OperationKind;
-use record::population::{AgentName, Fleet, Kind, OperationEnd};
-use record::{Micros, StalledOperations};
+use results::population::{AgentName, Fleet, Kind, OperationEnd};
+use results::{Micros, StalledOperations};
 use scenario::timeline::ServerSelector;
 use scenario::{Population, Scenario};
 

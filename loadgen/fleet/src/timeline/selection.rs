@@ -6,7 +6,7 @@ use protocol::checkin::SiteId;
 use protocol::id::ClusterId;
 use protocol::pbx::operation::Consent;
 use protocol::time::Timestamp;
-use record::population::{IndexRange, Protocol};
+use results::population::{IndexRange, Protocol};
 use scenario::timeline::{Action, OperationSpec, ServerSelector};
 use scenario::{Population, Scenario, Share};
 

@@ -5,7 +5,7 @@
 //!
 //! Check-ins are JSON with every `--wire`.
 
-use record::population::{IndexRange, Protocol};
+use results::population::{IndexRange, Protocol};
 use scenario::fault::{Fault, FaultSite, Injection};
 use scenario::{Population, Scenario};
 

@@ -12,8 +12,8 @@ use fleet_sim::simulation::{CheckInEvent, Observer};
 use protocol::endpoint::Endpoint;
 use protocol::id::NodeName;
 use protocol::pbx::call::ResponseBody;
-use record::traffic::{Gauge, Sample};
-use record::{Micros, Outcome};
+use results::traffic::{Gauge, Sample};
+use results::{Micros, Outcome};
 use tracing::error_span;
 
 use super::trace::{Entry, Trace};

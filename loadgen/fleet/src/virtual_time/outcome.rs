@@ -1,7 +1,7 @@
 //! The outcome of a virtual run.
 
 use fleet_sim::simulation::Digest;
-use record::{Decision, RunResult};
+use results::{Decision, RunResult};
 
 #[derive(Debug)]
 pub struct SimulationOutcome {

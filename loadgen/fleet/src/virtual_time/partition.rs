@@ -20,11 +20,11 @@ use fleet_sim::simulation::{
 use portal_core::Portal;
 use protocol::id::{ClusterId, Generation};
 use protocol::pbx::operation::{EventState, OperationKind};
-use record::Details;
-use record::invariant::InvariantReport;
-use record::population::{IndexRange, Protocol};
-use record::run::{Step, StepStatus, Unavailable};
-use record::traffic::PortalCounters;
+use results::Details;
+use results::invariant::InvariantReport;
+use results::population::{IndexRange, Protocol};
+use results::run::{Step, StepStatus, Unavailable};
+use results::traffic::PortalCounters;
 use scenario::Scenario;
 use scenario::timeline::Action;
 
@@ -527,7 +527,7 @@ fn is_stopped_by_failed_restore(durable: &Durable) -> bool {
 }
 
 /// The invariant that an agent in a busy loop violates.
-const WAIT_BOUNDS_INVARIANT: u8 = record::invariant::Invariant::Pacing.number();
+const WAIT_BOUNDS_INVARIANT: u8 = results::invariant::Invariant::Pacing.number();
 
 /// Adds a violation that the invariant's checker could not observe itself.
 fn add_violation(reports: &mut [InvariantReport], number: u8, example: &str) {

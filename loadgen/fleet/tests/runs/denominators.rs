@@ -6,8 +6,8 @@
 )]
 
 use fleet::virtual_time::outcome::SimulationOutcome;
-use record::Verdict::{Fail, NoData, Pass};
-use record::{Evaluation, Exit};
+use results::Verdict::{Fail, NoData, Pass};
+use results::{Evaluation, Exit};
 use scenario::Scenario;
 
 use super::worse_faults::simulate;

@@ -17,7 +17,7 @@ use std::path::Path;
 use fleet::virtual_time::outcome::SimulationOutcome;
 use fleet::virtual_time::{Options, Processors, Progress, simulate_scenario};
 use fleet_sim::simulation::Wire;
-use record::{Bound, Exit, Quantity};
+use results::{Bound, Exit, Quantity};
 use scenario::expect::{Expected, PeakLimit};
 use scenario::{Overrides, Scenario};
 use serde_json::json;

@@ -17,9 +17,9 @@ use std::collections::BTreeMap;
 use fleet::virtual_time::trace::Trace;
 use fleet::virtual_time::{Options, Processors, Progress, simulate_scenario};
 use fleet_sim::simulation::Wire;
-use record::diagnosis::{Incident, Observed, diagnose};
-use record::summary::compact::injected_lines;
-use record::{Micros, RunResult, Window};
+use results::diagnosis::{Incident, Observed, diagnose};
+use results::summary::compact::injected_lines;
+use results::{Micros, RunResult, Window};
 use scenario::Scenario;
 
 use self::log::{End, Log, Request};

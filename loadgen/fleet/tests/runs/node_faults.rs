@@ -194,7 +194,7 @@ fn rules_select_nodes_by_label_and_number() {
 }
 
 /// Simulates 20 nodes for 20 minutes, with timeline steps given as a time and the rest of the step.
-fn run_timeline(steps: &[(&str, String)], expect: &str) -> (Scenario, record::RunResult) {
+fn run_timeline(steps: &[(&str, String)], expect: &str) -> (Scenario, results::RunResult) {
     let steps: String = steps
         .iter()
         .map(|(at, step)| format!("[[timeline]]\nat = \"{at}\"\n{step}\n"))

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 
 use fleet::virtual_time::{Options, Processors, Progress, simulate_scenario};
 use fleet_sim::simulation::Wire;
-use record::{RunResult, Verdict};
+use results::{RunResult, Verdict};
 use scenario::{Adjustments, Overrides, Scenario};
 
 /// Enough for every share and peak in the shipped scenarios.

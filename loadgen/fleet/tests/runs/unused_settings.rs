@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 
 use protocol::pbx::operation::Step;
-use record::Exit;
-use record::run::Unavailable;
+use results::Exit;
+use results::run::Unavailable;
 use scenario::{Overrides, PortalKind, Scenario};
 
 use super::worse_faults::simulate;

@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use fleet::virtual_time::outcome::SimulationOutcome;
 use fleet::virtual_time::{Options, Processors, Progress, simulate_scenario};
 use fleet_sim::simulation::Wire;
-use record::{Evaluation, Verdict};
+use results::{Evaluation, Verdict};
 use scenario::Scenario;
 use scenario::expect::{Expectation, Expected, Limit};
 
@@ -26,7 +26,7 @@ macro_rules! examples {
         fn examples_of(expected: &Expected) -> &'static [&'static str] {
             match expected {
                 $(Expected::$Kind { .. } => &[$($text),+],)*
-                // Virtual time has no metrics to read. `fleet-live::observer` tests this kind.
+                // Virtual time has no metrics to read. `fleet::live::observer` tests this kind.
                 Expected::Metric(_) => &[],
             }
         }

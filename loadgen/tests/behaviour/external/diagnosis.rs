@@ -111,7 +111,7 @@ fn ignores_content_encoding_on_plain_body() {
     let mislabel = |response: Message| response.with_header("Content-Encoding", "utf-8");
     let [terminal, result] = output_with(move || ProxyAction::Rewrite(Box::new(mislabel)));
     assert!(!terminal.contains("compressed"), "{terminal}");
-    let result = record::RunResult::read(result.as_bytes()).unwrap();
+    let result = results::RunResult::read(result.as_bytes()).unwrap();
     assert_eq!(result.fleet.responses.errors, []);
 }
 

@@ -112,7 +112,7 @@ fn written_playground_shows_the_same_symptoms_for_the_same_agents() {
 
         let live = dir.result();
         let again = fs::read(dir.path("again/result.json")).unwrap();
-        let again = record::RunResult::read(&again).unwrap();
+        let again = results::RunResult::read(&again).unwrap();
         assert!(!live.fleet.updated.is_empty());
         assert_eq!(again.fleet.updated, live.fleet.updated);
         let end = live.run.window.until.as_seconds().ceil();

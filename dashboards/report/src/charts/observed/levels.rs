@@ -1,8 +1,8 @@
 //! The lines that a `metric` expectation adds to its series' chart: the limit, and the reads that
 //! were compared with it. The series itself has only means, which can hide those reads.
 
-use record::run::{MetricLimit, MetricReads, MetricValue};
-use record::{Micros, Window};
+use results::run::{MetricLimit, MetricReads, MetricValue};
+use results::{Micros, Window};
 
 use crate::palette::Meaning;
 use crate::plot::Line;

@@ -26,7 +26,7 @@ use fleet_sim::site::SimSite;
 use futures_util::FutureExt as _;
 use protocol::checkin::SiteId;
 use protocol::seal::Sealed;
-use record::traffic::Gauge;
+use results::traffic::Gauge;
 use tracing::Instrument as _;
 
 use super::{Outage, Presence};

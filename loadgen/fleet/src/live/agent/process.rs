@@ -18,9 +18,9 @@ use crate::process::{Event, Supervisor};
 use agent_core::port::Clock as _;
 use fleet_sim::faults::NodeFaults;
 use protocol::id::AgentVersion;
-use record::invariant::Invariant;
-use record::population::Protocol;
-use record::traffic::Gauge;
+use results::invariant::Invariant;
+use results::population::Protocol;
+use results::traffic::Gauge;
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 
 use super::{Outage, PopulationContext};

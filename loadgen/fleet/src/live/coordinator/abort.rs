@@ -4,7 +4,7 @@
 //! No expectation is evaluated on a sum that lacks a shard.
 
 use crate::plan::forecast::syncs_per_second;
-use record::{Details, Label as _, Micros, Verdict, invariant};
+use results::{Details, Label as _, Micros, Verdict, invariant};
 use scenario::expect::Expectation;
 use scenario::expect::each_agent::Stage;
 use serde::{Deserialize, Serialize};

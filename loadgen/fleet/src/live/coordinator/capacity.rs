@@ -8,9 +8,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use record::capacity::{Measurement, Purpose};
-use record::traffic::Gauge;
-use record::{ByLabel, Decision, Details, Micros, RunResult, ShardId, Verdict, Window};
+use results::capacity::{Measurement, Purpose};
+use results::traffic::Gauge;
+use results::{ByLabel, Decision, Details, Micros, RunResult, ShardId, Verdict, Window};
 use scenario::capacity::{Settling, SizeEvaluations};
 use scenario::fault::Injection;
 use scenario::timeline::Action;

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use crate::metrics::GRACE;
 use crate::metrics::report::{STOP_POLL_INTERVAL_MS, no_response_note};
-use record::Micros;
-use record::run::{MetricReads, Panic};
+use results::Micros;
+use results::run::{MetricReads, Panic};
 use scenario::expect::LATEST_READ;
 
 use super::Coordinator;

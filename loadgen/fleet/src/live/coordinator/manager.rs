@@ -4,7 +4,7 @@
 use crate::metrics::sites::{SiteCounts, must_stop};
 use crate::setup::host_addresses::ManagerAccess;
 use protocol::endpoint::Endpoint;
-use record::RunResult;
+use results::RunResult;
 
 use super::Coordinator;
 use crate::live::shard::{CountSites, UseHostAddresses};

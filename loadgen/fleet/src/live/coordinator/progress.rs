@@ -7,10 +7,10 @@ use std::sync::Arc;
 use crate::usage::contention::Contention;
 use crate::usage::{self, ProcessUsage};
 use futures_util::FutureExt as _;
-use record::population::{AgentPage, Fleet, Protocol};
-use record::snapshot::{Arrivals, GeneratorUsage, LastSync, LastSyncs, Snapshot};
-use record::traffic::RequestMetrics;
-use record::{Dashboard, Details, Micros};
+use results::population::{AgentPage, Fleet, Protocol};
+use results::snapshot::{Arrivals, GeneratorUsage, LastSync, LastSyncs, Snapshot};
+use results::traffic::RequestMetrics;
+use results::{Dashboard, Details, Micros};
 use scenario::expect::each_agent::Stage;
 use scenario::expect::{Evidence, Expectation};
 use tokio::sync::Semaphore;
@@ -349,7 +349,7 @@ impl Coordinator {
     }
 
     /// What `--observe` has read so far, if an expectation needs it.
-    pub(super) fn observed_for_expectations(&self) -> Vec<record::run::ObservedTarget> {
+    pub(super) fn observed_for_expectations(&self) -> Vec<results::run::ObservedTarget> {
         let targets = self.observed.borrow();
         let needed = targets.iter().filter(|target| !target.expected.is_empty());
         needed.cloned().collect()
@@ -360,7 +360,7 @@ impl Coordinator {
     async fn evaluate_so_far(
         &mut self,
         at: Micros,
-    ) -> Option<(Vec<record::Evaluation>, Option<LastSync>)> {
+    ) -> Option<(Vec<results::Evaluation>, Option<LastSync>)> {
         let totals = self.totals(at).await;
         if self.lost_shards > 0 {
             return None;

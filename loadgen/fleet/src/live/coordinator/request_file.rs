@@ -6,8 +6,8 @@ use std::time::Duration;
 use crate::request_file::{PortalFaults, Writer};
 use crate::targets::embedded::{StartFaultLog, TakeFaults};
 use protocol::time::Timestamp;
-use record::run::REQUESTS_FILE;
-use record::{Micros, RunResult};
+use results::run::REQUESTS_FILE;
+use results::{Micros, RunResult};
 
 use super::Coordinator;
 use crate::live::shard::lifecycle::SharedInstant;

@@ -8,9 +8,9 @@ use crate::plan::roster;
 use crate::usage::{self, ThreadGroup};
 use futures_util::future::join_all;
 use protocol::time::Timestamp;
-use record::population::IndexRange;
-use record::run::{Capability, StepStatus};
-use record::{Details, Generator, Micros, RunInfo, RunResult, ShardInfo};
+use results::population::IndexRange;
+use results::run::{Capability, StepStatus};
+use results::{Details, Generator, Micros, RunInfo, RunResult, ShardInfo};
 
 use super::{Coordinator, wall_time};
 use crate::live::shard_handle::{ShardHandle, Target};

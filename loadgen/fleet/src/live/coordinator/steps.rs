@@ -21,8 +21,8 @@ use crate::timeline::interpreter::StepResult;
 use crate::worker::WorkerLost;
 use futures_util::FutureExt as _;
 use futures_util::future::{LocalBoxFuture, MaybeDone, join_all, maybe_done};
-use record::Micros;
-use record::run::{StepOutcome, StepSpan, StepStatus};
+use results::Micros;
+use results::run::{StepOutcome, StepSpan, StepStatus};
 use scenario::{FaultChange, InvalidChange, Scenario};
 
 use super::{Coordinator, INTERRUPT_TIMEOUT_MS, elapsed};

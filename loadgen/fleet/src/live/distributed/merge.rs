@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use record::capacity::Capacity;
-use record::run::{Step, StepStatus};
-use record::{Decision, Evaluation, Micros, RunResult, ShardId};
+use results::capacity::Capacity;
+use results::run::{Step, StepStatus};
+use results::{Decision, Evaluation, Micros, RunResult, ShardId};
 use scenario::{Scenario, ValidationErrors};
 
 /// Results cannot be merged.
@@ -27,7 +27,7 @@ pub enum MergeError {
     #[error("not parts of one run: the shards had different --declarations")]
     Declarations,
     #[error(transparent)]
-    Mismatch(#[from] record::MergeError),
+    Mismatch(#[from] results::MergeError),
     #[error("cannot read the results' scenario: {0}")]
     Scenario(ValidationErrors),
 }
@@ -190,7 +190,7 @@ fn list(indexes: impl IntoIterator<Item = u64>) -> String {
 
 #[cfg(test)]
 mod tests {
-    use record::run::StepOutcome;
+    use results::run::StepOutcome;
 
     use super::*;
 

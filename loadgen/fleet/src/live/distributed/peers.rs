@@ -3,10 +3,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use record::run::StepStatus;
-use record::snapshot::Snapshot;
-use record::traffic::Gauge;
-use record::{Micros, Outcome};
+use results::run::StepStatus;
+use results::snapshot::Snapshot;
+use results::traffic::Gauge;
+use results::{Micros, Outcome};
 use scenario::Scenario;
 use serde::{Deserialize, Serialize};
 

@@ -3,8 +3,8 @@
 //! Unlike a chart's rate, an expectation's rate spans failed reads. A portal's errors and a failure
 //! of its metrics page often coincide, and the increase must not be lost.
 
-use record::run::{Doubt, MetricLimit, MetricReads};
-use record::{Micros, Window};
+use results::run::{Doubt, MetricLimit, MetricReads};
+use results::{Micros, Window};
 use scenario::expect::Selector;
 
 use super::exposition::Sample;

@@ -4,8 +4,8 @@
 //! range, so that no rate reaches beyond it. Where the reads allow both a pass and a violation, the
 //! result is a [`Doubt`].
 
-use record::run::Doubt;
-use record::{Micros, Window};
+use results::run::Doubt;
+use results::{Micros, Window};
 
 use super::series::Reading;
 

@@ -4,8 +4,8 @@
 //! The workers of a server such as gunicorn share one socket, start within milliseconds, and each
 //! have counters of their own. Any of them may respond to a read.
 
-use record::Micros;
-use record::run::SeveralProcesses;
+use results::Micros;
+use results::run::SeveralProcesses;
 
 use super::exposition::named_lines;
 

@@ -7,12 +7,12 @@ use std::collections::{BTreeMap, HashMap};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
 use agent_drive::secrets::redact_start;
-use record::run::{
+use redaction::SecretSet;
+use results::run::{
     MetricReads, OBSERVED_STEPS_MAX, ObservedTarget, PROCESS_CPU, Repeated, SERIES_PER_METRIC_MAX,
     SLOW_READ,
 };
-use record::{Micros, Window};
-use redaction::SecretSet;
+use results::{Micros, Window};
 use scenario::expect::Selector;
 
 use super::expected::ExpectedSeries;
@@ -389,8 +389,8 @@ fn series_key(sample: &Sample) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use record::run::{SERIES_PER_URL_MAX, SeveralProcesses};
     use redaction::REDACTED;
+    use results::run::{SERIES_PER_URL_MAX, SeveralProcesses};
 
     use super::*;
 

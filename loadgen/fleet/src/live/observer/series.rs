@@ -5,8 +5,8 @@
 
 use std::collections::BTreeMap;
 
-use record::Micros;
-use record::run::{ObservedSeries, SERIES_PER_METRIC_MAX, SERIES_PER_URL_MAX};
+use results::Micros;
+use results::run::{ObservedSeries, SERIES_PER_METRIC_MAX, SERIES_PER_URL_MAX};
 
 /// A rate covers at least this multiple of the uncertainty of its period, so that a slow read
 /// cannot look like a peak.

@@ -1,7 +1,7 @@
 //! From the pages of a URL to the verdict of a `metric` expectation, without a clock.
 
-use record::run::{ObservedMetrics, ObservedTarget};
-use record::{Micros, Verdict, Window};
+use results::run::{ObservedMetrics, ObservedTarget};
+use results::{Micros, Verdict, Window};
 use scenario::Scenario;
 use scenario::expect::Selector;
 use scenario::expect::each_agent::Stage;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use record::Exit;
+use results::Exit;
 
 use super::*;
 

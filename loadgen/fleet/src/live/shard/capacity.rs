@@ -2,7 +2,7 @@
 
 use crate::metrics::collector::lock;
 use crate::worker::Command;
-use record::{Micros, Window};
+use results::{Micros, Window};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 

@@ -8,7 +8,7 @@ use crate::metrics::collector::lock;
 use crate::plan::roster::by_agent;
 use crate::worker::Command;
 use protocol::id::{AgentId, Generation};
-use record::Micros;
+use results::Micros;
 use serde::{Deserialize, Serialize};
 
 use super::Shard;

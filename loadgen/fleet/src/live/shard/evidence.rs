@@ -7,9 +7,9 @@ use crate::metrics::collector::lock;
 use crate::worker::Command;
 use agent_drive::secrets;
 use protocol::dialect::Dialect;
-use record::ExchangePool;
-use record::population::AgentName;
 use redaction::SecretSet;
+use results::ExchangePool;
+use results::population::AgentName;
 use scenario::CompiledChecks;
 use serde::{Deserialize, Serialize};
 

@@ -17,7 +17,7 @@ use portal_core::control::Control;
 use portal_core::fault::relay::Relay;
 use portal_core::{Portal, Settings};
 use protocol::dialect::Dialect;
-use record::population::Protocol;
+use results::population::Protocol;
 use scenario::Scenario;
 use serde::{Deserialize, Serialize};
 

@@ -6,11 +6,11 @@ use crate::metrics::sum::CollectorTotals;
 use crate::plan::population::clock_offset_ms;
 use crate::usage::{self};
 use crate::worker::Command;
-use record::exposition::Exposition;
-use record::population::{AgentName, AgentPage, AgentQuery, Fleet};
-use record::snapshot::{LastSyncs, RecentMetrics};
-use record::traffic::{Connections, ErrorStatuses, Gauge, RequestCounters, RequestMetrics};
-use record::{ByLabel, Micros};
+use results::exposition::Exposition;
+use results::population::{AgentName, AgentPage, AgentQuery, Fleet};
+use results::snapshot::{LastSyncs, RecentMetrics};
+use results::traffic::{Connections, ErrorStatuses, Gauge, RequestCounters, RequestMetrics};
+use results::{ByLabel, Micros};
 use scenario::expect::{Expectation, Expected, Time};
 use serde::{Deserialize, Serialize};
 
@@ -287,8 +287,8 @@ impl Command<Shard> for Violations {
 #[cfg(test)]
 mod tests {
     use protocol::endpoint::Endpoint;
-    use record::Outcome;
-    use record::traffic::{ConnectTimes, Sample};
+    use results::Outcome;
+    use results::traffic::{ConnectTimes, Sample};
     use scenario::Scenario;
 
     use super::*;

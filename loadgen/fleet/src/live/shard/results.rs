@@ -9,9 +9,9 @@ use crate::worker::Command;
 use agent_core::port::Clock as _;
 use protocol::id::OperationId;
 use protocol::pbx::operation::OperationKind;
-use record::population::{Fleet, OperationEnd, Reactions};
-use record::traffic::SentRequests;
-use record::{Details, Generator, Micros};
+use results::population::{Fleet, OperationEnd, Reactions};
+use results::traffic::SentRequests;
+use results::{Details, Generator, Micros};
 use serde::{Deserialize, Serialize};
 
 use super::Shard;

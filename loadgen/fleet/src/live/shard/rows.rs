@@ -6,8 +6,8 @@ use crate::metrics::collector::lock;
 use crate::request_file::{Batch, PortalFaults, RowFormatter};
 use crate::worker::Command;
 use protocol::time::Timestamp;
-use record::Micros;
-use record::run::RowCounts;
+use results::Micros;
+use results::run::RowCounts;
 use serde::{Deserialize, Serialize};
 
 use super::Shard;

@@ -55,7 +55,7 @@ pub(crate) mod as_text {
         #[serde(default)]
         tempo: Option<scenario::Tempo>,
         #[serde(default)]
-        declarations: record::Declarations,
+        declarations: results::Declarations,
         #[serde(default)]
         is_observed: bool,
         /// In a capacity search, whether it has an outage. Expectations are identified by their

@@ -10,7 +10,7 @@ use crate::worker::Command;
 use agent_core::port::Clock as _;
 use protocol::checkin::EntityTag;
 use protocol::id::{AgentId, Generation};
-use record::Micros;
+use results::Micros;
 use scenario::Scenario;
 use scenario::fault::Injection;
 use serde::{Deserialize, Serialize};

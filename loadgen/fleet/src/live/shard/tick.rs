@@ -4,7 +4,7 @@
 //! than the sync itself, so a large fleet's timers fire in small batches.
 
 use crate::plan::forecast::sync_rate;
-use record::population::IndexRange;
+use results::population::IndexRange;
 use scenario::Population;
 
 /// A fleet that is below both has CPU time to spare, and keeps exact timers.

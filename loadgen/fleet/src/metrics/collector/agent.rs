@@ -6,9 +6,9 @@ use protocol::endpoint::Endpoint;
 use protocol::id::EnrollmentToken;
 use protocol::id::{AgentId, ClusterId, Generation, NodeName};
 use protocol::pbx::sync::DocumentReport;
-use record::population::{AgentName, IdleWhy, Offenders, ViolationRule, WorstAgents};
-use record::traffic::Gauge;
-use record::{Micros, Outcome};
+use results::population::{AgentName, IdleWhy, Offenders, ViolationRule, WorstAgents};
+use results::traffic::Gauge;
+use results::{Micros, Outcome};
 
 use super::updates::Updates;
 use crate::metrics::keys::KeyCounts;

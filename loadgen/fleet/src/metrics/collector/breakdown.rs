@@ -1,8 +1,8 @@
 //! The response times of an external target by their source, for the findings.
 
 use agent_drive::secrets::redact_known;
-use record::Micros;
-use record::traffic::{AgentPace, Breakdown, ResponseSource, Sample};
+use results::Micros;
+use results::traffic::{AgentPace, Breakdown, ResponseSource, Sample};
 
 use super::MetricsCollector;
 

@@ -1,7 +1,7 @@
 //! Counts how the agents' requests used their connections.
 
 use agent_drive::transport::ConnectionUsage;
-use record::traffic::Sample;
+use results::traffic::Sample;
 
 use super::MetricsCollector;
 

@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use protocol::endpoint::Endpoint;
 use protocol::id::AgentVersion;
 use protocol::problem::ProblemCode;
-use record::population::{Kind, OperationEnd, ViolationRule};
-use record::traffic::{EndpointCounters, Gauge};
-use record::{Micros, Outcome};
+use results::population::{Kind, OperationEnd, ViolationRule};
+use results::traffic::{EndpointCounters, Gauge};
+use results::{Micros, Outcome};
 
 use super::syncs::sync_windows;
 use super::{AcceptedOperation, MetricsCollector};

@@ -4,9 +4,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use protocol::id::AgentVersion;
-use record::population::{Fleet, Offenders, PopulationMetrics, ViolationRule};
-use record::traffic::{Gauge, Recorder, Sample};
-use record::{Label as _, Micros, Window};
+use results::population::{Fleet, Offenders, PopulationMetrics, ViolationRule};
+use results::traffic::{Gauge, Recorder, Sample};
+use results::{Label as _, Micros, Window};
 use scenario::expect::{Expectation, Expected, Outcomes};
 use scenario::{Scenario, VersionRange};
 
@@ -215,7 +215,7 @@ impl MetricsCollector {
                 .map(|rule| rule.state(at, self.window))
                 .collect();
 
-            let mut counts = record::ByLabel::<Gauge, u64>::default();
+            let mut counts = results::ByLabel::<Gauge, u64>::default();
             for (index, agent) in self.agents.iter().enumerate() {
                 let is_member = cohort.has(index);
                 let has_given_up = agent.set_up && agent.is_lost();

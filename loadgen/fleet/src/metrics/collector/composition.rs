@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use protocol::id::AgentVersion;
-use record::population::ClockOffset;
-use record::{Details, Micros};
+use results::population::ClockOffset;
+use results::{Details, Micros};
 
 use super::MetricsCollector;
 

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use protocol::id::AgentId;
 use protocol::pbx::call::ResponseBody;
-use record::Micros;
-use record::traffic::Sample;
+use results::Micros;
+use results::traffic::Sample;
 
 use super::{MetricsCollector, Origin};
 use crate::content::reports::SentReports;

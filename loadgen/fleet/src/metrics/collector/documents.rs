@@ -3,8 +3,8 @@
 use protocol::checkin::EntityTag;
 use protocol::id::Generation;
 use protocol::pbx::sync::{DocumentReport, DocumentResult};
-use record::Micros;
-use record::population::ViolationRule;
+use results::Micros;
+use results::population::ViolationRule;
 
 use super::MetricsCollector;
 use super::agent::PendingDocument;

@@ -3,11 +3,11 @@
 use std::sync::{Arc, Mutex};
 
 use agent_core::log_event::LogEvent;
-use record::catalogue::{Metric, Type};
-use record::exposition::Exposition;
-use record::population::Kind;
-use record::traffic::{RequestCounters, Sample};
-use record::{Label as _, Outcome};
+use results::catalogue::{Metric, Type};
+use results::exposition::Exposition;
+use results::population::Kind;
+use results::traffic::{RequestCounters, Sample};
+use results::{Label as _, Outcome};
 
 use super::{MetricsCollector, lock};
 

@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use portal_core::fault::relay::INJECTED_OPERATION;
 use protocol::id::OperationId;
 use protocol::pbx::operation::OperationKind;
-use record::Micros;
-use record::population::{AgentName, Fleet, Kind, OperationEnd};
-use record::traffic::Gauge;
+use results::Micros;
+use results::population::{AgentName, Fleet, Kind, OperationEnd};
+use results::traffic::Gauge;
 
 use super::MetricsCollector;
 

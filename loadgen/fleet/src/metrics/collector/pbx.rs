@@ -11,9 +11,9 @@ use protocol::id::{AgentId, AgentVersion};
 use protocol::pbx::call::{Reply, Request, ResponseBody};
 use protocol::pbx::operation::OperationKind;
 use protocol::pbx::sync::{AddonState, DocumentResult, OperationState};
-use record::Micros;
-use record::population::{IdleWhy, OperationEnd};
-use record::traffic::Gauge;
+use results::Micros;
+use results::population::{IdleWhy, OperationEnd};
+use results::traffic::Gauge;
 
 use super::{AcceptedOperation, MetricsCollector, run_time};
 

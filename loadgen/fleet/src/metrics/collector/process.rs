@@ -9,9 +9,9 @@ use protocol::id::AgentVersion;
 use protocol::pbx::call::{Reply, Request, ResponseBody};
 use protocol::pbx::sync::{OperationState, SyncReport};
 use protocol::problem::ProblemCode;
-use record::population::{IdleWhy, OperationEnd};
-use record::traffic::{Gauge, Sample};
-use record::{Class, Micros, Outcome};
+use results::population::{IdleWhy, OperationEnd};
+use results::traffic::{Gauge, Sample};
+use results::{Class, Micros, Outcome};
 
 use super::MetricsCollector;
 use crate::content::audit::operation_state;

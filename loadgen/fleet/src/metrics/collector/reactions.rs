@@ -14,9 +14,9 @@ use protocol::limits::REQUEST_SECONDS_MAX;
 use protocol::pbx::call::Request;
 use protocol::pbx::sync::DocumentResult;
 use protocol::problem::ProblemCode;
-use record::population::Reactions;
-use record::traffic::Gauge;
-use record::{ByLabel, Micros, Outcome};
+use results::population::Reactions;
+use results::traffic::Gauge;
+use results::{ByLabel, Micros, Outcome};
 use scenario::Scenario;
 use scenario::expect::each_agent::{
     DocumentStatus, EndedRequest, Observation, RequestContent, StopCause,

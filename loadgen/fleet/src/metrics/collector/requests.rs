@@ -6,10 +6,10 @@ use protocol::endpoint::Endpoint;
 use protocol::id::EnrollmentToken;
 use protocol::pbx::call::Reply;
 use protocol::problem::ProblemCode;
-use record::population::ViolationRule;
-use record::traffic::{ErrorKind, LoggedRequest, Occurrences, Recorder, Sample, Violation};
-use record::{Class, Label as _, Micros, Outcome};
 use redaction::SecretSet;
+use results::population::ViolationRule;
+use results::traffic::{ErrorKind, LoggedRequest, Occurrences, Recorder, Sample, Violation};
+use results::{Class, Label as _, Micros, Outcome};
 
 use super::{Interference, MetricsCollector, Origin};
 use crate::evidence::{AgentError, RejectionText, Source};

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use record::Micros;
-use record::run::RowCounts;
-use record::traffic::Sample;
+use results::Micros;
+use results::run::RowCounts;
+use results::traffic::Sample;
 
 use super::MetricsCollector;
 use crate::request_file::row::Row;

@@ -1,12 +1,12 @@
 //! Accounts for each request at the time when it was sent.
 
 use protocol::endpoint::Endpoint;
-use record::population::OperationEnd;
-use record::traffic::{
+use results::population::OperationEnd;
+use results::traffic::{
     ContentKind, Ending, Occurrence, Origin, Sample, Sender, SentRecorder, SentRequests, Symptom,
     Waiting, WrongResponses,
 };
-use record::{Micros, Outcome};
+use results::{Micros, Outcome};
 
 use super::MetricsCollector;
 use super::agent::{AgentState, FailurePeriod};

@@ -1,8 +1,8 @@
 //! Agent states and the gauges that count them.
 
-use record::Micros;
-use record::population::IdleWhy;
-use record::traffic::Gauge;
+use results::Micros;
+use results::population::IdleWhy;
+use results::traffic::Gauge;
 
 use super::MetricsCollector;
 

@@ -1,8 +1,8 @@
 //! Sync statistics: deficit, staleness and recovery.
 
-use record::population::{Syncs, ViolationRule};
-use record::traffic::{Gauge, Recorder};
-use record::{Micros, Window};
+use results::population::{Syncs, ViolationRule};
+use results::traffic::{Gauge, Recorder};
+use results::{Micros, Window};
 
 use super::MetricsCollector;
 

@@ -10,11 +10,11 @@ use fleet_sim::invariants::Context;
 use protocol::endpoint::Endpoint;
 use protocol::id::{AgentVersion, Generation};
 use protocol::pbx::operation::OperationKind;
-use record::population::{
+use results::population::{
     AgentName, Kind, Offenders, OperationEnd, Period, ViolationKind, ViolationRule, WorstAgents,
 };
-use record::traffic::{Gauge, Recorder, Sample};
-use record::{Micros, Outcome, Window};
+use results::traffic::{Gauge, Recorder, Sample};
+use results::{Micros, Outcome, Window};
 
 use super::*;
 

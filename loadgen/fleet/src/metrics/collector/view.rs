@@ -2,9 +2,9 @@
 
 use std::collections::VecDeque;
 
-use record::Micros;
-use record::population::{AgentLog, AgentName, AgentRow, IdleWhy};
-use record::traffic::Gauge;
+use results::Micros;
+use results::population::{AgentLog, AgentName, AgentRow, IdleWhy};
+use results::traffic::Gauge;
 
 use super::MetricsCollector;
 

@@ -1,8 +1,8 @@
 //! Support for a capacity search, which pauses agents and measures one window after another.
 
-use record::population::{Recovery, Syncs};
-use record::traffic::Gauge;
-use record::{Micros, Window};
+use results::population::{Recovery, Syncs};
+use results::traffic::Gauge;
+use results::{Micros, Window};
 
 use super::MetricsCollector;
 use super::agent::SyncCoverage;

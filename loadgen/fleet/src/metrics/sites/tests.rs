@@ -1,4 +1,4 @@
-use record::run::Unavailable;
+use results::run::Unavailable;
 
 use super::*;
 
@@ -82,7 +82,7 @@ fn run_stops_unless_the_scenario_provides_for_the_missing_site() {
 #[test]
 fn declared_failure_does_not_stop_the_run() {
     let mut scenario = scenario("{ enrolled = { exactly = 'all' } }");
-    let declaration = record::Declaration {
+    let declaration = results::Declaration {
         name: scenario.expect[0].text(),
         reason: "one site is missing".to_owned(),
     };

@@ -6,7 +6,7 @@ use protocol::checkin::{Reply, SiteId};
 use scenario::fault::{Fault, Snapshot};
 
 use super::{Checks, Exchange, Recent};
-use record::invariant::Invariant;
+use results::invariant::Invariant;
 
 /// Five passes and a closing check-in (CHK-5).
 const PER_RUN_MAX: u32 = 6;

@@ -7,7 +7,7 @@ use protocol::pbx::sync::{DesiredState, SyncReport};
 use protocol::verified::ReleaseKeys;
 
 use super::{Checks, Exchange, Recent};
-use record::invariant::Invariant;
+use results::invariant::Invariant;
 
 /// A document that the portal has sent. A valid form of a generation takes precedence over an
 /// invalid one.

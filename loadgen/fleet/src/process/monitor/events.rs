@@ -6,7 +6,7 @@ use protocol::pbx::operation::{EventState, OperationEvent, OperationKind, Step};
 use protocol::time::Timestamp;
 
 use super::{Checks, Exchange, Recent};
-use record::invariant::Invariant;
+use results::invariant::Invariant;
 
 #[derive(Default)]
 pub(super) struct Events(Recent<OperationId, Operation>);

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use record::Micros;
+use results::Micros;
 
 use super::{Checks, Exchange};
-use record::invariant::Invariant;
+use results::invariant::Invariant;
 
 /// The requests that may exceed the rate of one in each of the agent's seconds.
 const REQUEST_BURST: u32 = 100;

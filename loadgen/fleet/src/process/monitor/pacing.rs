@@ -8,11 +8,11 @@ use protocol::endpoint::Endpoint;
 use protocol::hash::Sha256Hex;
 use protocol::pbx::call::RetryAfter;
 use protocol::problem::ProblemCode;
-use record::{Micros, Outcome};
+use results::{Micros, Outcome};
 
 use super::backoff::least_sum;
 use super::{Checks, Exchange, Recent};
-use record::invariant::Invariant;
+use results::invariant::Invariant;
 
 /// The average interval below which syncs are too frequent, and how many may be early, for example
 /// after an operation.

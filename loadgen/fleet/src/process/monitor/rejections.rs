@@ -5,10 +5,10 @@ use std::time::Duration;
 use protocol::endpoint::Endpoint;
 use protocol::hash::Sha256Hex;
 use protocol::problem::ProblemCode;
-use record::population::IdleWhy;
+use results::population::IdleWhy;
 
 use super::{Checks, Exchange, Recent};
-use record::invariant::Invariant;
+use results::invariant::Invariant;
 
 const ATTEMPTS_MAX: u32 = 3;
 /// How long a request to another endpoint may already have been on its way.

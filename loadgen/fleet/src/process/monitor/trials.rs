@@ -4,10 +4,10 @@
 use std::time::Duration;
 
 use protocol::id::AgentVersion;
-use record::Micros;
+use results::Micros;
 
 use super::{Checks, Exchange, Recent};
-use record::invariant::Invariant;
+use results::invariant::Invariant;
 
 const BAN: Duration = Duration::from_hours(6);
 

@@ -1,6 +1,6 @@
 use protocol::problem::ProblemCode;
-use record::Outcome;
-use record::traffic::{ErrorKind, Occurrences};
+use results::Outcome;
+use results::traffic::{ErrorKind, Occurrences};
 
 use super::*;
 

@@ -2,7 +2,7 @@
 
 use portal_core::control::{Control, TokenLine, TokensInput};
 use protocol::id::{AgentId, ClusterId, NodeName};
-use record::population::IndexRange;
+use results::population::IndexRange;
 use scenario::Population;
 use serde::{Deserialize, Serialize};
 

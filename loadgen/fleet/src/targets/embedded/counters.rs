@@ -1,8 +1,8 @@
 //! The portal's counters and CPU time.
 
 use portal_core::control::{Control, Counters};
-use record::Outcome;
-use record::traffic::PortalCounters;
+use results::Outcome;
+use results::traffic::PortalCounters;
 use serde::{Deserialize, Serialize};
 
 use super::EmbeddedPortal;

@@ -4,7 +4,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use portal_core::control::Control;
-use record::traffic::PortalCounters;
+use results::traffic::PortalCounters;
 
 use super::PortalSetup;
 use crate::request_file::PortalFaults;

@@ -8,8 +8,8 @@ use mock_portal::tls::Certificate;
 use mock_portal::{Config, Server};
 use portal_core::manager::KeyInput;
 use protocol::endpoint::Endpoint;
-use record::population::AgentName;
-use record::{Micros, Outcome};
+use results::population::AgentName;
+use results::{Micros, Outcome};
 use scenario::fault::Fault;
 
 use super::PortalSetup;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use protocol::id::ClusterId;
-use record::pluralize;
+use results::pluralize;
 
 /// How many clusters a note names.
 const NAMED_MAX: usize = 3;

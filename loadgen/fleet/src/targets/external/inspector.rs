@@ -15,7 +15,7 @@ use protocol::pbx::call::{BrokenBody, Reply, read_reply};
 use protocol::pbx::operation::{OperationOffer, ParamsError};
 use protocol::pbx::sync::{DesiredState, DocumentError};
 use protocol::verified::{ReleaseKeys, SignedManifest};
-use record::traffic::Violation;
+use results::traffic::Violation;
 use serde_json::value::RawValue;
 use serde_json::{Map, Value, json};
 use twox_hash::XxHash3_128;

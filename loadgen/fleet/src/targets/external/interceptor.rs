@@ -22,8 +22,8 @@ use protocol::dialect::{Dialect, InvalidParts};
 use protocol::endpoint::{Endpoint, route};
 use protocol::time::Timestamp;
 use protocol::verified::ReleaseKeys;
-use record::traffic::ResponseSource;
-use record::{Micros, Outcome};
+use results::traffic::ResponseSource;
+use results::{Micros, Outcome};
 use scenario::fault::{Document, Fault};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 

@@ -8,7 +8,7 @@ use futures_util::FutureExt as _;
 use protocol::checkin::EntityTag;
 use protocol::id::{AgentId, Generation, OperationId};
 use protocol::time::Timestamp;
-use record::Micros;
+use results::Micros;
 use scenario::fault::Injection;
 
 use super::{Partition, ms};

@@ -3,8 +3,8 @@
 
 use agent_core::log_event::Severity;
 use agent_core::machine::{Action, Evidence, Input, Machine, Wake, WakeReason};
-use record::Label as _;
-use record::traffic::Gauge;
+use results::Label as _;
+use results::traffic::Gauge;
 use serde::Serialize;
 use serde_json::{Value, json};
 

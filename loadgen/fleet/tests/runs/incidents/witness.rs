@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use record::diagnosis::{Incident, Recovery, Row};
-use record::traffic::Symptom;
+use results::diagnosis::{Incident, Recovery, Row};
+use results::traffic::Symptom;
 
 use super::log::{End, Request};
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use protocol::id::{AgentVersion, Generation, OperationId};
-use record::Micros;
+use results::Micros;
 use scenario::Scenario;
 use scenario::expect::each_agent::{
     EachAgent, EndedRequest, Observation, Standing, StopCause, Trigger,

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use protocol::id::{Generation, OperationId};
-use record::Micros;
+use results::Micros;
 use scenario::expect::each_agent::{
     AgentMonitor, DocumentStatus, EachAgent, EndedRequest, Observation, Reaction, RequestContent,
     Standing, StepDocument, Subject,

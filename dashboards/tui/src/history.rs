@@ -1,0 +1,154 @@
+//! The data for the charts: one point per second for the last ten minutes. In the replay of a long
+//! run, the points are further apart.
+
+use std::collections::VecDeque;
+
+use protocol::endpoint::Endpoint;
+use results::snapshot::{GeneratorUsage, Percentiles, Rate, Snapshot, successes};
+use results::{ByLabel, Micros};
+
+/// The maximum number of points.
+pub const POINTS_MAX: usize = 600;
+
+/// The charted values of one second.
+#[derive(Debug, Clone)]
+pub struct Point {
+    pub at: Micros,
+    /// Syncs that were due.
+    pub offered: u64,
+    /// Syncs that succeeded, if known.
+    pub done: Option<u64>,
+    /// Latencies by endpoint.
+    pub times: ByLabel<Endpoint, Times>,
+    /// The generator's lateness.
+    pub lateness: Option<Percentiles>,
+    /// The generator's resource usage, if known.
+    pub generator: Option<GeneratorUsage>,
+}
+
+/// The latencies of one endpoint in one second.
+#[derive(Debug, Clone, Copy, PartialEq, Default)]
+pub struct Times {
+    /// Measured from the scheduled start.
+    pub response: Option<Percentiles>,
+    /// Measured from the first byte sent.
+    pub service: Option<Percentiles>,
+}
+
+/// The kind of latency.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Time {
+    /// Measured from the scheduled start.
+    Response,
+    /// Measured from the first byte sent.
+    Service,
+}
+
+/// A charted percentile.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Quantile {
+    P50,
+    P95,
+    P99,
+}
+
+impl Quantile {
+    pub const ALL: [Quantile; 3] = [Quantile::P50, Quantile::P95, Quantile::P99];
+
+    /// The label, such as `p99`.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Quantile::P50 => "p50",
+            Quantile::P95 => "p95",
+            Quantile::P99 => "p99",
+        }
+    }
+
+    /// Selects this percentile's value.
+    pub const fn of(self, percentiles: &Percentiles) -> Micros {
+        match self {
+            Quantile::P50 => percentiles.p50,
+            Quantile::P95 => percentiles.p95,
+            Quantile::P99 => percentiles.p99,
+        }
+    }
+}
+
+impl Times {
+    pub const fn get(&self, time: Time) -> Option<Percentiles> {
+        match time {
+            Time::Response => self.response,
+            Time::Service => self.service,
+        }
+    }
+}
+
+/// The numbers of due and of successful syncs in the last second, for both protocols.
+pub fn syncs(snapshot: &Snapshot) -> (u64, Option<u64>) {
+    let rates: [&Rate; 2] =
+        [Endpoint::Sync, Endpoint::CheckIn].map(|endpoint| &snapshot.last_second[endpoint]);
+    (
+        rates.iter().map(|rate| rate.planned).sum(),
+        successes(rates.into_iter()),
+    )
+}
+
+/// The points of the last ten minutes, oldest first.
+#[derive(Debug, Clone, Default)]
+pub struct History(VecDeque<Point>);
+
+impl History {
+    /// Appends a point, and evicts the oldest one if the history is full.
+    pub fn push(&mut self, snapshot: &Snapshot) {
+        if self.0.len() == POINTS_MAX {
+            self.0.pop_front();
+        }
+        let (offered, succeeded) = syncs(snapshot);
+        let times = snapshot.last_second.iter().map(|(endpoint, rate)| {
+            let times = Times {
+                response: rate.response,
+                service: rate.service,
+            };
+            (endpoint, times)
+        });
+        self.0.push_back(Point {
+            at: snapshot.at,
+            offered,
+            done: succeeded,
+            times: times.collect(),
+            lateness: snapshot.lateness,
+            generator: snapshot.generator,
+        });
+    }
+
+    /// Extracts one value from each point.
+    pub fn curve<T>(&self, value: impl Fn(&Point) -> Option<T>) -> Vec<Option<T>> {
+        self.0.iter().map(value).collect()
+    }
+
+    /// The time from the first point to the last one.
+    pub fn length(&self) -> Micros {
+        match (self.0.front(), self.0.back()) {
+            (Some(first), Some(last)) => last.at.since(first.at),
+            _ => Micros::ZERO,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn history_is_limited_to_ten_minutes() {
+        let mut history = History::default();
+        for second in 0..700 {
+            let mut snapshot = Snapshot::default();
+            snapshot.last_second[Endpoint::Sync].planned = second;
+            history.push(&snapshot);
+        }
+        let offered = history.curve(|point| Some(point.offered));
+        assert_eq!(offered.len(), POINTS_MAX);
+        assert_eq!((offered[0], offered[599]), (Some(100), Some(699)));
+    }
+}

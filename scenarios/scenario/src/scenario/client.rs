@@ -1,0 +1,126 @@
+//! The HTTP client of each population.
+
+use std::collections::BTreeMap;
+
+use results::traffic::HttpClient;
+
+use super::validated::Scenario;
+use crate::format::raw;
+use crate::setup::population::Population;
+
+pub(super) const CLIENT: &str = "--client";
+
+/// The `client` settings, for which the released [`Population`] has no field.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct ClientSettings {
+    by_population: BTreeMap<String, HttpClient>,
+    /// `--client`, which replaces each population's setting.
+    pub(super) option: Option<HttpClient>,
+}
+
+impl ClientSettings {
+    pub(super) fn of(raw: &raw::Scenario) -> Self {
+        let populations = raw.population.valid().into_iter().flat_map(|it| &it.value);
+        let by_population = populations
+            .filter_map(|population| {
+                let name = &population.value.name.valid()?.value.0;
+                Some((name.clone(), population.value.client.valid()?.value))
+            })
+            .collect();
+        Self {
+            by_population,
+            option: None,
+        }
+    }
+}
+
+impl Scenario {
+    /// The client that the population's simulated agents use in a live run.
+    pub fn client_of(&self, population: &Population) -> HttpClient {
+        let written = self.written_client(population);
+        self.clients.option.unwrap_or(written)
+    }
+
+    /// Each population's client according to the file, whatever `--client` says.
+    pub(super) fn written_clients(&self) -> impl Iterator<Item = HttpClient> {
+        self.populations.iter().map(|it| self.written_client(it))
+    }
+
+    fn written_client(&self, population: &Population) -> HttpClient {
+        let written = self.clients.by_population.get(&population.name);
+        written.copied().unwrap_or(HttpClient::Default)
+    }
+
+    /// The populations whose simulated agents use Go's client.
+    pub fn go_populations(&self) -> impl Iterator<Item = &Population> {
+        self.populations
+            .iter()
+            .filter(|it| self.client_of(it) == HttpClient::Go)
+    }
+
+    /// The option or key that selects Go's client, as a message names it.
+    pub(crate) fn go_client_setting(&self) -> &'static str {
+        match self.clients.option {
+            Some(_) => "`--client go`",
+            None => "`client = \"go\"`",
+        }
+    }
+
+    /// The note for a run in virtual time, if the scenario selects Go's client.
+    pub fn unused_client_note(&self) -> Option<String> {
+        self.go_populations().next()?;
+        Some(format!(
+            "{} has no effect in virtual time, which has no HTTP or TLS; use `loadgen run`",
+            self.go_client_setting()
+        ))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Adjustments;
+
+    const TEXT: &str = "name = 's'\nduration = '1m'\nexpect = [{ enrolled.exactly = 'all' }]\n\
+                        population = [{ name = 'a', count = 1 }, { name = 'b', count = 1, client = 'go' }]";
+
+    fn clients(scenario: &Scenario) -> Vec<HttpClient> {
+        scenario
+            .populations
+            .iter()
+            .map(|it| scenario.client_of(it))
+            .collect()
+    }
+
+    #[test]
+    fn option_replaces_the_settings_and_reaches_workers() {
+        use HttpClient::{Default, Go};
+        for (option, expected) in [
+            (None, [Default, Go]),
+            (Some(Go), [Go, Go]),
+            (Some(Default), [Default, Default]),
+        ] {
+            let adjustments = Adjustments::default().with_client(option);
+            let scenario = Scenario::parse_with("s", TEXT, adjustments).unwrap();
+            assert_eq!(clients(&scenario), expected);
+            let copy = Scenario::parse_redacted("s", &scenario.text, scenario.adjustments());
+            assert_eq!(clients(&copy.unwrap()), expected);
+            let stored = scenario.stored_overrides().remove(CLIENT);
+            assert_eq!(stored, option.map(|it| it.to_string()));
+            assert_eq!(
+                scenario.unused_client_note().is_some(),
+                expected.contains(&Go)
+            );
+        }
+    }
+
+    #[test]
+    fn unknown_client_is_rejected() {
+        let errors = Scenario::parse("s", &TEXT.replace("'go'", "'curl'")).unwrap_err();
+        let message = errors.to_string();
+        assert!(
+            message.contains("population[1].client") && message.contains("default, go"),
+            "{message}"
+        );
+    }
+}
