@@ -102,7 +102,7 @@ pub(crate) fn search(options: Options, program: Program) -> Result<Exit, Usage> 
     let settings = options.search.settings(&options.live.scenario)?;
     let observer = options.observe.observer(&options.live.target)?;
     let mut scenario = load_for_live_run(&options.live)?.scenario;
-    scenario.is_observed = observer.is_active();
+    scenario.spec.is_observed = observer.is_active();
     let frontend = Frontend {
         version: VERSION,
         commit: COMMIT,

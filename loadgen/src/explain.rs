@@ -165,7 +165,7 @@ fn timeline(scenario: &Scenario) -> Vec<String> {
 pub(crate) fn obstacles(scenario: &Scenario) -> Vec<String> {
     // Whether a run has `--observe` is not up to the file.
     let mut scenario = scenario.clone();
-    scenario.is_observed = true;
+    scenario.spec.is_observed = true;
     scenario
         .obstacles(PortalKind::Embedded, &Unavailable::new())
         .reasons()

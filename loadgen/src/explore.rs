@@ -16,13 +16,13 @@ use fleet_cli::run::{
     RESULTS, check_result_directory, create_listener, create_result_directory, decision_json,
     not_started, print_verdict,
 };
-use results::{Exit, Findings, Micros, decide, pluralize};
+use results::{Decision, Exit, Micros, pluralize};
+use scenario::RunSpec;
 use scenario::draft::Draft;
-use scenario::finding::Check;
-use scenario::shrink::Case;
-use scenario::{Assignment, Overrides, Parameters, Scenario, read_duration};
+use scenario::{Assignment, Parameters, Scenario, read_duration};
 use serde_json::{Value, json};
 use tokio::time::{Instant, interval_at, sleep_until};
+use verdict::shrink::Case;
 
 use crate::cli::SEED_MAX;
 use crate::output_file::write_scenario;
@@ -155,9 +155,9 @@ pub(crate) fn explore(options: ExploreOptions) -> Result<Exit, Usage> {
     fleet.remove("/warm_up");
     fleet.set("expect", json!([{"duplicate_identities": {"at_most": 0}}]));
     let default = DEFAULT_AGENTS.max(scenario.populations.len() as u64);
-    let overrides = Overrides {
+    let overrides = RunSpec {
         agents: agents.or((scenario.agents() > default).then_some(default)),
-        ..Overrides::default()
+        ..RunSpec::default()
     };
 
     let source = fleet.to_string();
@@ -240,7 +240,7 @@ fn execute(
         let shrunk = found
             .findings
             .iter()
-            .map(|(_, case)| scenario::shrink::shrink(case.clone(), &*worker));
+            .map(|(_, case)| verdict::shrink::shrink(case.clone(), &*worker));
         let shrunk: Vec<Case> = shrunk.collect();
         Ok::<_, Usage>((found, shrunk))
     });
@@ -263,7 +263,6 @@ fn execute(
     let joined = joined.unwrap_or_else(|error| resume_unwind(error.into_panic()));
     let (found, shrunk) = joined?;
 
-    let mut findings = Findings::default();
     let mut reports = Vec::new();
     let mut out = None;
     for ((seed, original), case) in found.findings.iter().zip(&shrunk) {
@@ -283,22 +282,14 @@ fn execute(
             print_finding(&report, original, case);
         }
         reports.push(report);
-        match case.failure.check {
-            Check::Expectation(_) => findings.not_held.push(case.failure.message.clone()),
-            _ => findings.broken.push(case.failure.message.clone()),
-        }
     }
     let runs = found.schedules;
-    if explorer.is_stopped() {
-        findings.interrupted.push(match shrunk.len() {
-            0 => format!("interrupted after {}", pluralize(runs, "run")),
-            _ => "interrupted; the scenarios above fail, but may not be the smallest".to_owned(),
+    let failures: Vec<_> = shrunk.iter().map(|case| &case.failure).collect();
+    let decision =
+        verdict::finding::decide(&failures, runs, explorer.is_stopped()).unwrap_or_else(|| {
+            let (exit, reason) = without_failure(runs);
+            Decision { exit, reason }
         });
-    }
-    let mut decision = decide(&findings);
-    if decision.exit == Exit::Held {
-        (decision.exit, decision.reason) = without_failure(runs);
-    }
     if options.json {
         let mut object = decision_json(&decision, None);
         object["runs"] = runs.into();

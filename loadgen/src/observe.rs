@@ -42,7 +42,7 @@ impl ObserveArgs {
 /// Records whether the scenario's `metric` expectations get reads. A shard cannot know that,
 /// because one other shard with `--observe` is enough.
 pub(crate) fn mark_observed(scenario: &mut Scenario, is_observing: bool, is_shard: bool) {
-    scenario.is_observed = is_observing || is_shard;
+    scenario.spec.is_observed = is_observing || is_shard;
     if is_shard && !is_observing && !scenario.expected_metrics().is_empty() {
         fleet_cli::output::print_diagnostic(
             "note: the `metric` expectations are judged only if one other shard has --observe",

@@ -28,10 +28,11 @@ use fleet_cli::run::{
 use fleet_cli::summary::print_summary;
 use fleet_sim::simulation::Wire;
 use results::run::Unavailable;
-use results::{Decision, Exit, Findings, Micros, decide};
+use results::{Decision, Exit, Micros};
 use scenario::{PortalKind, Scenario};
 use tokio::runtime::Runtime;
 use tokio::time::{Instant, Interval, interval_at};
+use verdict::Ending;
 
 use self::sweep::run_sweep;
 use crate::cli::{SimOptions, WireChoice};
@@ -111,10 +112,7 @@ pub(crate) fn warnings(scenario: &Scenario) -> Vec<String> {
 
 /// The decision for one of several runs, which a panic must not stop.
 pub(crate) fn panicked(panic: &(dyn Any + Send)) -> Decision {
-    decide(&Findings {
-        broken: vec![format!("the simulation panicked: {}", panic_message(panic))],
-        ..Findings::default()
-    })
+    Ending::SimulationPanicked(panic_message(panic)).decide()
 }
 
 pub(crate) fn panic_message(panic: &(dyn Any + Send)) -> &str {
@@ -149,10 +147,7 @@ fn abort(options: &SimOptions, seed: u64, problems: Vec<String>) -> Exit {
     if !options.output.json {
         return not_started(problems, false);
     }
-    let decision = decide(&Findings {
-        preflight: problems,
-        ..Findings::default()
-    });
+    let decision = Ending::NotStarted(&problems).decide();
     print_seed_json(decision_json(&decision, None), options, seed);
     decision.exit
 }

@@ -16,7 +16,7 @@ use portal_core::manager::{Manager, ManagerSettings};
 use portal_core::{Changes, Portal, Settings};
 use protocol::dialect::Dialect;
 use protocol::endpoint::Endpoint;
-use results::Outcome;
+use protocol::outcome::Outcome;
 use results::traffic::PortalCounters;
 use rustls::ServerConfig;
 use serde::Serialize;

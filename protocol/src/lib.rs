@@ -23,14 +23,17 @@
 //! ```
 
 pub mod checkin;
+pub mod client;
 pub mod dialect;
 pub mod endpoint;
 pub mod hash;
 pub mod id;
 pub mod json;
 pub mod key_file;
+pub mod label;
 pub mod limits;
 pub mod mutant;
+pub mod outcome;
 pub mod pbx;
 pub mod problem;
 pub mod seal;

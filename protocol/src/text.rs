@@ -1,6 +1,10 @@
 //! Makes text from a server or a user safe to print, and describes response headers that an agent
 //! cannot work with.
 
+mod invisible;
+
+pub use self::invisible::{SourceLine, describe_invisible};
+
 use std::fmt::Write as _;
 
 /// The length to which a message cuts a header value that it quotes.

@@ -4,8 +4,6 @@
 //! These modules use no other folder.
 
 pub(crate) mod histogram;
-pub(crate) mod invisible;
 pub(crate) mod label;
 pub(crate) mod micros;
-pub(crate) mod outcome;
 pub(crate) mod text;

@@ -7,7 +7,7 @@
 
 use protocol::string_enum;
 
-use crate::base::label::Label;
+use protocol::label::Label;
 
 string_enum! {
     /// A metric. [`Metric::help`] describes each one.
@@ -70,7 +70,7 @@ string_enum! {
     pub enum Dimension ("dimension") {
         /// [`protocol::endpoint::Endpoint`].
         Endpoint = "endpoint",
-        /// [`crate::Outcome`].
+        /// [`protocol::outcome::Outcome`].
         Outcome = "outcome",
         /// `full` or `resumed`.
         Handshake = "handshake",

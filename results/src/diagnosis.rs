@@ -31,11 +31,11 @@ pub use self::incidents::{
     FailedExpectation, INCIDENTS_SHOWN, Incident, Measure, Problem, Recovery, Row,
 };
 use crate::base::micros::{Micros, Window};
-use crate::base::outcome::Outcome;
 use crate::recording::population::population_part::PopulationPart;
 use crate::recording::traffic::breakdown::Breakdown;
 use crate::recording::traffic::sent::{Origin, SentRequests};
 use crate::recording::traffic::series::Series;
+use protocol::outcome::Outcome;
 
 string_enum! {
     /// A kind of incident, or a pattern in the portal's response times.

@@ -27,7 +27,6 @@ mod result_file;
 // The folders group the modules by subject, and each header says what its folder may use. From the
 // bottom up, they are `base`, `recording`, `judging` and `diagnosis`, `result_file`, and
 // `presenting`. Their public modules are offered at the root.
-pub use crate::base::invisible::{SourceLine, describe_invisible};
 pub use crate::base::micros::{Window, describe_offset};
 pub use crate::base::text::{grouped, pluralize};
 pub use crate::judging::caption::Caption;
@@ -43,7 +42,6 @@ pub use crate::judging::failed_checks::{
 };
 pub use crate::judging::statistics::{Distribution, EndpointStatistics, Peak, SUSPECT_SHARE};
 pub use crate::judging::titles::{Title, Titles};
-pub use crate::judging::verdict::decide_runs;
 pub use crate::presenting::columns::is_built_in_column;
 pub use crate::presenting::dashboard::Dashboard;
 pub use crate::presenting::progress_period::ProgressPeriod;
@@ -57,11 +55,10 @@ pub use judging::{capacity, invariant};
 pub use presenting::{exposition, replay, requests, snapshot, summary};
 
 pub use base::histogram::Histogram;
-pub use base::label::{ByLabel, Label};
+pub use base::label::ByLabel;
 pub use base::micros::Micros;
-pub use base::outcome::{Class, Outcome};
 pub use judging::evaluation::{Evaluation, Quantity};
-pub use judging::verdict::{Decision, Exit, Findings, Verdict, decide};
+pub use judging::verdict::{Decision, Exit, Verdict};
 pub use result_file::result::{MergeError, RunResult};
 
 /// Keeps a field out of the result file while it has its default value.

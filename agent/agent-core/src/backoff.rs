@@ -13,17 +13,17 @@ use crate::time::Monotonic;
 
 /// A counter of consecutive failures.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Backoff {
+pub(crate) struct Backoff {
     failures: u32,
 }
 
 impl Backoff {
-    pub fn failures(self) -> u32 {
+    pub(crate) fn failures(self) -> u32 {
         self.failures
     }
 
     /// Records a failure and returns the delay before the next attempt, in milliseconds.
-    pub fn fail(&mut self, limits: &Limits, rng: &mut SeededRng) -> u64 {
+    pub(crate) fn fail(&mut self, limits: &Limits, rng: &mut SeededRng) -> u64 {
         if mutant!("begins-its-backoff-anew") && self.failures == 3 {
             self.succeed();
         }
@@ -41,7 +41,7 @@ impl Backoff {
     }
 
     /// Resets the failure count.
-    pub fn succeed(&mut self) {
+    pub(crate) fn succeed(&mut self) {
         if !mutant!("never-forgets-a-failure") {
             self.failures = 0;
         }
@@ -50,7 +50,7 @@ impl Backoff {
 
 /// The minimum and maximum delay in milliseconds after `failures` consecutive failures (at least
 /// 1).
-pub fn bounds_ms(limits: &Limits, failures: u32) -> (u64, u64) {
+pub(crate) fn bounds_ms(limits: &Limits, failures: u32) -> (u64, u64) {
     let doublings = failures.saturating_sub(1).min(u64::BITS - 1);
     let base = limits
         .backoff_first_ms

@@ -14,7 +14,6 @@ use protocol::id::{
 use protocol::pbx::operation::{OperationKind, Reason, Step};
 use protocol::pbx::sync::{AddonReport, AddonState, DocumentResult, OperationState};
 use protocol::problem::ProblemCode;
-use results::catalogue::Metric;
 
 use crate::checkin::log_event::LogEvent as CheckInEvent;
 use crate::effect::FieldPath;
@@ -377,50 +376,6 @@ impl fmt::Display for LogEvent {
 }
 
 impl LogEvent {
-    /// The metric that counts this event, if any.
-    pub fn metric(&self) -> Option<Metric> {
-        match self {
-            Self::Booted { .. } => Some(Metric::AgentBoots),
-            Self::BackedOff { .. } => Some(Metric::AgentBackoffs),
-            Self::PortalWait { .. } => Some(Metric::AgentPortalWaits),
-            Self::SignedAgain { .. } => Some(Metric::AgentResigns),
-            Self::ClockCorrected { .. } => Some(Metric::AgentClockCorrections),
-            Self::Revoked { .. } => Some(Metric::AgentRevocations),
-            Self::ProtocolTooOld { .. } => Some(Metric::AgentProtocolTooOld),
-            Self::Enrolled { .. } => Some(Metric::AgentEnrollments),
-            Self::EnrollmentGivenUp { .. } => Some(Metric::AgentEnrollmentsGivenUp),
-            Self::Document { .. } => Some(Metric::AgentDocuments),
-            Self::OperationEnded { .. } => Some(Metric::AgentOperations),
-            Self::StepEnded { .. } => Some(Metric::AgentSteps),
-            Self::KeysRotated { .. } => Some(Metric::AgentKeyRotations),
-            Self::EventUndeliverable { .. } => Some(Metric::AgentEventsUndeliverable),
-            Self::StoreFailed { .. } => Some(Metric::AgentStoreFailures),
-            Self::TaskFailed { .. } => Some(Metric::AgentTaskFailures),
-            Self::UnreadableRetryAfter { .. }
-            | Self::RequestRefused { .. }
-            | Self::OtherKeyTried
-            | Self::RevocationLifted
-            | Self::NoToken
-            | Self::BootstrapUnopenable { .. }
-            | Self::AgentVersionWanted { .. }
-            | Self::Addon(_)
-            | Self::OperationAccepted { .. }
-            | Self::OperationAnsweredAgain { .. }
-            | Self::OperationChanged { .. }
-            | Self::OperationForAnother { .. }
-            | Self::EventsDropped { .. }
-            | Self::StoreRecovered
-            | Self::UpdateBegun { .. }
-            | Self::Updated { .. }
-            | Self::UpdateFailed { .. }
-            | Self::UpdateRefused { .. }
-            | Self::Leadership { .. }
-            | Self::K3sRestarted
-            | Self::TaskOverdue { .. }
-            | Self::CheckIn(_) => None,
-        }
-    }
-
     pub fn severity(&self) -> Severity {
         match self {
             Self::Revoked { .. } | Self::EnrollmentGivenUp { .. } | Self::NoToken => {

@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use http::header::{CONNECTION, CONTENT_LENGTH, HOST, TRANSFER_ENCODING, USER_AGENT};
 use http::{HeaderMap, HeaderName, HeaderValue};
 use protocol::dialect::{Dialect, DialectFile};
-use results::SourceLine;
+use protocol::text::SourceLine;
 use rustls::ClientConfig;
 use serde::{Deserialize, Serialize};
 

@@ -5,7 +5,7 @@
 
 use std::io;
 
-use results::Outcome;
+use protocol::outcome::Outcome;
 
 use crate::transport::ResponseError;
 

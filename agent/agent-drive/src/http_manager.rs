@@ -11,7 +11,7 @@ use http::{HeaderMap, HeaderValue, Method};
 use protocol::checkin::report::Daemon;
 use protocol::checkin::{self, CheckIn, Reply, ServiceReport, read_reply};
 use protocol::endpoint::Endpoint;
-use results::Outcome;
+use protocol::outcome::Outcome;
 
 use crate::intercept::{Intercepted, Interceptor};
 use crate::meter::{InFlightCall, Meter};

@@ -15,11 +15,11 @@ use protocol::dialect::{Dialect, HeaderValues, RequestValues, SignedRequest};
 use protocol::endpoint::Endpoint;
 use protocol::id::{ClusterId, NodeName};
 use protocol::json::JsonError;
+use protocol::outcome::Outcome;
 use protocol::pbx::cache::{ReplyReader, RequestWriter};
 use protocol::pbx::call::{BrokenBody, Reply, Request, read_reply};
 use protocol::sign::Signature;
 use protocol::time::Timestamp;
-use results::Outcome;
 
 use crate::intercept::{Intercepted, Interceptor};
 use crate::meter::{InFlightCall, Meter};

@@ -6,7 +6,7 @@ use std::fmt::Debug;
 use std::pin::Pin;
 
 use agent_core::machine::Stamp;
-use results::Outcome;
+use protocol::outcome::Outcome;
 
 use crate::failure::Failure;
 use crate::observe::Observer;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use agent_core::time::Monotonic;
 use protocol::endpoint::Endpoint;
-use results::Outcome;
+use protocol::outcome::Outcome;
 use tokio::time::Instant;
 
 use crate::observe::Observer;

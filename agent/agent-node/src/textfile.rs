@@ -22,14 +22,14 @@ const LOCATION: &str = "metrics-path";
 
 /// The gauges of one file.
 #[derive(Debug, Default)]
-pub struct Textfile {
+pub(crate) struct Textfile {
     families: Vec<(&'static str, String)>,
 }
 
 impl Textfile {
     /// Adds a sample. Samples with the same name need different label values, and can be added in
     /// any order.
-    pub fn gauge(
+    pub(crate) fn gauge(
         &mut self,
         name: &'static str,
         help: &'static str,
@@ -64,7 +64,7 @@ impl Textfile {
     ///
     /// # Errors
     /// Fails if the directory is missing or cannot be written. The file then keeps its samples.
-    pub fn write(&self, file: &Path) -> io::Result<()> {
+    pub(crate) fn write(&self, file: &Path) -> io::Result<()> {
         let text = self.text();
         replace(file, &text).or_else(|error| match error.kind() {
             ErrorKind::StorageFull | ErrorKind::QuotaExceeded => {

@@ -5,7 +5,7 @@ use std::io::{self, Read};
 use std::path::Path;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
-use results::SourceLine;
+use protocol::text::SourceLine;
 use serde::de::DeserializeOwned;
 use zeroize::Zeroizing;
 

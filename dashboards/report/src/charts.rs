@@ -9,11 +9,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use protocol::endpoint::Endpoint;
+use protocol::label::Label as _;
 use results::capacity::{Capacity, Measurement};
 use results::diagnosis::Incident;
 use results::summary::finding_title;
 use results::traffic::{Gauge, LatencyKind};
-use results::{Label as _, Micros, RunResult, Window, pluralize};
+use results::{Micros, RunResult, Window, pluralize};
 use serde_json::Value;
 
 use crate::marks::{Kind, Mark};

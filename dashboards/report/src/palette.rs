@@ -1,7 +1,8 @@
 //! The colours of chart lines. Errors are red, and only success is green. All are legible on light
 //! and dark backgrounds.
 
-use results::{Label as _, Outcome};
+use protocol::label::Label as _;
+use protocol::outcome::Outcome;
 use serde::Serialize;
 
 /// For lines that are neither good nor bad.

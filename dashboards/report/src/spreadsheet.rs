@@ -1,6 +1,7 @@
 //! The CSV report: one value per row, with unformatted numbers.
 
-use results::{Details, Distribution, Label as _, RunResult, requests};
+use protocol::label::Label as _;
+use results::{Details, Distribution, RunResult, requests};
 
 use crate::{tables, text};
 

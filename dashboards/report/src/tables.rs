@@ -3,13 +3,15 @@
 use std::cmp::Reverse;
 
 use protocol::endpoint::Endpoint;
+use protocol::label::Label as _;
+use protocol::outcome::Outcome;
 use results::capacity::Measurement;
 use results::population::OperationEnd;
 use results::run::StepStatus;
 use results::traffic::{ErrorCount, ErrorKind, LoggedRequest, error_name};
 use results::{
-    Caption, Details, EndpointStatistics, Evaluation, Label as _, Micros, Outcome, Quantity,
-    RunResult, Verdict, grouped, invariant, pluralize, requests, summary,
+    Caption, Details, EndpointStatistics, Evaluation, Micros, Quantity, RunResult, Verdict,
+    grouped, invariant, pluralize, requests, summary,
 };
 use serde::Serialize;
 

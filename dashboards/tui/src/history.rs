@@ -8,11 +8,11 @@ use results::snapshot::{GeneratorUsage, Percentiles, Rate, Snapshot, successes};
 use results::{ByLabel, Micros};
 
 /// The maximum number of points.
-pub const POINTS_MAX: usize = 600;
+pub(crate) const POINTS_MAX: usize = 600;
 
 /// The charted values of one second.
 #[derive(Debug, Clone)]
-pub struct Point {
+pub(crate) struct Point {
     pub at: Micros,
     /// Syncs that were due.
     pub offered: u64,
@@ -28,7 +28,7 @@ pub struct Point {
 
 /// The latencies of one endpoint in one second.
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
-pub struct Times {
+pub(crate) struct Times {
     /// Measured from the scheduled start.
     pub response: Option<Percentiles>,
     /// Measured from the first byte sent.
@@ -37,7 +37,7 @@ pub struct Times {
 
 /// The kind of latency.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Time {
+pub(crate) enum Time {
     /// Measured from the scheduled start.
     Response,
     /// Measured from the first byte sent.
@@ -46,17 +46,17 @@ pub enum Time {
 
 /// A charted percentile.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Quantile {
+pub(crate) enum Quantile {
     P50,
     P95,
     P99,
 }
 
 impl Quantile {
-    pub const ALL: [Quantile; 3] = [Quantile::P50, Quantile::P95, Quantile::P99];
+    pub(crate) const ALL: [Quantile; 3] = [Quantile::P50, Quantile::P95, Quantile::P99];
 
     /// The label, such as `p99`.
-    pub const fn name(self) -> &'static str {
+    pub(crate) const fn name(self) -> &'static str {
         match self {
             Quantile::P50 => "p50",
             Quantile::P95 => "p95",
@@ -65,7 +65,7 @@ impl Quantile {
     }
 
     /// Selects this percentile's value.
-    pub const fn of(self, percentiles: &Percentiles) -> Micros {
+    pub(crate) const fn of(self, percentiles: &Percentiles) -> Micros {
         match self {
             Quantile::P50 => percentiles.p50,
             Quantile::P95 => percentiles.p95,
@@ -75,7 +75,7 @@ impl Quantile {
 }
 
 impl Times {
-    pub const fn get(&self, time: Time) -> Option<Percentiles> {
+    pub(crate) const fn get(&self, time: Time) -> Option<Percentiles> {
         match time {
             Time::Response => self.response,
             Time::Service => self.service,
@@ -84,7 +84,7 @@ impl Times {
 }
 
 /// The numbers of due and of successful syncs in the last second, for both protocols.
-pub fn syncs(snapshot: &Snapshot) -> (u64, Option<u64>) {
+pub(crate) fn syncs(snapshot: &Snapshot) -> (u64, Option<u64>) {
     let rates: [&Rate; 2] =
         [Endpoint::Sync, Endpoint::CheckIn].map(|endpoint| &snapshot.last_second[endpoint]);
     (
@@ -95,11 +95,11 @@ pub fn syncs(snapshot: &Snapshot) -> (u64, Option<u64>) {
 
 /// The points of the last ten minutes, oldest first.
 #[derive(Debug, Clone, Default)]
-pub struct History(VecDeque<Point>);
+pub(crate) struct History(VecDeque<Point>);
 
 impl History {
     /// Appends a point, and evicts the oldest one if the history is full.
-    pub fn push(&mut self, snapshot: &Snapshot) {
+    pub(crate) fn push(&mut self, snapshot: &Snapshot) {
         if self.0.len() == POINTS_MAX {
             self.0.pop_front();
         }
@@ -122,12 +122,12 @@ impl History {
     }
 
     /// Extracts one value from each point.
-    pub fn curve<T>(&self, value: impl Fn(&Point) -> Option<T>) -> Vec<Option<T>> {
+    pub(crate) fn curve<T>(&self, value: impl Fn(&Point) -> Option<T>) -> Vec<Option<T>> {
         self.0.iter().map(value).collect()
     }
 
     /// The time from the first point to the last one.
-    pub fn length(&self) -> Micros {
+    pub(crate) fn length(&self) -> Micros {
         match (self.0.front(), self.0.back()) {
             (Some(first), Some(last)) => last.at.since(first.at),
             _ => Micros::ZERO,

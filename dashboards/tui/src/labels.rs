@@ -1,7 +1,8 @@
 //! Display names of agent states and request outcomes.
 
+use protocol::label::Label as _;
+use protocol::outcome::Outcome;
 use results::traffic::{Gauge, RequestError};
-use results::{Label as _, Outcome};
 
 use crate::screen::strip_controls;
 use crate::text::with_spaces;

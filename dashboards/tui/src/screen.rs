@@ -22,7 +22,7 @@ use crate::trend::Trend;
 use crate::views::{self, AgentBrowser, KeyHints, View};
 
 /// The maximum number of log lines.
-pub const LOG_LINES_MAX: usize = 1_000;
+pub(crate) const LOG_LINES_MAX: usize = 1_000;
 /// The number of rows that Page Up and Page Down scroll.
 const PAGE: usize = 10;
 /// How long the status bar shows a message, in seconds of the run. The next key clears it earlier.

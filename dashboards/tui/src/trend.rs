@@ -124,7 +124,7 @@ impl Trend {
 #[cfg(test)]
 mod tests {
     use protocol::endpoint::Endpoint;
-    use results::Outcome;
+    use protocol::outcome::Outcome;
 
     use super::*;
 

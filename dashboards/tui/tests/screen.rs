@@ -8,6 +8,8 @@
 
 use proptest::prelude::*;
 use protocol::endpoint::Endpoint;
+use protocol::label::Label as _;
+use protocol::outcome::Outcome;
 use ratatui::Terminal;
 use ratatui::backend::TestBackend;
 use ratatui::buffer::Buffer;
@@ -19,9 +21,7 @@ use results::population::{
 use results::run::{Step, StepOutcome, StepStatus};
 use results::snapshot::{Arrivals, GeneratorUsage, LastSync, Percentiles, Rate, RunEnd, Snapshot};
 use results::traffic::Gauge;
-use results::{
-    Bound, Evaluation, Label as _, Micros, Outcome, Quantity, Verdict, ViolationDetails, Window,
-};
+use results::{Bound, Evaluation, Micros, Quantity, Verdict, ViolationDetails, Window};
 use tui::{Fault, FaultChoice, FaultRequest, InjectionError, Key, Screen, Theme, UserCommand};
 
 const COLORS: Theme = Theme {
@@ -444,7 +444,7 @@ fn rules_with_one_effect_share_a_band_that_names_it() {
     screen.set_faults(vec![rule("good"), rule("bad")]);
     screen.set_outline(tui::Outline {
         ordinary_steps: [0, 2].into(),
-        ..top::Outline::default()
+        ..tui::Outline::default()
     });
     let output = words(&render(&screen, 80, 24));
     // The rules may select the same agents, so the band has no count.
@@ -472,7 +472,7 @@ fn titled_expectations_show_their_state_and_value() {
     let titles = ["waits", "holds", "lags", "breaks"].map(|it| Some(it.to_owned()));
     screen.set_outline(tui::Outline {
         titles: titles.into_iter().collect(),
-        ..top::Outline::default()
+        ..tui::Outline::default()
     });
     let output = render(&screen, 80, 30);
     let buffer = render_buffer(&screen, 80, 30);

@@ -6,12 +6,13 @@ use std::io;
 use std::path::Path;
 
 use agent_drive::secrets::is_secret_label;
+use protocol::label::Label as _;
+use results::Declarations;
 use results::population::Protocol;
 use results::run::{Capability, Unavailable};
-use results::{Declarations, Label as _};
+use scenario::RunSpec;
 use scenario::{
-    Adjustments, Assignment, DurationAdvice, Overrides, Parameters, Scenario, Tempo,
-    ValidationErrors, parse_declarations,
+    Assignment, DurationAdvice, Parameters, Scenario, Tempo, ValidationErrors, parse_declarations,
 };
 use serde_json::{Value, json};
 
@@ -80,8 +81,7 @@ pub fn known_unavailable(has_control: bool) -> Unavailable {
         .collect()
 }
 
-type Parser = fn(&str, &str, Adjustments) -> Result<Scenario, ValidationErrors>;
-type Finder = fn(&str) -> Result<scenario::shipped::Shipped, String>;
+type Parser = fn(&str, &str, RunSpec) -> Result<Scenario, ValidationErrors>;
 #[derive(Debug)]
 pub struct LoadedScenario {
     pub scenario: Scenario,
@@ -96,7 +96,6 @@ pub struct ScenarioLoader<'a> {
     pace: PaceArgs,
     client: ClientArgs,
     parse: Parser,
-    find: Finder,
     unavailable: Unavailable,
     is_strict: bool,
 }
@@ -108,7 +107,6 @@ impl<'a> ScenarioLoader<'a> {
             pace: PaceArgs::default(),
             client: ClientArgs::default(),
             parse: Scenario::parse_with,
-            find: scenario::shipped::find,
             unavailable: Unavailable::new(),
             is_strict: false,
         }
@@ -143,19 +141,13 @@ impl<'a> ScenarioLoader<'a> {
         self
     }
 
-    /// Replaces the function that finds a shipped scenario by its name.
-    pub(crate) fn with_finder(mut self, find: Finder) -> Self {
-        self.find = find;
-        self
-    }
-
     pub fn load(&self) -> Result<LoadedScenario, LoadError> {
         self.load_source(&self.read_source()?)
     }
 
     /// The text of the file as it is written.
     pub fn read_source(&self) -> Result<String, LoadError> {
-        read_source(&self.scenario.name, self.find)
+        read_source(&self.scenario.name)
     }
 
     /// The parameters that the scenario declares.
@@ -188,15 +180,19 @@ impl<'a> ScenarioLoader<'a> {
         let agents = parameters.agents().or(self.agents_option()?);
         let tempo = parameters.tempo().or(self.tempo_option()?);
 
-        let adjustments = self.adjustments(agents);
+        let spec = self.spec(agents, tempo);
         let advice = DurationAdvice {
             text: source,
-            adjustments: &adjustments,
-            tempo,
+            spec: &spec,
             unavailable: &self.unavailable,
         };
-        let scenario = (self.parse)(name, source, adjustments.clone())
-            .map_err(|errors| advice.add_to(errors))?;
+        // The notes describe the file's own tempo.
+        let as_written = RunSpec {
+            tempo: None,
+            ..spec.clone()
+        };
+        let scenario =
+            (self.parse)(name, source, as_written).map_err(|errors| advice.add_to(errors))?;
         self.check_real_pace(tempo)?;
 
         let mut notes = Vec::from_iter(scenario.real_pace_note());
@@ -221,16 +217,18 @@ impl<'a> ScenarioLoader<'a> {
         Ok((loaded, notes))
     }
 
-    fn adjustments(&self, agents: Option<u64>) -> Adjustments {
-        let overrides = Overrides {
+    fn spec(&self, agents: Option<u64>, tempo: Option<Tempo>) -> RunSpec {
+        RunSpec {
             agents,
             duration: self.scenario.duration.clone(),
             seed: self.scenario.seed,
-        };
-        Adjustments::new(overrides, self.pace.ramp)
-            .with_real_pace(self.pace.real_pace)
-            .with_client(self.client.client)
-            .with_assignments(self.scenario.set.clone())
+            ramp: self.pace.ramp,
+            tempo,
+            real_pace: self.pace.real_pace,
+            client: self.client.client,
+            assignments: self.scenario.set.clone(),
+            ..RunSpec::default()
+        }
     }
 
     fn assignment(&self, is_wanted: fn(&Assignment) -> bool) -> Option<&Assignment> {
@@ -309,8 +307,8 @@ pub fn load_source_for_live_run(
         let has_control = options.control.control.is_some();
         reject_placeholders(&options.scenario.name, &loaded.scenario, has_control)?;
     }
-    loaded.scenario.declarations = options.declarations.load()?;
-    loaded.scenario.skips_memory_check = options.preflight.skip_memory_check;
+    loaded.scenario.spec.declarations = options.declarations.load()?;
+    loaded.scenario.spec.skips_memory_check = options.preflight.skip_memory_check;
     Ok((loaded, notes))
 }
 
@@ -361,10 +359,11 @@ pub fn load_declarations(path: &Path) -> Result<Declarations, Usage> {
 /// Reads `name` as a file if it looks like a path or is an existing file, and otherwise as a
 /// shipped scenario. A directory with that name is ignored, because it may hold the scenario's
 /// results.
-fn read_source(name: &str, find: Finder) -> Result<String, LoadError> {
+fn read_source(name: &str) -> Result<String, LoadError> {
     let path = Path::new(name);
     let exists = path.exists() && !path.is_dir();
-    if !exists && find(name).is_err() && command_line::follows_header_name(name) {
+    if !exists && scenario::shipped::find(name).is_err() && command_line::follows_header_name(name)
+    {
         return Err(LoadError::Unreadable(
             "the word after the header's name is no scenario, and is not shown because it may be \
              a secret; put quotes around the header, as in --header 'NAME: VALUE', \
@@ -377,7 +376,7 @@ fn read_source(name: &str, find: Finder) -> Result<String, LoadError> {
         input_file::read_text(path, "a scenario file")
             .map_err(|error| LoadError::Unreadable(format!("{name}: {error}")))
     } else {
-        let shipped = find(name).map_err(LoadError::Unreadable)?;
+        let shipped = scenario::shipped::find(name).map_err(LoadError::Unreadable)?;
         Ok(shipped.text.to_owned())
     }
 }

@@ -141,7 +141,7 @@ fn create_numbered_directory(name: &str) -> io::Result<PathBuf> {
 }
 
 /// Renames an earlier run's files, so that they cannot be mistaken for this run's.
-pub fn set_result_aside(out: &Path) {
+pub(crate) fn set_result_aside(out: &Path) {
     set_reports_aside(out);
     rename(out, REQUESTS_FILE, &format!("{REQUESTS_FILE}.before"));
 }

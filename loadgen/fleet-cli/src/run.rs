@@ -20,10 +20,11 @@ use fleet::usage::check_thread_capacity;
 use fleet::worker::Program;
 use results::capacity::Capacity;
 use results::run::{Panic, REQUESTS_FILE, RequestFile, Step, StepStatus};
-use results::{Decision, Exit, Findings, Micros, RunInfo, RunResult, decide, summary};
+use results::{Decision, Exit, Micros, RunInfo, RunResult, summary};
 use scenario::Scenario;
 use serde_json::{Value, json};
 use tokio::runtime::{Builder, Runtime};
+use verdict::Ending;
 
 pub use crate::interrupts::{Interrupts, SignalEffect, raise_interrupt};
 use crate::mode::Mode;
@@ -326,20 +327,12 @@ pub fn not_started(problems: Vec<String>, json: bool) -> Exit {
     for line in &problems {
         print_diagnostic(line);
     }
-    let findings = Findings {
-        preflight: problems,
-        ..Findings::default()
-    };
-    finish_without_result(findings, json)
+    finish_without_result(Ending::NotStarted(&problems), json)
 }
 
 /// Prints the verdict of a run that was interrupted before it had a result.
 pub fn interrupted(reason: &str, json: bool) -> Exit {
-    let findings = Findings {
-        interrupted: vec![reason.to_owned()],
-        ..Findings::default()
-    };
-    finish_without_result(findings, json)
+    finish_without_result(Ending::Interrupted(reason), json)
 }
 
 /// Prints the verdict of a run that was interrupted while it was being prepared.
@@ -349,16 +342,12 @@ pub fn interrupted_before_start(json: bool) -> Exit {
 
 /// Prints the verdict of a check whose outcomes a panic has made unreliable.
 pub fn panicked(panics: &[Panic], json: bool) -> Exit {
-    let findings = Findings {
-        overloaded: panics.iter().map(ToString::to_string).collect(),
-        ..Findings::default()
-    };
-    finish_without_result(findings, json)
+    finish_without_result(Ending::GeneratorPanicked(panics), json)
 }
 
 /// Prints the verdict of a run that has no result.
-fn finish_without_result(findings: Findings, json: bool) -> Exit {
-    let decision = decide(&findings);
+fn finish_without_result(ending: Ending<'_>, json: bool) -> Exit {
+    let decision = ending.decide();
     if json {
         print_line(&decision_json(&decision, None).to_string());
     } else {
@@ -633,10 +622,11 @@ pub fn report_write_failure(
     let message = format!("{}: the {kind} was not written: {error}", file.display());
     print_diagnostic(&message);
     match decision.exit {
-        Exit::Held => decide(&Findings {
-            preflight: vec![format!("{message}; {}", decision.reason)],
-            ..Findings::default()
-        }),
+        Exit::Held => Ending::PassNotStored {
+            error: &message,
+            reason: &decision.reason,
+        }
+        .decide(),
         _ => decision,
     }
 }

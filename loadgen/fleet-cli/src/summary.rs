@@ -88,7 +88,7 @@ pub fn print_summary(
 
     let mut conclusion = conclusion(result, &decision);
     if was_quit && let Ok(scenario) = Scenario::of_run(&result.run) {
-        conclusion = scenario.conclusion_after_quit(result, conclusion);
+        conclusion = verdict::conclusion_after_quit(&scenario, result, conclusion);
     }
     print_conclusion(&conclusion, &decision);
     decision.exit

@@ -34,8 +34,6 @@ use self::outcome::Reproduction;
 pub use self::process_run::{check_populations, prepare_processes};
 pub use self::session::Session;
 #[cfg(feature = "portal")]
-pub use crate::agent::probe::Probe;
-#[cfg(feature = "portal")]
 pub use crate::agent::{AgentSuite, SuiteEvent, SuiteOptions, agent_cases, not_covered};
 pub use crate::model::step::Steps;
 pub use crate::model::{Coverage, ModelOptions};

@@ -39,7 +39,7 @@ use tokio::time::{Instant, sleep};
 
 use self::findings::{Found, Repeats};
 use self::progress::Progress;
-pub use self::step::Steps;
+pub(crate) use self::step::Steps;
 use self::step::{ACTIONS, Action};
 use self::topic::Topic;
 pub(super) use self::topic::{ALIASES, CASES};

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use fleet::live::distributed::{Peers, Progress};
-use results::Label as _;
+use protocol::label::Label as _;
 use scenario::Scenario;
 use scenario::timeline::Condition;
 use serde::{Deserialize, Serialize};

@@ -92,7 +92,7 @@ pub struct StartedTask {
 
 /// Derives events from one machine's inputs and actions, and tracks the actions in flight.
 #[derive(Debug, Clone, Default)]
-pub struct Tap {
+pub(crate) struct Tap {
     writing: Option<(Ticket, Arc<Durable>)>,
     calling: Option<(Ticket, Call<Request>)>,
     performing: Option<(Ticket, StartedTask)>,
@@ -122,13 +122,13 @@ struct StoredParts {
 
 impl Tap {
     /// Reports that the machine boots from this stored state.
-    pub fn boot(&mut self, durable: &Durable, mut emit: impl FnMut(&Event)) {
+    pub(crate) fn boot(&mut self, durable: &Durable, mut emit: impl FnMut(&Event)) {
         *self = Self::default();
         emit(&Event::Booted(Arc::new(durable.clone())));
     }
 
     /// Reports an input before the machine handles it.
-    pub fn on_input(&mut self, input: &Input<Agent>, mut emit: impl FnMut(&Event)) {
+    pub(crate) fn on_input(&mut self, input: &Input<Agent>, mut emit: impl FnMut(&Event)) {
         match input {
             Input::Stored(ticket, result) => {
                 let Some(durable) = take_finished(&mut self.writing, *ticket) else {
@@ -211,7 +211,7 @@ impl Tap {
     }
 
     /// Reports an action of the machine.
-    pub fn on_action(&mut self, action: &Action<Agent>, mut emit: impl FnMut(&Event)) {
+    pub(crate) fn on_action(&mut self, action: &Action<Agent>, mut emit: impl FnMut(&Event)) {
         match action {
             Action::Store(ticket, durable) => {
                 self.writing = Some((*ticket, Arc::clone(durable)));

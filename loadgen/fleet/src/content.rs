@@ -20,10 +20,10 @@
 pub(crate) mod audit;
 mod compare;
 mod documents;
-mod findings;
+pub(crate) mod findings;
 mod operations;
 mod owners;
-pub mod queue;
+pub(crate) mod queue;
 mod removals;
 pub(crate) mod reports;
 mod revocation;
@@ -52,8 +52,8 @@ use serde_json::{Value, json};
 
 pub use self::compare::{difference, differences};
 use self::documents::{Defect, DocumentHistory};
-use self::findings::Violation;
-pub use self::findings::{Findings, RESPONSE_INVARIANTS, Unchecked};
+pub use self::findings::Findings;
+use self::findings::{RESPONSE_INVARIANTS, Unchecked, Violation};
 use self::operations::{OperationHistory, Receipt};
 pub use self::operations::{TEXT_FIELDS, added_parameter};
 pub use self::owners::{Owners, is_join_token, join_tokens};
@@ -65,7 +65,7 @@ pub use self::revocation::REVOCATION_SECONDS;
 use self::secrets::DecryptedContent;
 pub use self::secrets::{Secrets, foreign_canary, unseal};
 pub use self::template::Template;
-use crate::evidence::Source;
+use crate::evidence::offences::Source;
 use results::invariant::Invariant;
 use results::traffic::ContentKind;
 

@@ -7,10 +7,10 @@
 mod capture;
 mod error_page;
 mod excerpts;
-mod latency_limit;
+pub(crate) mod latency_limit;
 mod mask;
-mod offences;
-mod pool;
+pub(crate) mod offences;
+pub(crate) mod pool;
 mod public_values;
 mod redactor;
 mod rejection;
@@ -19,12 +19,8 @@ mod validation_message;
 
 pub use self::capture::Capture;
 pub use self::error_page::error_text;
-pub use self::latency_limit::LatencyLimit;
 pub use self::mask::Mask;
-pub use self::offences::{Offences, Source};
-pub use self::pool::build_pool;
 pub use self::public_values::{Values, normalize};
 pub use self::redactor::Redactor;
 pub use self::rejection::RejectionMask;
 pub(crate) use self::rejection::{AgentError, RejectionText};
-pub use self::store::{Recording, StoredCapture};

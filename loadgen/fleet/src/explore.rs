@@ -16,8 +16,8 @@ use results::population::Protocol;
 use results::{Exit, grouped, pluralize};
 use scenario::Scenario;
 use scenario::draft::Draft;
-use scenario::finding::{Check, Failure};
-use scenario::shrink::{Case, Runner};
+use verdict::finding::{Check, Failure};
+use verdict::shrink::{Case, Runner};
 
 use crate::panics::lock;
 use crate::plan::NotStarted;

@@ -30,10 +30,10 @@ pub mod panics;
 pub mod plan;
 #[cfg(feature = "portal")]
 pub mod process;
-pub mod request_file;
+mod request_file;
 pub mod setup;
 pub mod targets;
-pub mod timeline;
+mod timeline;
 pub mod usage;
 pub mod virtual_time;
 pub mod worker;

@@ -2,14 +2,14 @@
 
 mod agent_problems;
 mod attribution;
-pub mod collector;
-pub mod headroom;
+pub(crate) mod collector;
+pub(crate) mod headroom;
 mod intent;
 mod keys;
-pub mod pressure;
+pub(crate) mod pressure;
 pub mod report;
-pub mod sites;
-pub mod sum;
+pub(crate) mod sites;
+pub(crate) mod sum;
 
 use std::time::Duration;
 

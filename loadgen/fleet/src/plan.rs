@@ -1,15 +1,15 @@
 //! Everything that is known before a run starts: its agents, their credentials, and the resources
 //! that it needs.
 
-pub mod check_in;
+pub(crate) mod check_in;
 pub(crate) mod command_log;
 pub mod credentials;
 pub mod forecast;
-pub mod identities;
-pub mod names;
+pub(crate) mod identities;
+pub(crate) mod names;
 pub mod population;
 pub mod preflight;
-pub mod roster;
+pub(crate) mod roster;
 pub mod secrets;
 mod stored_agent;
 pub(crate) mod token_file;

@@ -6,7 +6,7 @@ mod child;
 pub mod clock;
 pub mod command;
 pub mod exchange;
-pub mod host;
+pub(crate) mod host;
 pub mod monitor;
 pub mod node;
 mod output;

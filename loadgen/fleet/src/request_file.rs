@@ -15,14 +15,14 @@ mod writer;
 use results::run::RowCounts;
 use serde::{Deserialize, Serialize};
 
-pub use self::portal_faults::{FaultIndex, PortalFaults};
-pub use self::row::RowFormatter;
+pub(crate) use self::portal_faults::{FaultIndex, PortalFaults};
+pub(crate) use self::row::RowFormatter;
 pub(crate) use self::row::{Agent, CountedAs, Observations};
-pub use self::writer::Writer;
+pub(crate) use self::writer::Writer;
 
 /// Whole lines of the file.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub struct Batch {
+pub(crate) struct Batch {
     pub text: String,
     pub rows: RowCounts,
 }

@@ -1,8 +1,8 @@
 //! The first steps of both a live run and a portal check: validating the options and reaching an
 //! external target.
 
-pub mod dialect;
+pub(crate) mod dialect;
 pub mod external;
-pub mod host_addresses;
+pub(crate) mod host_addresses;
 pub mod options;
 mod writes;

@@ -4,4 +4,4 @@ pub mod address;
 pub mod control;
 pub mod embedded;
 pub mod external;
-pub mod tap;
+pub(crate) mod tap;

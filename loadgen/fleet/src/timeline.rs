@@ -2,8 +2,8 @@
 //! and clusters it applies to, and `interpreter` performs it on the embedded, virtual or external
 //! backend.
 
-pub mod agenda;
-pub mod interpreter;
+pub(crate) mod agenda;
+pub(crate) mod interpreter;
 mod ledger;
-pub mod reach;
-pub mod selection;
+pub(crate) mod reach;
+pub(crate) mod selection;

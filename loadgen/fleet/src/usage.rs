@@ -5,7 +5,7 @@
 //! counts as zero, because a missing measurement must not end a run.
 
 mod cgroup;
-pub mod contention;
+pub(crate) mod contention;
 mod portable;
 
 use std::fs;

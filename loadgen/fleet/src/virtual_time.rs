@@ -418,9 +418,9 @@ impl<'a> RunTotals<'a> {
         let mut result = self.merger.finish();
         result.details.parameters = self.scenario.parameters.clone();
         result.details.written_load = self.scenario.written_load.clone();
-        result.details.tags = redacted_tags(&self.scenario.tags);
+        result.details.tags = redacted_tags(&self.scenario.spec.tags);
         result.details.virtual_time = Some(true);
-        result.details.declarations = self.scenario.declarations.clone();
+        result.details.declarations = self.scenario.spec.declarations.clone();
         result.interrupted =
             self.digests.len() < partitions || self.reached < self.scenario.duration;
         result.generator = Generator {
@@ -458,7 +458,7 @@ impl<'a> RunTotals<'a> {
                 .insert(format!("this run had a deliberate defect: --mutant {name}"));
         }
 
-        let (decision, caveats) = self.scenario.evaluate_with_caveats(&mut result);
+        let (decision, caveats) = verdict::evaluate_with_caveats(&self.scenario, &mut result);
         outcome::SimulationOutcome {
             result,
             decision,

@@ -15,11 +15,12 @@ use fleet::usage::rss_bytes;
 use fleet_sim::invariants::{AgentMonitor, Context, InvariantCheckers};
 use fleet_sim::simulation::{Nodes, Settings, Simulation};
 use protocol::endpoint::Endpoint;
+use protocol::outcome::Outcome;
 use protocol::pbx::call::Reply;
 use protocol::pbx::operation::OperationKind;
 use protocol::verified::ReleaseKeys;
 use results::traffic::{Recorder, Sample};
-use results::{Micros, Outcome, Window};
+use results::{Micros, Window};
 use serde_json::json;
 use serde_json::value::to_raw_value;
 

@@ -7,7 +7,8 @@ use agent_drive::secrets::scrub;
 use fleet_cli::output::one_line;
 use fleet_cli::reports::Format;
 use fleet_cli::run::{SavedResult, create_result_directory, result_json, summary_lines};
-use results::{Decision, Exit, Label as _, RunResult};
+use protocol::label::Label as _;
+use results::{Decision, Exit, RunResult};
 
 use crate::statistics::{Expectation, Requests};
 use crate::{Error, ErrorKind};

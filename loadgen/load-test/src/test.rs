@@ -10,18 +10,17 @@ use fleet::setup::options::Options;
 use fleet::virtual_time::{self, Processors, Progress, simulate_scenario};
 use fleet_cli::options::in_process_options;
 use fleet_sim::simulation::Wire;
+use protocol::client::HttpClient;
 use results::run::Unavailable;
-use results::traffic::HttpClient;
-use scenario::{
-    Adjustments, DurationAdvice, Overrides, Parameters, Ramp, Scenario, Tempo, ValidationErrors,
-};
+use scenario::RunSpec;
+use scenario::{DurationAdvice, Parameters, Ramp, Scenario, Tempo, ValidationErrors};
 
 use crate::{Error, ErrorKind, Outcome, Target};
 
 const NAME: &str = env!("CARGO_PKG_NAME");
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
-type Parser = fn(&str, &str, Adjustments) -> Result<Scenario, ValidationErrors>;
+type Parser = fn(&str, &str, RunSpec) -> Result<Scenario, ValidationErrors>;
 
 /// A scenario and its adjustments. Both are validated when a run starts, because an adjustment can
 /// make a scenario valid or invalid.
@@ -31,11 +30,9 @@ pub struct LoadTest {
     /// The name in error messages.
     source: String,
     text: String,
-    overrides: Overrides,
+    spec: RunSpec,
     ramp: Option<Duration>,
     tempo: Option<f64>,
-    real_pace: bool,
-    client: Option<HttpClient>,
     declarations: Option<PathBuf>,
     aborts_on_failure: bool,
 }
@@ -97,11 +94,9 @@ impl LoadTest {
         Self {
             source,
             text,
-            overrides: Overrides::default(),
+            spec: RunSpec::default(),
             ramp: None,
             tempo: None,
-            real_pace: false,
-            client: None,
             declarations: None,
             aborts_on_failure: false,
         }
@@ -114,7 +109,7 @@ impl LoadTest {
     /// # Ok::<(), load_test::Error>(())
     /// ```
     pub fn agents(mut self, count: u64) -> Self {
-        self.overrides.agents = Some(count);
+        self.spec.agents = Some(count);
         self
     }
 
@@ -126,7 +121,7 @@ impl LoadTest {
     /// # Ok::<(), load_test::Error>(())
     /// ```
     pub fn duration(mut self, duration: Duration) -> Self {
-        self.overrides.duration = Some(format!("{}ms", duration.as_millis()));
+        self.spec.duration = Some(format!("{}ms", duration.as_millis()));
         self
     }
 
@@ -137,7 +132,7 @@ impl LoadTest {
     /// # Ok::<(), load_test::Error>(())
     /// ```
     pub fn seed(mut self, seed: u64) -> Self {
-        self.overrides.seed = Some(seed);
+        self.spec.seed = Some(seed);
         self
     }
 
@@ -174,7 +169,7 @@ impl LoadTest {
     /// # Ok::<(), load_test::Error>(())
     /// ```
     pub fn real_pace(mut self) -> Self {
-        self.real_pace = true;
+        self.spec.real_pace = true;
         self
     }
 
@@ -186,7 +181,7 @@ impl LoadTest {
     /// # Ok::<(), load_test::Error>(())
     /// ```
     pub fn go_client(mut self) -> Self {
-        self.client = Some(HttpClient::Go);
+        self.spec.client = Some(HttpClient::Go);
         self
     }
 
@@ -291,30 +286,30 @@ impl LoadTest {
         let ramp = ramp.map_err(|error| Error::input(format!("ramp: {error}")))?;
         let tempo = self.tempo.map(Tempo::try_from).transpose();
         let tempo = tempo.map_err(|error| Error::input(format!("tempo: {error}")))?;
-        if let Some(tempo) = tempo.filter(|_| self.real_pace) {
+        if let Some(tempo) = tempo.filter(|_| self.spec.real_pace) {
             tempo
                 .check_real_pace(&self.source, "`tempo`")
                 .map_err(Error::input)?;
         }
-        let adjustments = Adjustments::new(self.overrides.clone(), ramp)
-            .with_real_pace(self.real_pace)
-            .with_client(self.client);
+        let spec = RunSpec {
+            ramp,
+            tempo,
+            ..self.spec.clone()
+        };
         let advice = DurationAdvice {
             text: &self.text,
-            adjustments: &adjustments,
-            tempo,
+            spec: &spec,
             unavailable,
         };
-        let mut scenario = parser(&self.source, &self.text, adjustments.clone())
+        let mut scenario = parser(&self.source, &self.text, spec.clone())
             .map_err(|errors| Error::input(advice.add_to(errors)))?;
         if let Some(file) = &self.declarations {
-            scenario.declarations = fleet_cli::read::load_declarations(file)
+            scenario.spec.declarations = fleet_cli::read::load_declarations(file)
                 .map_err(|fleet_cli::Usage(message)| Error::input(message))?;
         }
         let parameters =
             Parameters::resolve(&self.source, &self.text, &[]).map_err(Error::input)?;
-        fleet_cli::read::record_parameters(scenario.with_tempo(tempo), &parameters)
-            .map_err(Error::input)
+        fleet_cli::read::record_parameters(scenario, &parameters).map_err(Error::input)
     }
 }
 

@@ -13,10 +13,11 @@ use fleet::virtual_time::{Options, Processors, Progress, simulate_scenario};
 use fleet_cli::output::{self, one_line, print_diagnostic, print_line};
 use fleet_cli::run::{Interrupts, SavedResult, create_result_directory, decision_json};
 use fleet_cli::summary::print_conclusion;
-use results::{Conclusion, Decision, Exit, Findings, RunResult, decide, grouped, pluralize};
+use results::{Conclusion, Decision, Exit, RunResult, grouped, pluralize};
 use scenario::Scenario;
 use tokio::runtime::Runtime;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+use verdict::{Ending, SeedDecisions};
 
 use super::{fleet_options, panicked, print_seed_json, progress_ticker, repeat_command};
 use crate::cli::{Seeds, SimOptions};
@@ -64,7 +65,7 @@ pub(super) fn run_sweep(
         name,
         next: seeds.first,
         waiting: BTreeMap::new(),
-        findings: Findings::default(),
+        decisions: SeedDecisions::default(),
         has_result: false,
         qualified: 0,
         first_qualified: None,
@@ -86,16 +87,13 @@ fn run_worker(input: &SweepInput, sender: &UnboundedSender<(u64, SeedOutcome)>) 
     while let Some(seed) = take_seed() {
         let mut scenario = scenario.clone();
         scenario.seed = seed;
-        scenario.overrides.seed = Some(seed);
+        scenario.spec.seed = Some(seed);
         // A panic is a finding for this seed and must not stop the sweep.
         let run = AssertUnwindSafe(|| simulate_scenario(&scenario, options, &Progress::default()));
         let outcome = match catch_unwind(run) {
             Ok(Ok(simulated)) => Ok(Box::new(simulated)),
             Ok(Err(NotStarted::Usage(reason) | NotStarted::Preflight(reason))) => {
-                Err(decide(&Findings {
-                    preflight: reason,
-                    ..Findings::default()
-                }))
+                Err(Ending::NotStarted(&reason).decide())
             }
             Err(panic) => Err(panicked(&*panic)),
         };
@@ -115,7 +113,7 @@ struct Sweep<'a> {
     next: u64,
     /// Outcomes that arrived before that of an earlier seed.
     waiting: BTreeMap<u64, SeedOutcome>,
-    findings: Findings,
+    decisions: SeedDecisions,
     /// Whether the result of a failing seed has been stored.
     has_result: bool,
     /// The number of seeds that passed with a qualification.
@@ -159,7 +157,7 @@ impl Sweep<'_> {
         let Seeds { first, last } = self.seeds;
         let total = pluralize((last - first).saturating_add(1), "seed");
         let completed = self.next - first;
-        let failed = completed - self.findings.held;
+        let failed = completed - self.decisions.passed();
         format!("{} of {total}, {failed} did not pass", grouped(completed))
     }
 
@@ -189,7 +187,7 @@ impl Sweep<'_> {
             self.first_qualified
                 .get_or_insert_with(|| format!("seed {seed}: {}", caveats.join("; ")));
         }
-        self.findings.add(&format!("seed {seed}"), &decision);
+        self.decisions.add(seed, &decision);
     }
 
     /// Writes the result of a seed and returns its path.
@@ -212,12 +210,11 @@ impl Sweep<'_> {
     /// Prints the overall verdict and returns the exit code.
     fn finish(mut self, is_complete: bool) -> Exit {
         if !is_complete {
-            let message = format!("interrupted: {}", self.progress());
-            self.findings.interrupted.push(message);
+            let progress = self.progress();
+            self.decisions.interrupt(&progress);
         }
-        let mut decision = results::decide_runs(&self.findings);
+        let mut decision = self.decisions.decide();
         if decision.exit == Exit::Held {
-            decision.reason = format!("{} passed", pluralize(self.findings.held, "seed"));
             if !self.options.faults.fault.is_empty() {
                 decision.reason += " (changed by hand, with --fault)";
             }

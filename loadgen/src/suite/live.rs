@@ -22,9 +22,10 @@ use fleet_cli::read::load_source_for_live_run;
 use fleet_cli::run::{Frontend, Interrupts, LiveRun, NoResult, SavedResult, create_listener};
 use fleet_conformance::check_populations;
 use protocol::text::mask_urls;
-use results::{Decision, Exit};
+use results::Exit;
 use scenario::Scenario;
 use tokio::runtime::Runtime;
+use verdict::Ending;
 
 use super::arguments::{Restriction, enforce};
 use super::ledger::{Ledger, verdict};
@@ -78,10 +79,7 @@ pub(crate) fn run(
             Ok(listener) => {
                 let perform = || perform(run, directory, options, program, listener);
                 catch_unwind(AssertUnwindSafe(perform)).unwrap_or_else(|panic| {
-                    Outcome::without_result(Decision {
-                        exit: Exit::Overloaded,
-                        reason: format!("the generator panicked: {}", panic_message(&*panic)),
-                    })
+                    Outcome::without_result(Ending::RunPanicked(panic_message(&*panic)).decide())
                 })
             }
             Err(problem) => Outcome::aborted(vec![problem]),
@@ -124,7 +122,7 @@ fn perform(
     let mut live = (*options.live).clone();
     live.output.out = Some(directory);
     let mut scenario = run.scenario.clone();
-    scenario.is_observed = observer.is_active();
+    scenario.spec.is_observed = observer.is_active();
     let live_run = LiveRun {
         scenario,
         preparer: crate::run::preparer((*options.build).clone(), options.population.clone()),

@@ -5,8 +5,9 @@ use std::path::{Path, PathBuf};
 use fleet::plan::NotStarted;
 use fleet_cli::run::{SavedResult, decision_json};
 use fleet_cli::summary::conclusion;
-use results::{Conclusion, Decision, Exit, Findings, RunResult, decide};
+use results::{Conclusion, Decision, RunResult};
 use serde_json::{Value, json};
+use verdict::Ending;
 
 #[derive(Debug, Clone)]
 pub(super) struct Outcome {
@@ -49,10 +50,7 @@ impl Outcome {
     }
 
     pub(super) fn interrupted(reason: &str) -> Self {
-        Self::without_result(Decision {
-            exit: Exit::Interrupted,
-            reason: reason.to_owned(),
-        })
+        Self::without_result(Ending::Interrupted(reason).decide())
     }
 
     /// A run whose preflight checks found these problems.
@@ -61,10 +59,7 @@ impl Outcome {
         let notes = problems.iter().skip(1).map(|it| format!("also: {it}"));
         Self {
             notes: notes.collect(),
-            ..Self::without_result(decide(&Findings {
-                preflight: problems,
-                ..Findings::default()
-            }))
+            ..Self::without_result(Ending::NotStarted(&problems).decide())
         }
     }
 }

@@ -6,8 +6,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::SeqCst};
 
 use protocol::endpoint::Endpoint;
+use protocol::outcome::Outcome;
+use results::Verdict;
 use results::capacity::{Capacity, LimitedBy, Purpose};
-use results::{Outcome, Verdict};
 
 use super::observe::Exporter;
 use super::portal::{Message, Portal, Proxy, ProxyAction};

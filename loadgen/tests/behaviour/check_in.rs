@@ -1,7 +1,8 @@
 //! Tests of check-in hosts in virtual time, and of their agreement with live runs.
 
 use protocol::endpoint::Endpoint;
-use results::{Exit, Outcome, RunResult};
+use protocol::outcome::Outcome;
+use results::{Exit, RunResult};
 
 use super::live_vs_sim::{assert_same_verdicts, assert_similar_counts, run_live_and_simulated};
 use super::pauses::repeat_after_pauses;

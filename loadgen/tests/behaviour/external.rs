@@ -14,7 +14,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::sync::{Arc, Mutex};
 
 use protocol::endpoint::Endpoint;
-use results::Outcome;
+use protocol::outcome::Outcome;
 
 use super::portal::{Portal, Proxy, ProxyAction, call_control, serve_text};
 use super::program::{

@@ -9,9 +9,10 @@ use std::sync::{Arc, Barrier, Mutex};
 use std::time::Duration;
 
 use protocol::endpoint::Endpoint;
+use protocol::outcome::Outcome;
 use protocol::problem::ProblemCode;
+use results::Micros;
 use results::traffic::Gauge;
-use results::{Micros, Outcome};
 
 use super::external::{DOCUMENT, clusters};
 use super::portal::{Message, Portal, Proxy, ProxyAction, call_control, sleep};

@@ -52,7 +52,7 @@ fn output_explains_update_without_release() {
         }
         assert!(!history.contains("elsewhere"), "{history}");
         let mut again = result.clone();
-        Scenario::of_run(&result.run).unwrap().evaluate(&mut again);
+        verdict::evaluate(&Scenario::of_run(&result.run).unwrap(), &mut again);
         assert_eq!(again.expectations, result.expectations);
     }
 }

@@ -103,7 +103,10 @@ fn second_interrupt_reports_immediately_130() {
     let output = process.wait();
     let result = assert_interrupted(&dir, &output);
     // The requests are aborted instead of timing out.
-    assert_eq!(result.account.total().ended[results::Outcome::Aborted], 5);
+    assert_eq!(
+        result.account.total().ended[protocol::outcome::Outcome::Aborted],
+        5
+    );
 }
 
 // `timeout` signals its child and then the whole process group, so SIGTERM arrives twice.
@@ -182,7 +185,10 @@ fn single_interrupt_ends_hanging_run_130() {
     process.wait_for_line("interrupted: waiting for requests in flight");
     let output = process.wait();
     let result = assert_interrupted(&dir, &output);
-    assert_eq!(result.account.total().ended[results::Outcome::Aborted], 5);
+    assert_eq!(
+        result.account.total().ended[protocol::outcome::Outcome::Aborted],
+        5
+    );
     // The grace period does not count toward staleness.
     let longest = result.fleet.syncs.staleness.quantile(1.0).unwrap();
     assert!(longest <= result.run.window.until, "{longest}");

@@ -4,7 +4,8 @@
 use std::time::Duration;
 
 use protocol::endpoint::Endpoint;
-use results::{Histogram, Micros, Outcome};
+use protocol::outcome::Outcome;
+use results::{Histogram, Micros};
 
 use super::pauses::repeat_after_pauses;
 use super::portal::{Portal, Proxy, ProxyAction};

@@ -5,8 +5,9 @@ use std::fs;
 use agent_core::port::Clock as _;
 use agent_drive::SystemClock;
 use protocol::endpoint::Endpoint;
+use protocol::outcome::Outcome;
 use protocol::time::Timestamp;
-use results::{Outcome, RunResult};
+use results::RunResult;
 use serde_json::Value;
 
 use super::portal::{Portal, Proxy};

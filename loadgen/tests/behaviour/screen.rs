@@ -14,8 +14,9 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::Duration;
 
 use protocol::endpoint::Endpoint;
+use protocol::outcome::Outcome;
 use results::snapshot::Snapshot;
-use results::{Micros, Outcome, RunResult};
+use results::{Micros, RunResult};
 use rustix::fs::{Mode, OFlags};
 use rustix::io::ioctl_fionread;
 use rustix::process::{Pid, Signal, WaitOptions, waitpid};

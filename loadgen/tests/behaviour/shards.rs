@@ -5,9 +5,10 @@ use std::collections::BTreeSet;
 use std::process::Command;
 
 use protocol::endpoint::Endpoint;
+use protocol::outcome::Outcome;
+use results::RunResult;
 use results::population::IndexRange;
 use results::traffic::Gauge;
-use results::{Outcome, RunResult};
 
 use super::portal::{Portal, Proxy};
 use super::program::{

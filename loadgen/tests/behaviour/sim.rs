@@ -3,7 +3,7 @@
 use std::fs;
 
 use protocol::endpoint::Endpoint;
-use results::Outcome;
+use protocol::outcome::Outcome;
 use serde_json::Value;
 
 use super::program::{

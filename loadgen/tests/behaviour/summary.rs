@@ -82,7 +82,7 @@ fn end_of_a_failure_says_what_failed_when_and_with_which_error() {
         );
         let lines = screen(&dir, "sim s.toml");
         let end = words(&lines[lines.len().saturating_sub(24)..]);
-        let failed = dir.result().account.total().ended[results::Outcome::Status5xx];
+        let failed = dir.result().account.total().ended[protocol::outcome::Outcome::Status5xx];
         assert!(end.contains("agents 3 min"), "{end}");
         let row = format!("{endpoint} HTTP 502 {failed} of {failed} all 30 Caused by ");
         assert!(end.contains(&row), "{end}");
@@ -106,7 +106,7 @@ fn titled_expectation_has_its_formula_only_in_the_details() {
          [[expect]]\ntitle = 'few errors'\ncount = { outcome = 'other_5xx', at_most = 3 }",
     );
     let lines = screen(&dir, "sim s.toml");
-    let errors = dir.result().account.total().ended[results::Outcome::Status5xx];
+    let errors = dir.result().account.total().ended[protocol::outcome::Outcome::Status5xx];
     let failure = format!(
         "fail  few errors: {errors} requests ended as `other_5xx` (expected at most 3; whole run)"
     );

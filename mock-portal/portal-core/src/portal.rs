@@ -28,7 +28,7 @@ use protocol::time::Timestamp;
 use protocol::verified::{SignedManifest, sign_manifest};
 use scenario::fault::FaultRules;
 
-pub use self::settings::{RateLimit, RateLimits, Seal, Settings};
+pub(crate) use self::settings::{RateLimit, RateLimits, Seal, Settings};
 use crate::checks::{self, BodyError, RoutedRequest, SignatureHeaders, VerifiedRequest};
 use crate::clock::{ClockSetting, PortalInstant};
 use crate::control::Control;

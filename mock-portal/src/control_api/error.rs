@@ -12,7 +12,7 @@ use crate::journal::verify::{MatchResult, VerificationError};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 #[schemars(rename = "RefusalCode")]
-pub enum Code {
+pub(crate) enum Code {
     /// Invalid syntax, structure or values.
     InvalidRequest,
     /// The token is missing or wrong.
@@ -48,7 +48,7 @@ impl Code {
 
 /// The error of a rejected control call. The call changed nothing.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ControlApiError {
+pub(crate) struct ControlApiError {
     pub code: Code,
     /// Describes the problem.
     pub detail: String,
@@ -59,7 +59,7 @@ pub struct ControlApiError {
 }
 
 impl ControlApiError {
-    pub fn new(code: Code, detail: impl Into<String>, hint: impl Into<String>) -> Self {
+    pub(crate) fn new(code: Code, detail: impl Into<String>, hint: impl Into<String>) -> Self {
         Self {
             code,
             detail: detail.into(),
@@ -69,12 +69,12 @@ impl ControlApiError {
     }
 
     /// Invalid syntax, structure or values.
-    pub fn invalid(detail: impl Into<String>, hint: impl Into<String>) -> Self {
+    pub(crate) fn invalid(detail: impl Into<String>, hint: impl Into<String>) -> Self {
         Self::new(Code::InvalidRequest, detail, hint)
     }
 
     /// The resource in the path does not exist.
-    pub fn not_found(detail: impl Into<String>, hint: impl Into<String>) -> Self {
+    pub(crate) fn not_found(detail: impl Into<String>, hint: impl Into<String>) -> Self {
         Self::new(Code::NotFound, detail, hint)
     }
 }

@@ -13,10 +13,12 @@ use http::StatusCode;
 use http::header::CONTENT_TYPE;
 use portal_core::control::AgentState;
 use protocol::endpoint::Endpoint;
+use protocol::label::Label as _;
+use protocol::outcome::Outcome;
+use results::ByLabel;
 use results::catalogue::Metric;
 use results::exposition::Exposition;
 use results::population::Kind;
-use results::{ByLabel, Label as _, Outcome};
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::Serialize;
 

@@ -24,7 +24,7 @@ use super::{Filter, Journal, Line, Match, REDACTED};
 /// The export format.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
-pub enum Format {
+pub(crate) enum Format {
     /// One entry per line, as in `GET /journal`.
     #[default]
     Jsonl,
@@ -33,7 +33,7 @@ pub enum Format {
 }
 
 impl Format {
-    pub const fn content_type(self) -> &'static str {
+    pub(crate) const fn content_type(self) -> &'static str {
         match self {
             Self::Jsonl => "application/jsonl",
             Self::Har => "application/json",
@@ -56,7 +56,7 @@ const PAGE_SIZE: usize = 100;
 
 /// Exports the matching entries after `since`. Entries that arrive after this call are excluded.
 /// If `since` is 0, the requests that are in flight now come last.
-pub fn file(journal: Arc<Journal>, matching: Match, since: u64, format: Format) -> File {
+pub(crate) fn file(journal: Arc<Journal>, matching: Match, since: u64, format: Format) -> File {
     let ring = journal.ring();
     let last = ring.last();
     let open = ring.open_matches(&matching).filter(|_| since == 0);
@@ -111,7 +111,7 @@ pub fn file(journal: Arc<Journal>, matching: Match, since: u64, format: Format) 
 }
 
 /// A streamed export.
-pub struct File(Box<dyn Iterator<Item = Bytes> + Send>);
+pub(crate) struct File(Box<dyn Iterator<Item = Bytes> + Send>);
 
 impl Iterator for File {
     type Item = Bytes;

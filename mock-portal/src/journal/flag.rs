@@ -103,7 +103,7 @@ pub struct RequestTiming {
 
 /// Tracks each agent's request timing since its last excused request.
 #[derive(Debug)]
-pub struct AnomalyDetector {
+pub(super) struct AnomalyDetector {
     time_scale: f64,
     agents: HashMap<AgentId, AgentHistory>,
     failures: HashMap<AgentId, FailureHistory>,
@@ -137,7 +137,7 @@ struct AgentHistory {
 impl AnomalyDetector {
     /// Creates a detector for agents at the given time scale: 1 is real time, and smaller values
     /// are faster.
-    pub fn with_time_scale(time_scale: f64) -> Self {
+    pub(super) fn with_time_scale(time_scale: f64) -> Self {
         Self {
             time_scale,
             agents: HashMap::default(),
@@ -145,7 +145,7 @@ impl AnomalyDetector {
         }
     }
 
-    pub fn clear(&mut self) {
+    pub(super) fn clear(&mut self) {
         self.agents.clear();
         self.failures.clear();
     }
@@ -169,7 +169,7 @@ impl AnomalyDetector {
 
     /// Returns the anomalies of a request, given the agent's earlier ones. Requests must be passed
     /// in the order in which they ended.
-    pub fn evaluate(&mut self, agent: &AgentId, timing: RequestTiming) -> Vec<Flag> {
+    pub(super) fn evaluate(&mut self, agent: &AgentId, timing: RequestTiming) -> Vec<Flag> {
         if timing.excused {
             self.agents.remove(agent);
             return Vec::new();

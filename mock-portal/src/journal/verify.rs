@@ -92,7 +92,7 @@ impl EvictedEntries {
 
 /// The expected number of requests. Displayed as, for example, `exactly 1`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct ExpectedCount {
+pub(crate) struct ExpectedCount {
     /// The minimum number of matches.
     pub at_least: u64,
     /// The maximum number of matches, if any.
@@ -136,7 +136,7 @@ impl ExpectedCount {
     ///
     /// # Errors
     /// Fails if the count is out of range, or if evicted entries could change the result.
-    pub fn evaluate(self, result: MatchResult) -> Result<MatchResult, VerificationError> {
+    pub(crate) fn evaluate(self, result: MatchResult) -> Result<MatchResult, VerificationError> {
         let actual = match result.count {
             0 => "no request matches".to_owned(),
             1 => "1 request matches".to_owned(),

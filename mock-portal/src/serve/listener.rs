@@ -100,7 +100,7 @@ pub struct ClosedInterval {
 }
 
 /// The currently known closed intervals. They may overlap or lie in the past.
-pub type ClosedTimes = watch::Receiver<Vec<ClosedInterval>>;
+pub(crate) type ClosedTimes = watch::Receiver<Vec<ClosedInterval>>;
 
 /// A listener that stops listening during the closed intervals.
 pub(super) struct Listener {

@@ -39,7 +39,7 @@ const PAGE_COUNTERS: usize = 128;
 type Page = [u64; PAGE_COUNTERS];
 
 /// The longest duration that can be recorded, equal to the maximum length of a run.
-pub const LONGEST: Micros = Micros::from_seconds(31 * 86_400);
+pub(crate) const LONGEST: Micros = Micros::from_seconds(31 * 86_400);
 
 const DIGITS: u8 = 3;
 

@@ -16,7 +16,7 @@ use crate::recording::population::agents::AgentName;
 use crate::recording::population::history::AgentHistory;
 use crate::recording::population::worst::WorstAgents;
 
-pub use crate::base::text::grouped;
+pub(crate) use crate::base::text::grouped;
 
 /// An evaluated expectation.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]

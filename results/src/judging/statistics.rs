@@ -14,10 +14,10 @@ use protocol::endpoint::Endpoint;
 use crate::base::histogram::Histogram;
 use crate::base::label::ByLabel;
 use crate::base::micros::{Micros, Window};
-use crate::base::outcome::{Class, Outcome};
 use crate::recording::population::fleet::Fleet;
 use crate::recording::traffic::samples::Samples;
 use crate::recording::traffic::series::Series;
+use protocol::outcome::{Class, Outcome};
 
 /// Summary statistics of a run.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]

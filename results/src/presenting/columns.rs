@@ -2,7 +2,7 @@
 //! they cannot have these names.
 
 /// The headings of all formats. CSV has its own for the numbers, because they include the unit.
-pub const BUILT_IN_COLUMNS: &[&str] = &[
+pub(crate) const BUILT_IN_COLUMNS: &[&str] = &[
     "scenario",
     "result",
     "started",

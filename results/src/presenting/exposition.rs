@@ -9,9 +9,10 @@ use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Registry;
 use serde::{Deserialize, Serialize};
 
-use crate::base::label::{ByLabel, Label as _};
+use crate::base::label::ByLabel;
 use crate::base::micros::Micros;
 use crate::catalogue::{Metric, Type};
+use protocol::label::Label as _;
 
 /// Upper bounds of the buckets, in seconds. The encoder writes `f64::MAX` as `+Inf`.
 const BOUNDS: [f64; 16] = [

@@ -68,10 +68,10 @@ impl ProgressPeriod {
 mod tests {
     use super::*;
     use crate::base::micros::Window;
-    use crate::base::outcome::Outcome;
     use crate::recording::traffic::recorder::Recorder;
     use crate::recording::traffic::samples::Sample;
     use protocol::endpoint::Endpoint;
+    use protocol::outcome::Outcome;
 
     /// The metrics of successful syncs with these response times.
     fn syncs(response_ms: &[u64]) -> RecentMetrics {

@@ -135,12 +135,12 @@ fn rates(series: &Series, bucket: usize, start: Micros, end: Micros) -> ByLabel<
 mod tests {
     use super::*;
     use crate::base::micros::Window;
-    use crate::base::outcome::Outcome;
     use crate::judging::verdict::Verdict;
     use crate::recording::run::timeline::{StepOutcome, StepStatus};
     use crate::recording::traffic::recorder::Recorder;
     use crate::recording::traffic::samples::Sample;
     use crate::result_file::result::tests::shard_result;
+    use protocol::outcome::Outcome;
 
     /// A run of ten agents with ten syncs per second, one of which is reset.
     fn run_of(seconds: u64) -> RunResult {

@@ -4,10 +4,10 @@
 use protocol::endpoint::Endpoint;
 
 use crate::base::micros::{Micros, Window};
-use crate::base::outcome::Outcome;
 use crate::judging::statistics::Distribution;
 use crate::recording::traffic::latencies::LatencyKind;
 use crate::result_file::result::RunResult;
+use protocol::outcome::Outcome;
 
 /// The requests to one endpoint in one period.
 #[derive(Debug, Clone, PartialEq)]

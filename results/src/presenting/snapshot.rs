@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use protocol::endpoint::Endpoint;
 
-use crate::base::label::{ByLabel, Label};
+use crate::base::label::ByLabel;
 use crate::base::micros::Micros;
 use crate::base::text::grouped;
 use crate::judging::evaluation::Evaluation;
@@ -21,6 +21,7 @@ use crate::recording::traffic::counters::RequestCounters;
 use crate::recording::traffic::error_statuses::{ErrorStatuses, RequestError};
 use crate::recording::traffic::latencies::CompactBins;
 use crate::recording::traffic::series::Gauge;
+use protocol::label::Label;
 
 pub use crate::recording::traffic::recent::{Percentiles, Rate, RecentMetrics};
 
@@ -379,10 +380,10 @@ mod tests {
 
     use super::*;
     use crate::base::micros::Window;
-    use crate::base::outcome::Outcome;
     use crate::judging::evaluation::{Bound, Quantity};
     use crate::recording::traffic::recorder::Recorder;
     use crate::recording::traffic::samples::Sample;
+    use protocol::outcome::Outcome;
 
     fn sample(outcome: Outcome, started_ms: u64, ended_ms: u64) -> Sample {
         Sample {

@@ -74,9 +74,9 @@ fn latency(series: &Series) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::outcome::Outcome;
     use crate::recording::traffic::bucket::Bucket;
     use crate::recording::traffic::samples::Sample;
+    use protocol::outcome::Outcome;
 
     /// A series with one request for each second and duration in ms.
     fn add(series: &mut Series, endpoint: Endpoint, outcome: Outcome, requests: &[(u64, u64)]) {

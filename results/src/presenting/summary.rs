@@ -9,7 +9,6 @@ mod injected;
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use crate::base::label::Label as _;
 use crate::base::text::{grouped, pluralize};
 use crate::diagnosis::Finding;
 use crate::judging::evaluation::{Evaluation, Quantity};
@@ -20,6 +19,7 @@ use crate::recording::population::history::{AgentHistory, HistoryEvent};
 use crate::recording::traffic::error_statuses::error_name;
 use crate::recording::traffic::responses::{ErrorCount, Occurrences, Violation};
 use crate::result_file::result::RunResult;
+use protocol::label::Label as _;
 
 /// Error kinds listed under each heading. The result file has the rest.
 const ERRORS_SHOWN: usize = 12;

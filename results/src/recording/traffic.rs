@@ -25,7 +25,7 @@ pub(crate) mod waiting;
 pub(crate) mod whole_responses;
 
 pub use self::breakdown::{AgentPace, Breakdown, ResponseSource};
-pub use self::clients::{Clients, HttpClient, HttpVersion};
+pub use self::clients::Clients;
 pub use self::content_kind::ContentKind;
 pub use self::counters::{CounterMismatch, EndpointCounters, PortalCounters, RequestCounters};
 pub use self::error_statuses::{ErrorStatuses, RequestError, error_name};

@@ -10,8 +10,6 @@ use std::fmt;
 use serde::Serialize;
 use serde_json::Value;
 
-use crate::base::label::Label as _;
-use crate::base::outcome::{Class, Outcome};
 use crate::judging::evaluation::Evaluation;
 use crate::judging::invariant;
 use crate::judging::invariant::report::InvariantReport;
@@ -22,10 +20,12 @@ use crate::recording::run::timeline::StepStatus;
 use crate::recording::traffic::counters::EndpointCounters;
 use crate::recording::traffic::series::BUCKETS_MAX;
 use crate::result_file::result::RunResult;
+use protocol::label::Label as _;
+use protocol::outcome::{Class, Outcome};
 
 /// The largest valid count. No run reaches it, sums of such counts do not overflow, and every JSON
 /// parser represents them exactly.
-pub const COUNT_MAX: u64 = 1 << 53;
+pub(super) const COUNT_MAX: u64 = 1 << 53;
 
 /// An inconsistency in a result.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -51,11 +51,13 @@ use crate::result_file::consistency::{Contradiction, contradictions};
 use crate::result_file::details::Details;
 use crate::result_file::shard::ShardInfo;
 
-pub use crate::judging::invariant::report::InvariantReport;
-pub use crate::recording::population::population_part::{IndexRange, PopulationPart, Protocol};
+pub(crate) use crate::judging::invariant::report::InvariantReport;
+pub(crate) use crate::recording::population::population_part::{
+    IndexRange, PopulationPart, Protocol,
+};
 
 /// The version of the file format. Adding a field does not change it.
-pub const SCHEMA: u32 = 1;
+pub(crate) const SCHEMA: u32 = 1;
 
 /// Maximum number of violation examples stored per invariant. All violations are counted.
 pub const VIOLATION_EXAMPLES_MAX: usize = 20;
@@ -599,11 +601,11 @@ pub(crate) mod tests {
 
     use super::*;
     use crate::base::micros::Micros;
-    use crate::base::outcome::Outcome;
     use crate::judging::evaluation::{Bound, Quantity};
     use crate::recording::population::fleet::tests::some_fleet;
     use crate::recording::traffic::samples::Sample;
     use crate::recording::traffic::samples::tests::any_sample;
+    use protocol::outcome::Outcome;
 
     const WINDOW: Window = Window {
         from: Micros::from_seconds(10),

@@ -1,13 +1,14 @@
 //! The incidents of runs in which 60 agents send ten syncs in each of 120 seconds.
 
 use protocol::endpoint::Endpoint;
+use protocol::outcome::Outcome;
 use protocol::time::Timestamp;
 use results::diagnosis::{Diagnosis, FailedExpectation, Measure, Observed, Recovery, diagnose};
 use results::population::AgentName;
 use results::traffic::{
     Breakdown, ContentKind, Ending, Occurrence, Origin, Sender, SentRecorder, Series, Symptom,
 };
-use results::{Micros, Outcome, Window};
+use results::{Micros, Window};
 
 use self::Reply::{AbortedAfterMs, Hang, Ms, Reconnect, Status, WrongDocument};
 use crate::model::population;

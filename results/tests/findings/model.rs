@@ -5,13 +5,14 @@ use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
 use protocol::endpoint::Endpoint;
+use protocol::outcome::Outcome;
 use results::diagnosis::{Cause, Finding, Incident, Observed, diagnose};
 use results::population::{AgentName, IndexRange, PopulationPart, Protocol};
 use results::traffic::{
     AgentPace, Breakdown, ConnectTimes, Ending, Gauge, Origin, Recorder, ResponseSource, Sample,
     Sender, SentRecorder, TlsTimes,
 };
-use results::{Micros, Outcome, Window};
+use results::{Micros, Window};
 
 /// SplitMix64.
 pub(crate) struct Random(pub(crate) u64);

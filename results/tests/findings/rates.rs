@@ -5,8 +5,8 @@
 
 #![expect(clippy::print_stdout, reason = "`--nocapture` shows the rates")]
 
+use protocol::outcome::{Class, Outcome};
 use results::diagnosis::FindingKind;
-use results::{Class, Outcome};
 
 use crate::model::{Model, Random, Routing, Run};
 

@@ -40,12 +40,14 @@ pub use self::active::{
     TriggeredFault,
 };
 pub use self::arguments::RuleArguments;
-pub(crate) use self::audit::Audit;
+pub use self::audit::Audit;
 pub use self::catalog::{
     Bit, Cut, DateForm, Disk, Document, Fault, Fetch, Framing, Http, Json, K3s, Manifest, Nginx,
     Operation, Problem, Redirect, ResponsePart, RetryAfter, Slow, Snapshot, Task, TaskPhase, Tls,
 };
 pub use self::drops::Drops;
+pub use self::effects::{Effects, TIMEOUTS};
+pub use self::lifetime::lifetimes;
 pub use self::periods::FaultPeriod;
 pub use self::properties::{FaultSite, ResponseChange};
 pub use self::rule::{FaultRule, Injection, RuleDuration, name};

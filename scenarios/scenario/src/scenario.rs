@@ -20,10 +20,12 @@ pub(crate) mod load;
 mod parameters;
 pub(crate) mod ramp;
 mod real_pace;
+pub(crate) mod run_spec;
+pub(crate) mod search_scope;
 pub(crate) mod secret_labels;
 pub(crate) mod short_duration;
 pub(crate) mod tempo;
 pub(crate) mod validated;
 pub(crate) mod written_times;
 
-pub use self::validated::{Overrides, schema};
+pub use self::validated::schema;

@@ -120,7 +120,7 @@ mod tests {
         let minutes = |files: &[&str]| schedule::minutes(selected(files));
         assert_eq!(minutes(&["dashboards/report/src/report.js"]), 14);
         let expectation = [
-            "scenarios/scenario/src/search/capacity.rs",
+            "scenarios/verdict/src/search/capacity.rs",
             "scenarios/scenario/src/expect/expectation.rs",
             "scenarios/scenario/src/coverage/skip/processes.rs",
             "docs/scenario.md",
@@ -154,7 +154,7 @@ mod tests {
                 "agent/agent-node/src/host/cluster/helm_errors.rs",
             ),
             ("own-agent", "loadgen/fleet-conformance/src/agent/runner.rs"),
-            ("own-portal", "scenarios/scenario/src/search/capacity.rs"),
+            ("own-portal", "scenarios/verdict/src/search/capacity.rs"),
             ("real-node", "agent/agent-core/src/checkin/apply.rs"),
             ("real-node", "agent/packaging/opensource/deb/postinst"),
             ("shipped-scenarios", "loadgen/fleet/src/process/activity.rs"),

@@ -130,7 +130,7 @@ pub(super) const OWN_PORTAL: Subject = Paths(&[
     "!loadgen/fleet-conformance/src/agent",
     "loadgen/fleet-cli",
     "results",
-    "scenarios/scenario/src/search/capacity",
+    "scenarios/verdict/src/search/capacity",
     "scenarios/scenario/src/checks/declarations",
     "scenarios/scenario/src/checks/response_checks",
     "docs/openapi",
@@ -166,7 +166,7 @@ pub(super) const FINDINGS: Subject = Paths(&[
     "results/src/diagnosis",
     "results/src/recording/traffic/sent",
     "results/src/recording/traffic/series",
-    "scenarios/scenario/src/evaluation/diagnosis",
+    "scenarios/verdict/src/evaluation/diagnosis",
     "scenarios/scenario/src/fault/periods",
     "e2e/reference_portal",
 ]);
@@ -191,8 +191,8 @@ pub(super) const OWN_AGENT: Subject = Paths(&[
 ]);
 pub(super) const SHIPPED_SCENARIOS: Subject = Paths(&[
     "scenarios",
-    "!scenarios/scenario/src",
-    "!scenarios/scenario/Cargo.toml",
+    "!scenarios/scenario",
+    "!scenarios/verdict",
     "scenarios/scenario/src/shipped",
     "mock-portal/src/node_services",
     "loadgen/fleet/src/acceleration",

@@ -19,7 +19,7 @@ pub(crate) const PRODUCT_PATHS: &[&str] = &[
     "agent",
     "mock-portal",
     "loadgen",
-    "redaction",
+    "support/redaction",
     "scenarios",
     "results",
     "Cargo.lock",

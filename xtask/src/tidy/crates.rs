@@ -6,48 +6,31 @@ use super::{Findings, Tree};
 const LAYERS: &[(&str, u8)] = &[
     ("protocol", 0),
     ("redaction", 0),
-    ("record", 1),
-    ("scenario", 1),
-    ("agent-core", 2),
-    ("portal-core", 2),
-    ("agent-drive", 3),
-    ("build-id", 3),
-    ("command-line", 3),
-    ("fleet-sim", 3),
-    ("report", 3),
-    ("mock-portal", 3),
-    ("agent-node", 4),
-    ("pbx-agent", 5),
-    ("opensource-agent", 5),
-    ("fleet-base", 4),
-    ("fleet-live", 4),
-    ("fleet-conformance", 4),
-    ("fleet", 4),
-    ("console", 4),
-    ("fleet-kubernetes", 4),
-    ("top", 4),
-    ("loadgen", 5),
-    ("load-test", 5),
-    ("pbx-release", 5),
-    ("xtask", 5),
-    ("test-features", 5),
-    ("e2e", 6),
-    ("fuzz", 6),
-];
-
-/// Allowed dependencies within a layer, as (dependent, dependency).
-const SAME_LAYER_ALLOWED: &[(&str, &str)] = &[
-    ("scenario", "record"),
-    ("mock-portal", "build-id"),
-    ("mock-portal", "command-line"),
-    ("mock-portal", "agent-drive"),
-    ("fleet-live", "fleet-base"),
-    ("fleet-conformance", "fleet-base"),
-    ("fleet", "fleet-base"),
-    ("fleet", "fleet-live"),
-    ("fleet", "fleet-conformance"),
-    ("console", "fleet"),
-    ("fleet-kubernetes", "fleet"),
+    ("results", 1),
+    ("agent-core", 1),
+    ("scenario", 2),
+    ("portal-core", 3),
+    ("verdict", 3),
+    ("agent-drive", 4),
+    ("fleet-sim", 4),
+    ("report", 4),
+    ("tui", 4),
+    ("build-id", 4),
+    ("command-line", 4),
+    ("agent-node", 5),
+    ("mock-portal", 5),
+    ("fleet", 6),
+    ("fleet-cli", 7),
+    ("fleet-conformance", 7),
+    ("fleet-kubernetes", 7),
+    ("pbx-agent", 8),
+    ("opensource-agent", 8),
+    ("pbx-release", 8),
+    ("loadgen", 8),
+    ("load-test", 8),
+    ("xtask", 8),
+    ("test-features", 8),
+    ("fuzz", 8),
 ];
 
 /// A dependency that is forbidden regardless of layers.
@@ -64,6 +47,11 @@ const FORBIDDEN: &[Forbidden] = &[
         reason: "an agent must not know that it is being tested",
     },
     Forbidden {
+        dependent: "fleet-sim",
+        dependency: "verdict",
+        reason: "the simulation would share its unoptimized generic functions, and run slower",
+    },
+    Forbidden {
         dependent: "portal-core",
         dependency: "agent-core",
         reason: "they may share only the protocol crate, or the mock could share the agent's bugs",
@@ -75,7 +63,10 @@ const FORBIDDEN: &[Forbidden] = &[
     },
 ];
 
-/// Crates that run tasks, open sockets or start threads. Layers 0 to 2 must not depend on them.
+/// A stored result must be enough to draw a dashboard.
+const DASHBOARD_DEPENDENCIES: [&str; 2] = ["protocol", "results"];
+
+/// Crates that run tasks, open sockets or start threads. Layers 0 to 3 must not depend on them.
 const RUNTIMES: &[&str] = &[
     "tokio",
     "mio",
@@ -91,7 +82,7 @@ const RUNTIMES: &[&str] = &[
 ];
 
 /// The highest layer that must be pure.
-const HIGHEST_PURE_LAYER: u8 = 2;
+const HIGHEST_PURE_LAYER: u8 = 3;
 
 /// The layer of a workspace crate.
 fn layer(name: &str) -> Option<u8> {
@@ -133,14 +124,13 @@ pub(super) fn check_layers(tree: &Tree) -> Findings {
             };
 
             let name = krate.name.as_str();
-            let pair = (name, dependency.as_str());
             let dashboard = krate.dir.starts_with("dashboards/");
             let forbidden = FORBIDDEN
                 .iter()
                 .find(|rule| rule.dependent == name && rule.dependency == dependency);
             if let Some(Forbidden { reason, .. }) = forbidden {
                 findings.report(&manifest, 0, format!("{name} uses {dependency}: {reason}"));
-            } else if dependency_layer >= own && !SAME_LAYER_ALLOWED.contains(&pair) {
+            } else if dependency_layer >= own {
                 findings.report(
                     &manifest,
                     0,
@@ -148,11 +138,11 @@ pub(super) fn check_layers(tree: &Tree) -> Findings {
                         "{name} (layer {own}) uses {dependency} (layer {dependency_layer}): a crate may use only lower layers"
                     ),
                 );
-            } else if dashboard && dependency != "record" {
+            } else if dashboard && !DASHBOARD_DEPENDENCIES.contains(&dependency.as_str()) {
                 findings.report(
                     &manifest,
                     0,
-                    format!("{name} uses {dependency}: a dashboard may depend only on record"),
+                    format!("{name} uses {dependency}: a dashboard may depend only on results and protocol"),
                 );
             }
         }
@@ -160,7 +150,7 @@ pub(super) fn check_layers(tree: &Tree) -> Findings {
     findings
 }
 
-/// Checks that layers 0 to 2 depend on no runtime, even transitively.
+/// Checks that layers 0 to 3 depend on no runtime, even transitively.
 pub(super) fn check_runtimes(tree: &Tree) -> Findings {
     let mut findings = Findings::default();
     for krate in tree.crates.iter().filter(|c| is_in_pure_layer(&c.name)) {
@@ -192,10 +182,10 @@ mod tests {
             (
                 "portal-core",
                 "mock-portal/portal-core",
-                &["protocol", "record"],
+                &["protocol", "results"],
                 "",
             ),
-            ("scenario", "scenarios", &["record"], ""),
+            ("scenario", "scenarios", &["results"], ""),
             (
                 "portal-core",
                 "mock-portal/portal-core",

@@ -36,7 +36,7 @@ const CHECKS: &[Check] = &[
     },
     Check {
         name: "runtimes",
-        description: "layers 0 to 2 depend on no runtime, even transitively",
+        description: "layers 0 to 3 depend on no runtime, even transitively",
         run: crates::check_runtimes,
     },
     Check {

@@ -14,9 +14,6 @@ const PARENTS: &[Parent] = &[Parent {
     module: &["host"],
 }];
 
-/// Facades wrap a module, which re-exports them at their released paths.
-const FACADES: &str = "deprecated";
-
 /// Ends the resolution of names that refer to themselves, as in `use serde;`.
 const STEPS_MAX: usize = 64;
 
@@ -158,14 +155,12 @@ fn imports<'a>(sources: &'a [Source<'_>], parent: &Parent, findings: &mut Findin
     for source in sources {
         for (module, path) in source.paths() {
             let from = parent.child(&module);
-            if !module.starts_with(parent.module) || from == Some(FACADES) {
+            if !module.starts_with(parent.module) {
                 continue;
             }
             let visited = names.resolve(module, path);
             let mut children = visited.iter().filter_map(|it| parent.child(it));
-            let to = children
-                .find(|it| Some(*it) != from)
-                .filter(|it| *it != FACADES);
+            let to = children.find(|it| Some(*it) != from);
             let passes_parent = match (from, to) {
                 (Some(from), Some(to)) => {
                     imports
@@ -220,9 +215,8 @@ mod tests {
             ("k/src/host.rs", "use self::top::{Top, Top as Renamed};"),
             ("k/src/host/top.rs", "use super::middle::Middle;"),
             ("k/src/host/middle/mod.rs", "use super::low::Low;"),
-            ("k/src/host/low.rs", "pub use super::deprecated::Old;"),
+            ("k/src/host/low.rs", ""),
             ("k/src/host/other.rs", "use super::low::Low;"),
-            ("k/src/host/deprecated.rs", "use super::top::Top;"),
             (path, text),
         ];
         let mut findings = Findings::default();

@@ -1,4 +1,4 @@
-//! Checks architecture invariant 1: layers 0 to 2 and the simulator use no clock, random source or
+//! Checks architecture invariant 1: layers 0 to 3 and the simulator use no clock, random source or
 //! I/O.
 //!
 //! The state machines receive time, randomness and responses as arguments. Test code may use I/O,

@@ -5,7 +5,7 @@ use protocol::checkin::snapshot::RawSnapshot;
 use super::facts::BootFacts;
 
 /// The start of the [`rejection_reason`] for a site that the Manager does not know.
-pub const UNKNOWN_SITE: &str = "unknown site";
+pub(super) const UNKNOWN_SITE: &str = "unknown site";
 
 /// Returns the reason to reject a snapshot that is not for this host's site. Applying it would
 /// remove everything that the host serves.

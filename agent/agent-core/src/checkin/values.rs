@@ -49,7 +49,7 @@ fn invalid(field: String, value: &str, expected: &'static str) -> InvalidValue {
 
 /// A host name, returned in lower case. Labels consist of letters, digits, `-` and `_` (RFC 1123,
 /// plus the underscore that DNS allows).
-pub fn name(field: impl Fn() -> String, text: &str) -> Result<String, InvalidValue> {
+pub(super) fn name(field: impl Fn() -> String, text: &str) -> Result<String, InvalidValue> {
     let is_label = |label: &str| {
         let in_alphabet = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
         (1..=LABEL_BYTES_MAX).contains(&label.len()) && label.bytes().all(in_alphabet)
@@ -64,7 +64,7 @@ pub fn name(field: impl Fn() -> String, text: &str) -> Result<String, InvalidVal
 }
 
 /// An IP address. A prefix length is dropped.
-pub fn address(field: impl Fn() -> String, text: &str) -> Result<IpAddr, InvalidValue> {
+pub(super) fn address(field: impl Fn() -> String, text: &str) -> Result<IpAddr, InvalidValue> {
     let bare = match text.trim().split_once('/') {
         Some((bare, length)) if length.parse::<u8>().is_ok_and(|bits| bits <= 128) => bare,
         Some(_) => return Err(invalid(field(), text, "address")),
@@ -75,7 +75,7 @@ pub fn address(field: impl Fn() -> String, text: &str) -> Result<IpAddr, Invalid
 }
 
 /// An IPv4 address. A prefix length is dropped.
-pub fn ipv4(field: impl Fn() -> String, text: &str) -> Result<Ipv4Addr, InvalidValue> {
+pub(super) fn ipv4(field: impl Fn() -> String, text: &str) -> Result<Ipv4Addr, InvalidValue> {
     match address(&field, text) {
         Ok(IpAddr::V4(address)) => Ok(address),
         _ => Err(invalid(field(), text, "IPv4 address")),
@@ -128,7 +128,7 @@ fn in_brackets(text: &str) -> Option<&str> {
 }
 
 /// A MAC address with colons or hyphens; returned with colons.
-pub fn mac(field: impl Fn() -> String, text: &str) -> Result<String, InvalidValue> {
+pub(super) fn mac(field: impl Fn() -> String, text: &str) -> Result<String, InvalidValue> {
     let bytes: Vec<_> = text.trim().split([':', '-']).collect();
     let is_hex_byte = |byte: &&str| {
         (1..=2).contains(&byte.len()) && byte.bytes().all(|digit| digit.is_ascii_hexdigit())
@@ -141,7 +141,7 @@ pub fn mac(field: impl Fn() -> String, text: &str) -> Result<String, InvalidValu
 }
 
 /// An HTTP or HTTPS URL, without a trailing slash.
-pub fn server(field: impl Fn() -> String, text: &str) -> Result<String, InvalidValue> {
+pub(super) fn server(field: impl Fn() -> String, text: &str) -> Result<String, InvalidValue> {
     let (scheme, rest) = text
         .trim()
         .trim_end_matches('/')
@@ -169,7 +169,7 @@ pub fn server(field: impl Fn() -> String, text: &str) -> Result<String, InvalidV
 }
 
 /// One of a fixed set of keywords.
-pub fn one_of<'a>(
+pub(super) fn one_of<'a>(
     field: impl Fn() -> String,
     text: &'a str,
     allowed: &[&str],
@@ -184,7 +184,7 @@ pub fn one_of<'a>(
 
 /// A value of dnsmasq's `server` option: `[/zone/…/]address[#port][@source]`. After zones, the
 /// address may be empty or `#`.
-pub fn forwarder(field: impl Fn() -> String, text: &str) -> Result<String, InvalidValue> {
+pub(super) fn forwarder(field: impl Fn() -> String, text: &str) -> Result<String, InvalidValue> {
     let text = text.trim();
     let is_server = |text: &str| {
         let (server, source) = text.split_once('@').unwrap_or((text, "any"));
@@ -211,7 +211,7 @@ pub fn forwarder(field: impl Fn() -> String, text: &str) -> Result<String, Inval
 }
 
 /// A database or account name.
-pub fn plain(field: impl Fn() -> String, text: &str) -> Result<String, InvalidValue> {
+pub(super) fn plain(field: impl Fn() -> String, text: &str) -> Result<String, InvalidValue> {
     let in_alphabet =
         |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'-' | b'.' | b'@' | b'+');
     let text = text.trim();
@@ -226,7 +226,7 @@ pub fn plain(field: impl Fn() -> String, text: &str) -> Result<String, InvalidVa
 const REDACTED: &str = "(not shown)";
 
 /// A password that is written as the last value on a line.
-pub fn printable(field: impl Fn() -> String, secret: &str) -> Result<String, InvalidValue> {
+pub(super) fn printable(field: impl Fn() -> String, secret: &str) -> Result<String, InvalidValue> {
     let is_one_line = !secret.chars().any(char::is_control) && secret.trim() == secret;
     if is_one_line && (1..=PASSWORD_BYTES_MAX).contains(&secret.len()) {
         Ok(secret.to_owned())
@@ -236,7 +236,7 @@ pub fn printable(field: impl Fn() -> String, secret: &str) -> Result<String, Inv
 }
 
 /// A private key as PEM (RFC 7468).
-pub fn pem(field: impl Fn() -> String, secret: &str) -> Result<String, InvalidValue> {
+pub(super) fn pem(field: impl Fn() -> String, secret: &str) -> Result<String, InvalidValue> {
     let in_alphabet = |byte: u8| {
         byte.is_ascii_alphanumeric() || matches!(byte, b'+' | b'/' | b'=' | b'-' | b' ' | b'\n')
     };
@@ -250,7 +250,7 @@ pub fn pem(field: impl Fn() -> String, secret: &str) -> Result<String, InvalidVa
 
 /// Postfix's `relayhost`: a comma-separated list of `host` or `[host]`, each with an optional port
 /// number or service name.
-pub fn relay(field: impl Fn() -> String, text: &str) -> Result<String, InvalidValue> {
+pub(super) fn relay(field: impl Fn() -> String, text: &str) -> Result<String, InvalidValue> {
     let is_relay = |text: &&str| {
         let (host, port) = split_port(text);
         let is_ipv6 = |address: &str| {

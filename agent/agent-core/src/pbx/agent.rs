@@ -33,7 +33,7 @@ use protocol::pbx::call::{Reply, Request};
 use protocol::time::Timestamp;
 
 use self::slots::Slots;
-pub use self::state::Agent;
+pub(crate) use self::state::Agent;
 use self::store_retry::StoreRetry;
 use super::desired_state::converge::Converger;
 use super::desired_state::document::DocumentIntake;

@@ -22,7 +22,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use http::header::{ACCEPT_ENCODING, CONTENT_ENCODING, CONTENT_LENGTH, RANGE};
 use http::{HeaderValue, Method, Request};
-use results::traffic::HttpVersion;
+use protocol::client::HttpVersion;
 use rustls::ClientConfig;
 use rustls::client::Resumption;
 use socket2::{SockRef, TcpKeepalive};

@@ -2,7 +2,7 @@
 
 use http::HeaderValue;
 use http::header::{CONTENT_ENCODING, CONTENT_LENGTH};
-use results::traffic::{HttpClient, HttpVersion};
+use protocol::client::{HttpClient, HttpVersion};
 
 use super::RawResponse;
 use super::go::GZIP;

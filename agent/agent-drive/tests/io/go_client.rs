@@ -13,9 +13,9 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 use h2::Reason;
 use http::{HeaderMap, HeaderValue, Method};
+use protocol::client::{HttpClient, HttpVersion};
 use protocol::limits::BODY_BYTES_MAX;
-use results::Outcome;
-use results::traffic::{HttpClient, HttpVersion};
+use protocol::outcome::Outcome;
 use tokio::join;
 use tokio::time::Instant;
 

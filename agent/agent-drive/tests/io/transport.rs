@@ -13,7 +13,7 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method};
 use protocol::dialect::Dialect;
 use protocol::limits::BODY_BYTES_MAX;
-use results::Outcome;
+use protocol::outcome::Outcome;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpListener;
 use tokio::time::Instant;

@@ -4,8 +4,9 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use protocol::endpoint::Endpoint;
+use protocol::outcome::Outcome;
 use results::traffic::{ErrorStatuses, RequestError, error_name};
-use results::{ByLabel, Outcome, Window};
+use results::{ByLabel, Window};
 use serde_json::Value;
 
 use super::TimeCharts;

@@ -3,8 +3,10 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use protocol::label::Label as _;
+use protocol::outcome::Outcome;
+use results::Window;
 use results::diagnosis::{INCIDENTS_SHOWN, Problem};
-use results::{Label as _, Outcome, Window};
 use serde_json::{Value, json};
 
 use super::{QUANTILES, TimeCharts, micros};

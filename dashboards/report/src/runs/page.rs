@@ -1,7 +1,8 @@
 //! The table and its charts as a self-contained page without scripts.
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-use results::{Label as _, Verdict, pluralize};
+use protocol::label::Label as _;
+use results::{Verdict, pluralize};
 use serde_json::{Value, json};
 
 use super::axis::{self, Axis};

@@ -2,11 +2,12 @@
 
 use std::ops::RangeInclusive;
 
+use protocol::label::Label as _;
 use ratatui::layout::Rect;
 use ratatui::text::Line;
+use results::grouped;
 use results::population::{AgentName, AgentPage, AgentQuery, AgentRow, IdleWhy};
 use results::traffic::Gauge;
-use results::{Label as _, grouped};
 
 use super::Scene;
 use crate::key::Key;

@@ -1,9 +1,10 @@
 //! The Endpoints view: request counts with a column per endpoint and a row per outcome.
 
 use protocol::endpoint::Endpoint;
+use protocol::outcome::Outcome;
 use ratatui::text::Line;
+use results::grouped;
 use results::traffic::EndpointCounters as Counters;
-use results::{Outcome, grouped};
 
 use super::Scene;
 use super::latency;

@@ -7,7 +7,7 @@ use agent_drive::client::ClientOptions;
 use clap::Args;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use fleet::setup::options::ExternalOptions;
-use results::traffic::HttpClient;
+use protocol::client::HttpClient;
 
 use super::heading::{self, EndHeading as _};
 use super::target::{ControlArgs, DialectArgs};

@@ -38,7 +38,7 @@ pub struct OutputArgs {
 impl OutputArgs {
     /// Validates `--tag`, and adds the tags to the scenario, from which the result takes them.
     pub fn add_tags(&self, scenario: &mut Scenario) -> Result<(), Usage> {
-        scenario.tags = parse_tags(&self.tags, &scenario.parameters)?;
+        scenario.spec.tags = parse_tags(&self.tags, &scenario.parameters)?;
         Ok(())
     }
 }

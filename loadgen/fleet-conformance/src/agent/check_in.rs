@@ -4,7 +4,7 @@ use fleet::process::exchange::Exchange;
 use mock_portal::journal::CheckInReport;
 use protocol::checkin::{LastApply, Reply};
 use protocol::endpoint::Endpoint::CheckIn;
-use results::Outcome;
+use protocol::outcome::Outcome;
 use serde_json::{Value, json};
 
 use super::AgentCase;

@@ -29,7 +29,7 @@ const REAL_INTERVAL_MAX: Duration = Duration::from_secs(40);
 pub(super) const DISTINCT_TEMPO: f64 = 0.5;
 
 /// Each question starts a new agent. The answer is `None` if that agent does not work well enough.
-pub struct Probe {
+pub(crate) struct Probe {
     pub build: Arc<Build>,
     pub options: SuiteOptions,
 }
@@ -56,7 +56,7 @@ impl Probe {
         result.ok()?.ok()
     }
 
-    pub async fn version(&self) -> Option<AgentVersion> {
+    pub(crate) async fn version(&self) -> Option<AgentVersion> {
         self.with_new_agent(Duration::from_mins(1), async |bench| {
             match bench.expect("a request", |_, _| true).await?.request {
                 Some(Request::Enroll(request)) => Ok(request.agent_version.clone()),
@@ -67,7 +67,7 @@ impl Probe {
     }
 
     /// Whether the agent syncs in real time.
-    pub async fn ignores_tempo(&self) -> Option<bool> {
+    pub(crate) async fn ignores_tempo(&self) -> Option<bool> {
         self.with_new_agent(Duration::from_mins(2), async |bench| {
             let mut previous = bench.synced().await?.began;
             // An agent may send its second sync early.
@@ -88,7 +88,7 @@ impl Probe {
 
     /// How much of the stand-in node the agent uses. Only one that starts its k3s may be asked to
     /// restore a cluster. Any other gets a document if the scenario `needs_api`.
-    pub async fn node_use(&self, needs_api: bool) -> Option<NodeUse> {
+    pub(crate) async fn node_use(&self, needs_api: bool) -> Option<NodeUse> {
         self.with_new_agent(Duration::from_mins(3), async |bench| {
             for _ in 0..2 {
                 bench.synced().await?;
@@ -110,7 +110,7 @@ impl Probe {
     }
 
     /// Whether a snapshot ends as `failed`, as it must if the agent finds no k3s.
-    pub async fn fails_snapshots(&self) -> Option<bool> {
+    pub(crate) async fn fails_snapshots(&self) -> Option<bool> {
         self.with_new_agent(Duration::from_mins(3), async |bench| {
             let node = &bench.agent.node;
             let roots = [(node.spec.cluster.clone(), vec![node.directory().to_owned()])];
@@ -128,7 +128,7 @@ impl Probe {
     }
 
     /// Whether the agent works under libfaketime, and its signatures show a jump of its clock.
-    pub async fn follows_fake_clock(&self) -> Option<bool> {
+    pub(crate) async fn follows_fake_clock(&self) -> Option<bool> {
         const JUMP_SECONDS: i64 = 600;
         self.with_new_agent(Duration::from_mins(3), async |bench| {
             let unusable = |error: std::io::Error| untested(error.to_string());
@@ -158,7 +158,7 @@ impl Probe {
     }
 
     /// Whether the agent distrusts the key that signs the portal's manifests.
-    pub async fn rejects_manifests(&self, version: &AgentVersion) -> Option<bool> {
+    pub(crate) async fn rejects_manifests(&self, version: &AgentVersion) -> Option<bool> {
         self.with_new_agent(Duration::from_mins(2), async |bench| {
             let generation = bench.roll_out(&bench.new_release(version)?)?;
             Ok(bench.decided(generation).await?.document.result == ManifestRejected)

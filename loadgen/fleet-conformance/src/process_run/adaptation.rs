@@ -4,7 +4,8 @@
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
-use crate::{Probe, SuiteOptions};
+use crate::SuiteOptions;
+use crate::agent::probe::Probe;
 use fleet::plan::{NotStarted, preflight_failed};
 use fleet::process::clock;
 use fleet::process::command::Build;

@@ -22,7 +22,7 @@ pub type Defects = BTreeMap<Sha256Hex, Defect>;
 
 /// The release keys of agent binaries, by hash. Unlisted binaries have those of the preinstalled
 /// one.
-pub type ProgramKeys = BTreeMap<Sha256Hex, Arc<ReleaseKeys>>;
+pub(crate) type ProgramKeys = BTreeMap<Sha256Hex, Arc<ReleaseKeys>>;
 
 /// A binary on the disk.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -9,9 +9,10 @@ use agent_core::time::Now;
 use portal_core::fault::{FAULT_POLL_INTERVAL, RequestFaults};
 use protocol::checkin;
 use protocol::endpoint::Endpoint;
+use protocol::label::Label as _;
 use protocol::limits::{CONNECT_SECONDS_MAX, REQUEST_SECONDS_MAX};
+use protocol::outcome::{Class, Outcome};
 use protocol::pbx::call::{Reply, Request};
-use results::{Class, Label as _, Outcome};
 use scenario::fault::{ClearedFlag, Fault};
 use scenario::fault_family;
 

@@ -17,7 +17,8 @@ use agent_core::machine::{
 use agent_core::time::{Monotonic, Now};
 use protocol::checkin::CheckIn;
 use protocol::endpoint::Endpoint;
-use results::{Label as _, Outcome};
+use protocol::label::Label as _;
+use protocol::outcome::Outcome;
 
 use super::calls::{CallResult, Payload, ResponseFate};
 use super::events::{EventKind, Scheduled};

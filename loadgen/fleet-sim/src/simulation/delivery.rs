@@ -10,7 +10,7 @@ use httparse::Status;
 use portal_core::EncodedResponse;
 use portal_core::fault::script::{End, Script, Step};
 use protocol::limits::BODY_BYTES_MAX;
-use results::Outcome;
+use protocol::outcome::Outcome;
 
 /// More headers than any response has.
 const HEADERS_MAX: usize = 100;

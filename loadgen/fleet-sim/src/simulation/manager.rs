@@ -12,7 +12,7 @@ use portal_core::{Body, EncodedResponse, Portal, PortalNow, RawRequest};
 use protocol::checkin::{self, CheckIn, read_reply};
 use protocol::endpoint::Endpoint;
 use protocol::limits::BODY_BYTES_MAX;
-use results::Outcome;
+use protocol::outcome::Outcome;
 use results::traffic::PortalCounters;
 
 use super::Simulation;

@@ -9,8 +9,8 @@ use agent_core::pbx::{Agent, Task};
 use agent_core::port::Watch;
 use agent_core::time::{Monotonic, Now};
 use protocol::endpoint::Endpoint;
+use protocol::outcome::Outcome;
 use protocol::pbx::call::{Reply, ResponseBody};
-use results::Outcome;
 
 use super::check_in::CheckInEvent;
 use crate::host::SimHost;

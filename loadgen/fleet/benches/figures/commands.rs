@@ -5,8 +5,9 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use fleet::usage::ThreadGroup;
 use protocol::endpoint::Endpoint;
+use protocol::outcome::Outcome;
 use results::traffic::LatencyKind;
-use results::{Micros, Outcome, Window};
+use results::{Micros, Window};
 
 use crate::loadgen::{finish, modified, only_syncs, run, start, syncs};
 use crate::machine::{ProcessTree, has_thread, uptime_seconds, wait};

@@ -6,7 +6,8 @@ use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context as _, Result, ensure};
 use protocol::endpoint::Endpoint;
-use results::{Outcome, RunResult};
+use protocol::outcome::Outcome;
+use results::RunResult;
 use tempfile::NamedTempFile;
 use toml::Table;
 

@@ -13,7 +13,7 @@ use agent_core::port::Clock as _;
 use agent_drive::SystemClock;
 use anyhow::{Context as _, Result, bail, ensure};
 use fleet::usage::raise_files_limit;
-use results::traffic::HttpVersion;
+use protocol::client::HttpVersion;
 use rustix::process::{Pid, Signal, kill_process_group};
 
 use crate::machine::{ProcessTree, wait};

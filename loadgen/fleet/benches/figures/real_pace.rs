@@ -6,7 +6,7 @@ use std::io::{BufRead as _, BufReader};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context as _, Result, ensure};
-use results::traffic::HttpVersion;
+use protocol::client::HttpVersion;
 use serde::Deserialize;
 
 use crate::Measurements;

@@ -15,9 +15,10 @@ use super::operations::{
     SentEvent, TEXT_FIELDS, added_consent, added_parameter, condense, text_fingerprint,
 };
 use super::queue::{Queued, Queues};
-use super::{CheckResults, Findings, Recipient, Unchecked, Violation};
+use super::{CheckResults, Findings, Recipient, Violation};
+use crate::content::findings::Unchecked;
 use crate::content::operations::Receipt;
-use crate::evidence::Source;
+use crate::evidence::offences::Source;
 use results::invariant::Invariant;
 use results::traffic::ContentKind;
 

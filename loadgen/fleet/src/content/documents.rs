@@ -13,8 +13,9 @@ use serde_json::{Value, json};
 use super::compare::{addition, difference, fingerprint};
 use super::removals::{leftover, secret_options};
 use super::secrets::{DecryptedDocument, Secrets, foreign_canary, unseal};
-use super::{Findings, Recipient, Template, Unchecked};
-use crate::evidence::Source;
+use super::{Findings, Recipient, Template};
+use crate::content::findings::Unchecked;
+use crate::evidence::offences::Source;
 use results::invariant::Invariant;
 use results::traffic::ContentKind;
 

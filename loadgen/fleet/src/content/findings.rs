@@ -7,10 +7,10 @@ pub(crate) use results::traffic::ContentKind;
 use results::{ContentViolations, KindCount, VIOLATION_EXAMPLES_MAX};
 use serde::{Deserialize, Serialize};
 
-use crate::evidence::{Offences, Source};
+use crate::evidence::offences::{Offences, Source};
 
 /// The invariants that a changed response can violate.
-pub const RESPONSE_INVARIANTS: [Invariant; 5] = [
+pub(crate) const RESPONSE_INVARIANTS: [Invariant; 5] = [
     Invariant::DocumentContent,
     Invariant::GenerationOrder,
     Invariant::OperationContent,

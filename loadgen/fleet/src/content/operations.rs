@@ -11,7 +11,7 @@ use serde_json::{Map, Value, json};
 use super::compare::{difference, fingerprint};
 use super::secrets::{DecryptedOffer, foreign_canary};
 use super::{Findings, Recipient};
-use crate::evidence::Source;
+use crate::evidence::offences::Source;
 use results::invariant::Invariant;
 use results::traffic::ContentKind;
 
@@ -20,7 +20,7 @@ const STRING_BYTES_MAX: usize = 80;
 
 /// One agent's record of one operation.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct Receipt {
+pub(crate) struct Receipt {
     pub(super) operation: OperationId,
     pub(super) agent: Recipient,
     /// The JSON of its first offer; none if faults changed every offer.

@@ -11,10 +11,11 @@ use scenario::Scenario;
 use scenario::timeline::Action;
 use serde_json::Value;
 
+use super::Findings;
 use super::compare::{field_path, fingerprint};
 use super::secrets::Secrets;
 use super::template::{CANARY_PREFIXES, canary_at, canary_in};
-use super::{Findings, Unchecked};
+use crate::content::findings::Unchecked;
 use crate::panics::lock;
 
 const SECRETS_MAX: usize = 1 << 20;
@@ -87,7 +88,7 @@ impl Owners {
             registry.literals.insert(fingerprint(literal.as_bytes()));
         }
         registry.searches_opened = false;
-        registry.declarations = scenario.declarations.clone();
+        registry.declarations = scenario.spec.declarations.clone();
         Self(Arc::new(Mutex::new(registry)))
     }
 

@@ -13,12 +13,12 @@ use serde::{Deserialize, Serialize};
 
 use super::{Findings, Recipient};
 use crate::content::operations::Receipt;
-use crate::evidence::Source;
+use crate::evidence::offences::Source;
 use results::invariant::Invariant;
 use results::traffic::ContentKind;
 
 /// How long a replica may lag behind a write.
-pub const REPLICA_LAG: Micros = Micros::from_seconds(15);
+pub(crate) const REPLICA_LAG: Micros = Micros::from_seconds(15);
 
 /// An agent's latest run of successful syncs that offered no operation. Times are those at which a
 /// request started.

@@ -1,7 +1,8 @@
 //! Invariant 20: the portal accepts no request of an agent that it has revoked.
 
+use protocol::outcome::Class;
+use results::Micros;
 use results::traffic::{ContentKind, Sample};
-use results::{Class, Micros};
 
 use super::Checker;
 use results::invariant::Invariant;

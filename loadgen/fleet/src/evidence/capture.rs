@@ -6,10 +6,10 @@ use agent_drive::secrets::redact_known;
 use agent_drive::transport::{Connection, Exchange, RawResponse};
 use http::header::{ACCEPT_ENCODING, CONTENT_TYPE};
 use http::{HeaderMap, HeaderValue, Method};
+use protocol::client::HttpVersion;
 use protocol::text::printable;
 use protocol::time::Timestamp;
 use results::Micros;
-use results::traffic::HttpVersion;
 use serde_json::Value;
 
 /// The response headers in which frameworks and gateways return their own ID.

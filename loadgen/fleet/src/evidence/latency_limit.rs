@@ -1,8 +1,9 @@
 //! Recognizes the requests that exceed the limit of a latency expectation.
 
+use protocol::outcome::Outcome;
 use results::population::{ViolationKind, ViolationRule};
 use results::traffic::Sample;
-use results::{Micros, Outcome, Window};
+use results::{Micros, Window};
 use scenario::Scenario;
 use scenario::expect::{Expectation, Expected};
 

@@ -8,8 +8,10 @@ use results::population::AgentName;
 use results::traffic::RecordedExchange;
 use results::{ExchangeGroup, ExchangePool, GROUPS_PER_TOPIC, Micros, Topic};
 
-use super::{Capture, Offences, StoredCapture};
+use super::Capture;
 use crate::evidence::latency_limit::Excess;
+use crate::evidence::offences::Offences;
+use crate::evidence::store::StoredCapture;
 
 /// The number of exchanges of one agent in a group.
 const GROUP_LENGTH: usize = 6;
@@ -17,7 +19,7 @@ const GROUP_LENGTH: usize = 6;
 /// Groups `captures` by the `offences`, by the `agents` that an expectation may name, and as
 /// samples of failed and slow requests. `over_limit` has the candidates for the latency
 /// expectations.
-pub fn build_pool(
+pub(crate) fn build_pool(
     mut captures: Vec<Arc<StoredCapture>>,
     over_limit: &[(Excess, Arc<StoredCapture>)],
     offences: &Offences,

@@ -7,11 +7,12 @@ use std::sync::Arc;
 use agent_drive::secrets::{is_sensitive_name, redact, redact_known, redact_start};
 use agent_drive::transport::{RawResponse, Transport};
 use http::HeaderName;
+use protocol::client::HttpVersion;
 use protocol::dialect::{Dialect, HeaderField, Message};
 use protocol::endpoint::{Endpoint, route};
 use protocol::text::mask_url;
 use redaction::{REDACTED, SecretSet};
-use results::traffic::{HttpVersion, RecordedExchange, RecordedMessage};
+use results::traffic::{RecordedExchange, RecordedMessage};
 
 use super::capture::{Capture, ID_HEADERS};
 use super::error_text;

@@ -15,8 +15,9 @@ use results::{CheckCounts, GROUPS_PER_KIND, GROUPS_PER_TOPIC, Micros};
 use scenario::CompiledChecks;
 
 use super::rejection::{AgentError, RejectionText};
-use super::{Capture, LatencyLimit, Offences, Redactor, Source};
-use crate::evidence::latency_limit::Excess;
+use super::{Capture, Redactor};
+use crate::evidence::latency_limit::{Excess, LatencyLimit};
+use crate::evidence::offences::{Offences, Source};
 use crate::plan::population::AgentSpec;
 
 /// A routine sync is needed only until the content checks have seen it.

@@ -17,7 +17,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use crate::metrics::collector::{AgentRecorder, MetricsCollector};
-use crate::plan::population::{AgentSpec, PopulationConfig, Purpose, crash_remnants};
+use crate::plan::population::seed::Purpose;
+use crate::plan::population::{AgentSpec, PopulationConfig, crash_remnants};
 use crate::targets::external::interceptor::{AgentInterceptor, Interception};
 use crate::targets::tap::Tap;
 use agent_core::pbx::Agent;
@@ -47,7 +48,7 @@ use crate::live::node::Node;
 
 /// The phase of a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Stage {
+pub(super) enum Stage {
     Running,
     /// Agents start no new requests, but finish those in flight.
     Ending,
@@ -55,7 +56,7 @@ pub enum Stage {
 
 /// The pause state of agent arrivals, and the resulting delay.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Arrivals {
+pub(super) struct Arrivals {
     /// The start of the current pause, relative to the start of the run. `None` unless arrivals are
     /// paused.
     pub held_since: Option<Duration>,
@@ -65,7 +66,7 @@ pub struct Arrivals {
 
 impl Arrivals {
     /// Pauses or resumes arrivals at the time `at`.
-    pub fn set_paused(&mut self, paused: bool, at: Duration) {
+    pub(super) fn set_paused(&mut self, paused: bool, at: Duration) {
         match (paused, self.held_since) {
             (true, None) => self.held_since = Some(at),
             (false, Some(since)) => {
@@ -96,7 +97,7 @@ impl Arrivals {
 
 /// A power cut that affects some nodes of a population.
 #[derive(Debug, Clone, Default)]
-pub struct Outage {
+pub(super) struct Outage {
     /// The indices of the affected nodes, sorted.
     pub indices: Vec<u64>,
     pub lasts: Duration,
@@ -128,7 +129,7 @@ fn monotonic(offset: Duration) -> Monotonic {
 
 /// The state that the live agents of a population share.
 #[derive(Debug, Clone)]
-pub struct PopulationContext {
+pub(super) struct PopulationContext {
     /// The settings that live and virtual runs have in common.
     pub kind: PopulationConfig,
     pub transport: Transport,
@@ -147,10 +148,10 @@ pub struct PopulationContext {
 
 /// The simulated clusters. Each is created when its first server starts.
 #[derive(Debug, Default)]
-pub struct Clusters(HashMap<ClusterId, Arc<Mutex<SimCluster>>>);
+pub(super) struct Clusters(HashMap<ClusterId, Arc<Mutex<SimCluster>>>);
 
 impl Clusters {
-    pub fn get_or_create(&mut self, id: &ClusterId) -> Arc<Mutex<SimCluster>> {
+    pub(super) fn get_or_create(&mut self, id: &ClusterId) -> Arc<Mutex<SimCluster>> {
         Arc::clone(self.0.entry(id.clone()).or_default())
     }
 }
@@ -271,7 +272,7 @@ impl PopulationContext {
 }
 
 /// Runs an agent that checks in, from its arrival to the end of the run.
-pub fn run_check_in_agent(
+pub(super) fn run_check_in_agent(
     context: Arc<PopulationContext>,
     spec: Arc<AgentSpec>,
     site: SiteId,
@@ -289,7 +290,7 @@ pub fn run_check_in_agent(
 }
 
 /// Runs a pbx agent from its arrival to the end of the run.
-pub fn run_pbx_agent(
+pub(super) fn run_pbx_agent(
     context: Arc<PopulationContext>,
     spec: Arc<AgentSpec>,
     cluster: Arc<Mutex<SimCluster>>,

@@ -4,15 +4,17 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use crate::content::{CheckResults, Template, Unchecked, difference, release_summary};
-use crate::evidence::Source;
+use crate::content::findings::Unchecked;
+use crate::content::{CheckResults, Template, difference, release_summary};
+use crate::evidence::offences::Source;
 use crate::targets::control::{
     ControlError, ControlResult, DescribeSites, Lookup, NewOperation, PortalControl, Publish,
     SetClusterDocuments,
 };
-use crate::targets::embedded::{
-    Clear, Count, Inject, InspectOperations, PostOperations, Reset, Restart, Revoke,
-};
+use crate::targets::embedded::agents::Revoke;
+use crate::targets::embedded::counters::Count;
+use crate::targets::embedded::faults::{Clear, Inject, Reset, Restart};
+use crate::targets::embedded::operations::{InspectOperations, PostOperations};
 use crate::targets::external::calls::ControlClient;
 use crate::targets::external::cancellation::Cancellation;
 use crate::timeline::interpreter::FleetControl;

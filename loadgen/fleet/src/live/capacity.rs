@@ -8,10 +8,10 @@ use crate::plan::population::split;
 use agent_core::limits::Limits;
 use results::capacity::{Measurement, Purpose};
 use results::{Micros, ShardId, pluralize};
-use scenario::capacity::{Outage, Search};
 use scenario::expect::LIMIT_RANGE_MIN;
 use scenario::{NoScalableExpectation, Scenario};
 use serde::{Deserialize, Serialize};
+use verdict::capacity::{Outage, Search};
 
 use super::agent::Size;
 
@@ -119,7 +119,11 @@ impl Plan {
                 // A correct agent waits this long at most before it tries again.
                 let backoff =
                     Limits::REAL.backoff_ms_max as f64 / Limits::REAL.sync_interval_ms as f64;
-                Some(scenario.outage(duration, interval.mul_f64(backoff + 1.0)))
+                Some(verdict::capacity::outage(
+                    &scenario,
+                    duration,
+                    interval.mul_f64(backoff + 1.0),
+                ))
             }
         };
 

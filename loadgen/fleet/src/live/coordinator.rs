@@ -49,7 +49,7 @@ use self::progress::CpuSample;
 use self::request_file::OpenRequestFile;
 use self::steps::StepQueue;
 use super::agent::sleep_until_offset;
-use super::distributed::{Membership, ReportSum, unevaluated};
+use super::distributed::{Membership, ReportSum};
 use super::shard::{Shard, ShardCommand};
 use super::shard_handle::ShardHandle;
 use super::user_requests::{DashboardRequest, FaultRequest, Interrupt};
@@ -198,8 +198,8 @@ impl Coordinator {
         self.wait_for_last_reads(ended_at).await;
         let mut result = self.result(started_at).await;
         let decision = match &result.shard {
-            None => scenario.evaluate(&mut result),
-            Some(_) => unevaluated(&result),
+            None => verdict::evaluate(&scenario, &mut result),
+            Some(_) => verdict::Ending::Shard(&result).decide(),
         };
         (result, decision)
     }

@@ -220,16 +220,13 @@ impl<'a> Demand<'a> {
             .into_iter()
             .filter(|length| *length > arrival_duration(scenario));
         longer.flat_map(Ramp::try_from).find(|ramp| {
-            let mut adjustments = scenario.adjustments();
-            adjustments.ramp = Some(*ramp);
+            let mut spec = scenario.spec.clone();
+            spec.ramp = Some(*ramp);
             // A ramp that does not fit into `--duration` is no remedy.
-            Scenario::parse_redacted(&scenario.name, &scenario.text, adjustments).is_ok_and(
-                |changed| {
-                    let changed = changed.with_tempo(scenario.tempo_override());
-                    Demand::new(&changed, machine)
-                        .fits(machine.cores, SUGGESTION_MARGIN * machine.share_of_fleet)
-                },
-            )
+            Scenario::parse_redacted(&scenario.name, &scenario.text, spec).is_ok_and(|changed| {
+                Demand::new(&changed, machine)
+                    .fits(machine.cores, SUGGESTION_MARGIN * machine.share_of_fleet)
+            })
         })
     }
 }
@@ -453,7 +450,7 @@ pub(super) fn describe(scenario: &Scenario, machine: &Machine) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use scenario::Overrides;
+    use scenario::RunSpec;
 
     use super::*;
 
@@ -471,17 +468,13 @@ mod tests {
     }
 
     fn large_fleet(agents: Option<u64>, ramp: Option<Ramp>) -> Scenario {
-        let overrides = Overrides {
+        let overrides = RunSpec {
             agents,
-            ..Overrides::default()
+            ramp,
+            ..RunSpec::default()
         };
         let text = scenario::shipped::find("large-fleet").unwrap().text;
-        Scenario::parse_with(
-            "large-fleet",
-            text,
-            scenario::Adjustments::new(overrides, ramp),
-        )
-        .unwrap()
+        Scenario::parse_with("large-fleet", text, overrides).unwrap()
     }
 
     /// 3,000 agents with one sync each in 30 s, and a warm-up of a minute.

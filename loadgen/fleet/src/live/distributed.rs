@@ -24,9 +24,9 @@ use portal_core::control::TokenLine;
 use protocol::dialect::Dialect;
 use protocol::time::Timestamp;
 use results::population::{IndexRange, Protocol};
-use results::{Decision, Findings, Micros, RunResult, ShardId, decide};
+use results::{Micros, ShardId};
 use scenario::timeline::Action;
-use scenario::{Population, Scenario, Tempo};
+use scenario::{Population, RunSpec, Scenario};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
@@ -50,9 +50,7 @@ pub struct Assignment {
     name: String,
     /// The scenario's text, including its secrets.
     source: String,
-    overrides: scenario::Adjustments,
-    #[serde(default)]
-    tempo: Option<Tempo>,
+    spec: RunSpec,
     /// For the result. `source` has them filled in.
     #[serde(default)]
     parameters: BTreeMap<String, String>,
@@ -64,12 +62,6 @@ pub struct Assignment {
     dialect: Dialect,
     #[serde(default)]
     goal: Goal,
-    #[serde(default)]
-    tags: BTreeMap<String, String>,
-    #[serde(default)]
-    declarations: results::Declarations,
-    #[serde(default)]
-    skips_memory_check: bool,
 }
 
 /// What the shards of a run do together.
@@ -132,16 +124,12 @@ pub fn assign_shards(
                 .memory_bytes(scenario, requirements.agents.div_ceil(AGENTS_PER_SHARD)),
             name: scenario.name.clone(),
             source: source.to_owned(),
-            overrides: scenario.adjustments(),
-            tempo: scenario.tempo_override(),
+            spec: scenario.spec.clone(),
             parameters: scenario.parameters.clone(),
             written_load: scenario.written_load.clone(),
             target: target.as_ref().map(|it| it.pack(tokens)),
             dialect: dialect.clone(),
             goal: Goal::Run,
-            tags: scenario.tags.clone(),
-            declarations: scenario.declarations.clone(),
-            skips_memory_check: scenario.skips_memory_check,
         }
     });
     Ok(assignments.collect())
@@ -166,14 +154,10 @@ impl Assignment {
 
     /// Parses the assignment's scenario. Fails if this version does not support it.
     pub fn parse_scenario(&self) -> Result<Scenario, scenario::ValidationErrors> {
-        let mut scenario =
-            Scenario::parse_for_target(&self.name, &self.source, self.overrides.clone())?;
+        let mut scenario = Scenario::parse_for_target(&self.name, &self.source, self.spec.clone())?;
         scenario.parameters = self.parameters.clone();
         scenario.written_load.clone_from(&self.written_load);
-        scenario.tags.clone_from(&self.tags);
-        scenario.declarations = self.declarations.clone();
-        scenario.skips_memory_check = self.skips_memory_check;
-        Ok(scenario.with_tempo(self.tempo))
+        Ok(scenario)
     }
 
     /// Prepares the shard on this machine. The assignment's target replaces that of `options`.
@@ -369,27 +353,4 @@ impl Membership {
             && matches!(action, Action::Release(_))
             && self.peers().is_some_and(|it| !it.performed.contains(&step))
     }
-}
-
-/// The verdict of a single shard. It never passes, because only the merged result can.
-pub(super) fn unevaluated(result: &RunResult) -> Decision {
-    let mut findings = Findings {
-        overloaded: result
-            .details
-            .panics
-            .iter()
-            .map(ToString::to_string)
-            .collect(),
-        ..Findings::default()
-    };
-    if result.interrupted {
-        findings
-            .interrupted
-            .push("interrupted; the shard's result is partial".to_owned());
-    } else {
-        findings
-            .no_data
-            .push("this is one shard; evaluate all of them with `loadgen merge`".to_owned());
-    }
-    decide(&findings)
 }

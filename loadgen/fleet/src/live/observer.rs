@@ -40,7 +40,7 @@ use tokio::time::{Instant, sleep_until};
 
 use self::recorder::Recorder;
 use self::url::MetricsUrl;
-pub use self::url::UrlProblem;
+pub(super) use self::url::UrlProblem;
 use crate::live::run::Run;
 
 const INTERVAL: Duration = Duration::from_secs(2);

@@ -12,7 +12,7 @@ pub(crate) mod external;
 pub(crate) mod lifecycle;
 mod manager;
 pub(crate) mod progress;
-pub(crate) mod results;
+pub(crate) mod result_queries;
 mod rows;
 pub(crate) mod setup;
 pub(crate) mod steps;
@@ -21,7 +21,7 @@ mod tick;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-use crate::evidence::StoredCapture;
+use crate::evidence::store::StoredCapture;
 use crate::metrics::collector::{AgentRecorder, CopyBuffer, MetricsCollector, lock};
 use crate::plan::identities::Identities;
 use crate::plan::population::{AgentSpec, PopulationConfig, expects_rejection, site_of};
@@ -54,8 +54,8 @@ use self::lifecycle::{Begin, End, Hold, Living, Stop};
 pub(super) use self::manager::{CountSites, UseHostAddresses};
 pub(super) use self::progress::{InterimTotals, ShowWithVersions};
 use self::progress::{Look, Scrape, Show, Violations, Weigh};
-use self::results::{ActiveOperations, CountOperations, OnTheirWay, Taken};
-pub(super) use self::results::{
+use self::result_queries::{ActiveOperations, CountOperations, OnTheirWay, Taken};
+pub(super) use self::result_queries::{
     AttachHistories, CollectDetails, CollectReactions, CollectSent, CountInjections,
 };
 pub(super) use self::rows::{BufferRows, TakeRows};

@@ -2,10 +2,12 @@
 
 use std::sync::Arc;
 
+use crate::content::findings::RESPONSE_INVARIANTS;
 use crate::content::queue::REPLICA_LAG;
-use crate::content::{Findings, NO_SECRET_LEAK, RESPONSE_INVARIANTS, violated_by_faults};
+use crate::content::{Findings, NO_SECRET_LEAK, violated_by_faults};
 use crate::metrics::report::PartReport;
-use crate::targets::embedded::{Count, CpuTime, EmbeddedPortal};
+use crate::targets::embedded::EmbeddedPortal;
+use crate::targets::embedded::counters::{Count, CpuTime};
 use crate::targets::external::cancellation::Cancellation;
 use crate::timeline::interpreter::{AgentView, Interpreter, OperationSummary, StepResult};
 use crate::usage::ProcessUsage;
@@ -27,7 +29,7 @@ use super::shard::{
     CollectSent, Shard,
 };
 use super::shared_worker::SharedWorker;
-use crate::live::shard::results::{ActiveOperations, CountOperations, Taken};
+use crate::live::shard::result_queries::{ActiveOperations, CountOperations, Taken};
 use crate::metrics::sum::Report;
 
 /// The pause before a value that a lagging replica may have returned is read again.

@@ -5,12 +5,13 @@
 use std::collections::BTreeMap;
 
 use protocol::endpoint::Endpoint;
+use protocol::label::Label as _;
+use protocol::outcome::Outcome;
 use protocol::pbx::operation::OperationKind;
 use protocol::pbx::sync::{DocumentResult, OperationState};
 use protocol::problem::ProblemCode;
 use protocol::text::printable;
 use results::population::IdleWhy;
-use results::{Label as _, Outcome};
 use serde::{Deserialize, Serialize};
 
 use crate::metrics::attribution::Attribution;

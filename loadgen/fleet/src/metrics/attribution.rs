@@ -8,8 +8,9 @@
 use std::collections::BTreeSet;
 
 use protocol::endpoint::Endpoint;
+use protocol::outcome::{Class, Outcome};
 use results::diagnosis::Cause;
-use results::{Class, Micros, Outcome, RunResult, Window};
+use results::{Micros, RunResult, Window};
 use scenario::Scenario;
 
 /// How long after a fault's end a request that it affected can still time out (WIRE-7).
@@ -54,7 +55,7 @@ impl Failures {
 impl<'a> Attribution<'a> {
     pub(super) fn of(result: &'a RunResult) -> Self {
         let mut causes = Scenario::of_run(&result.run)
-            .map(|scenario| scenario.causes(result))
+            .map(|scenario| verdict::causes(&scenario, result))
             .unwrap_or_default();
         causes.retain(|it| !it.is_marked);
         Self { result, causes }

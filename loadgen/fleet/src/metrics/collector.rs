@@ -56,7 +56,7 @@ use scenario::expect::Expected;
 
 use self::agent::{AgentState, AgentViolations, SyncCoverage};
 pub(crate) use self::agent::{Interference, Origin};
-pub use self::agent_recorder::AgentRecorder;
+pub(crate) use self::agent_recorder::AgentRecorder;
 use self::breakdown::BreakdownRecorder;
 use self::cohorts::Cohort;
 use self::effects::EffectsRecorder;
@@ -405,7 +405,7 @@ impl MetricsCollector {
 }
 
 /// Locks a collector, ignoring poisoning: the metrics of an agent that panicked still count.
-pub fn lock(collector: &Mutex<MetricsCollector>) -> MutexGuard<'_, MetricsCollector> {
+pub(crate) fn lock(collector: &Mutex<MetricsCollector>) -> MutexGuard<'_, MetricsCollector> {
     crate::panics::lock(collector)
 }
 

@@ -7,7 +7,7 @@ use results::Micros;
 
 /// The peak use and the limit of each resource.
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
-pub struct Headroom {
+pub(crate) struct Headroom {
     /// CPU use of all processes in the busiest second, in cores. Includes the embedded portal.
     pub cores: ResourceUse<f64>,
     /// The highest number of open files in any one process.
@@ -22,14 +22,14 @@ pub struct Headroom {
 
 /// The peak use of a resource, and its limit.
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
-pub struct ResourceUse<T> {
+pub(crate) struct ResourceUse<T> {
     pub(crate) peak: T,
     pub limit: T,
 }
 
 impl<T: Copy + PartialOrd> ResourceUse<T> {
     /// Updates the peak with a new sample.
-    pub fn observe(&mut self, sample: T) {
+    pub(crate) fn observe(&mut self, sample: T) {
         if sample > self.peak {
             self.peak = sample;
         }

@@ -3,8 +3,8 @@
 
 use std::sync::Arc;
 
+use protocol::outcome::Outcome;
 use protocol::problem::ProblemCode;
-use results::Outcome;
 use scenario::Scenario;
 use scenario::fault::{Drops, Fault};
 

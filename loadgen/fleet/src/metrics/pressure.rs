@@ -53,7 +53,7 @@ impl Add for Counters {
 }
 
 #[derive(Debug, Default)]
-pub struct PressureMeter {
+pub(crate) struct PressureMeter {
     latest: Option<(Counters, Contention)>,
     whole_run: Counters,
     while_late: Counters,
@@ -66,7 +66,7 @@ pub struct PressureMeter {
 
 impl PressureMeter {
     /// `was_late` refers to the requests since the previous sample.
-    pub fn observe(&mut self, at: Micros, own_us: u64, machine: Contention, was_late: bool) {
+    pub(crate) fn observe(&mut self, at: Micros, own_us: u64, machine: Contention, was_late: bool) {
         let cgroup = machine.throttling.unwrap_or_default();
         let now = Counters {
             elapsed_us: at.0,
@@ -92,7 +92,7 @@ impl PressureMeter {
     }
 
     /// `None` if the machine's counters could not be read.
-    pub fn finish(&self, shard: Option<u64>) -> Option<CpuPressure> {
+    pub(crate) fn finish(&self, shard: Option<u64>) -> Option<CpuPressure> {
         let late_us = self.while_late.elapsed_us;
         let counters = if late_us > 0 {
             self.while_late
@@ -104,7 +104,7 @@ impl PressureMeter {
 
     /// Like [`Self::finish`], for the intervals that can have delayed the requests of the latest
     /// sample.
-    pub fn recent(&self) -> Option<CpuPressure> {
+    pub(crate) fn recent(&self) -> Option<CpuPressure> {
         let counters = self.last_interval + self.interval_before_last;
         Some(CpuPressure::new(
             None,

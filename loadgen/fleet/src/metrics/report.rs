@@ -6,6 +6,7 @@ use agent_drive::secrets::{is_secret_label, redact_known};
 use protocol::endpoint::Endpoint;
 use protocol::hash::Sha256Hex;
 use protocol::id::AgentId;
+use protocol::outcome::{Class, Outcome};
 use protocol::problem::ProblemCode;
 use protocol::text::printable;
 use protocol::time::Timestamp;
@@ -13,7 +14,7 @@ use redaction::REDACTED;
 use results::population::Fleet;
 use results::run::{Step, StepStatus, Unavailable};
 use results::traffic::{PortalCounters, RequestMetrics};
-use results::{Class, Details, Outcome, Quantity, RunInfo, RunResult, SUSPECT_SHARE, Window};
+use results::{Details, Quantity, RunInfo, RunResult, SUSPECT_SHARE, Window};
 use scenario::Scenario;
 
 use crate::metrics::GRACE;

@@ -6,8 +6,9 @@
 //! says nothing about the site.
 
 use protocol::checkin::SiteId;
+use protocol::outcome::Outcome;
 use results::traffic::Gauge;
-use results::{Micros, Outcome, grouped, pluralize};
+use results::{Micros, grouped, pluralize};
 use scenario::expect::{Expectation, Expected, Limit, Outcomes};
 use scenario::{Scenario, Share, Skips};
 use serde::{Deserialize, Serialize};
@@ -131,7 +132,11 @@ enum SiteNeed {
 /// Whether a run should stop for its missing sites, given the counts of each population. It goes on
 /// only if the scenario provides for them: an expectation allows those hosts to fail, and none
 /// needs them.
-pub fn must_stop(scenario: &Scenario, skips: Skips<'_, '_>, populations: &[SiteCounts]) -> bool {
+pub(crate) fn must_stop(
+    scenario: &Scenario,
+    skips: Skips<'_, '_>,
+    populations: &[SiteCounts],
+) -> bool {
     if !SiteCounts::total(populations).has_confirmed_missing() {
         return false;
     }
@@ -164,7 +169,7 @@ fn site_need(
     }
     let need = need_of_kind(&expectation.expected, hosts, hosts - missing);
     let names = expectation.names();
-    let mut declared_failures = scenario.declarations.checks.iter();
+    let mut declared_failures = scenario.spec.declarations.checks.iter();
     if need == SiteNeed::Required && declared_failures.any(|it| names.contains(&it.name)) {
         SiteNeed::Waived
     } else {

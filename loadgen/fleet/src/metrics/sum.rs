@@ -91,7 +91,7 @@ impl Report {
 }
 
 /// The sum of several collectors.
-pub struct CollectorTotals {
+pub(crate) struct CollectorTotals {
     pub recorded: RequestMetrics,
     pub fleet: Fleet,
     problems: AgentProblems,
@@ -113,7 +113,7 @@ impl Default for CollectorTotals {
 
 impl CollectorTotals {
     /// Closes a collector at `at` and adds it.
-    pub fn add(&mut self, mut collector: MetricsCollector, at: Micros) -> CopyBuffer {
+    pub(crate) fn add(&mut self, mut collector: MetricsCollector, at: Micros) -> CopyBuffer {
         collector.close(at);
         self.identities.reserve(collector.fleet.enrolled as usize);
         for (identity, index) in collector.indexed_identities() {

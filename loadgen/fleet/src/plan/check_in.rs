@@ -5,7 +5,8 @@ use std::time::Duration;
 use agent_core::checkin::facts::BootFacts;
 use protocol::checkin::{Group, SiteId};
 
-use crate::plan::population::{AgentSeed, PopulationConfig, Purpose};
+use crate::plan::population::seed::Purpose;
+use crate::plan::population::{AgentSeed, PopulationConfig};
 
 /// The timer's `AccuracySec`.
 const ACCURACY: Duration = Duration::from_secs(1);
@@ -14,7 +15,7 @@ const ACCURACY: Duration = Duration::from_secs(1);
 const WRONG_KEY: &str = "nobody-has-made-this-key";
 
 /// The settings that each run of a host's agent starts with.
-pub fn host_facts(site: SiteId) -> BootFacts {
+pub(crate) fn host_facts(site: SiteId) -> BootFacts {
     BootFacts {
         site,
         groups: vec![Group::Nginx, Group::Dnsmasq],

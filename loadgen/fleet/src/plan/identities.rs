@@ -42,7 +42,7 @@ const BYTES_MAX: usize = 4 << 20;
 
 /// A directory of stored identities.
 #[derive(Debug, Clone)]
-pub struct Identities(Root);
+pub(crate) struct Identities(Root);
 
 /// The contents of one agent's file.
 #[derive(Serialize, Deserialize)]
@@ -60,7 +60,7 @@ struct IdentityFile {
 
 impl Identities {
     /// Opens the directory, creating it if necessary, and checks that it is writable.
-    pub fn open(directory: &Path) -> Result<Self, CredentialError> {
+    pub(crate) fn open(directory: &Path) -> Result<Self, CredentialError> {
         let to_error = |error: io::Error| CredentialError::new(directory.display(), error);
         DirBuilder::new()
             .recursive(true)
@@ -79,7 +79,7 @@ impl Identities {
     ///
     /// # Errors
     /// If another run holds the lock.
-    pub fn lock(directory: &Path) -> Result<File, CredentialError> {
+    pub(crate) fn lock(directory: &Path) -> Result<File, CredentialError> {
         let to_error = |error: io::Error| CredentialError::new(directory.display(), error);
         let lock_file = File::open(directory).map_err(to_error)?;
         match lock_file.try_lock() {
@@ -98,7 +98,7 @@ impl Identities {
     ///
     /// # Errors
     /// If the file is unreadable or invalid.
-    pub fn load(
+    pub(crate) fn load(
         &self,
         seed: u64,
         population: &Population,
@@ -160,7 +160,7 @@ impl Identities {
 
     /// Makes a new agent save its identity here, starting with its first state write.
     #[must_use]
-    pub fn persist(&self, spec: AgentSpec, population: &Population) -> AgentSpec {
+    pub(crate) fn persist(&self, spec: AgentSpec, population: &Population) -> AgentSpec {
         let stored = StoredAgent {
             file: self.file(population, spec.index),
             previous: None,

@@ -29,7 +29,7 @@ pub(crate) fn resolve_names(injection: &Injection, populations: &[Population]) -
 }
 
 /// The cluster and node name of an agent, as fault rules refer to them.
-pub fn scenario_names(population: &Population, index: u64) -> (String, String) {
+pub(crate) fn scenario_names(population: &Population, index: u64) -> (String, String) {
     let prefix = name_prefix(&population.name);
     (
         format!("clu_{prefix}-{}", population.cluster_of(index) + 1),

@@ -4,7 +4,7 @@
 //! live or in virtual time. For an external portal, keys derive from the seed and the enrollment
 //! token.
 
-mod seed;
+pub(crate) mod seed;
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -28,7 +28,8 @@ use protocol::verified::ReleaseKeys;
 use results::population::IndexRange;
 use scenario::{Population, Scenario};
 
-pub use self::seed::{AgentSeed, Purpose};
+pub use self::seed::AgentSeed;
+use self::seed::Purpose;
 use crate::plan::names::name_prefix;
 use crate::plan::stored_agent::StoredAgent;
 

@@ -128,7 +128,7 @@ pub fn fit_scenario(
         scenario_bytes: bytes,
         http2_bytes: requirements.http2_bytes(scenario),
         has_huge_pages: usage::has_huge_pages(),
-        is_skipped: scenario.skips_memory_check,
+        is_skipped: scenario.spec.skips_memory_check,
     };
     fit_with(requirements, memory, available)
 }

@@ -11,7 +11,7 @@ use crate::plan::population::AgentSpec;
 
 /// The agents of one population that belong to a shard.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub struct Roster {
+pub(crate) struct Roster {
     /// The index of the first agent.
     pub first: u64,
     /// Each agent's enrollment token. `None` for an agent that needs none, such as one with a
@@ -30,7 +30,7 @@ pub struct ClusterServers {
 
 impl Roster {
     /// The indices of the agents.
-    pub fn range(&self) -> IndexRange {
+    pub(crate) fn range(&self) -> IndexRange {
         IndexRange {
             first: self.first,
             count: self.tokens.len() as u64,
@@ -65,7 +65,7 @@ impl ClusterServers {
 }
 
 /// Describes the populations of one part of a fleet for the result.
-pub fn populations(scenario: &Scenario, ranges: &[IndexRange]) -> Vec<PopulationPart> {
+pub(crate) fn populations(scenario: &Scenario, ranges: &[IndexRange]) -> Vec<PopulationPart> {
     let populations = scenario.populations.iter().zip(ranges);
     populations
         .map(|(population, range)| PopulationPart {
@@ -82,7 +82,7 @@ pub fn populations(scenario: &Scenario, ranges: &[IndexRange]) -> Vec<Population
 
 /// Repeats each cluster's value for each of its agents. Both arguments are indexed by population,
 /// then by cluster.
-pub fn by_agent<'a, T: Copy>(
+pub(crate) fn by_agent<'a, T: Copy>(
     clusters: &'a [Vec<ClusterServers>],
     values: &'a [Vec<Option<T>>],
 ) -> impl Iterator<Item = Option<T>> + 'a {

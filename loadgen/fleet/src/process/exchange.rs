@@ -12,10 +12,10 @@ use protocol::dialect::{Dialect, HeaderField};
 use protocol::endpoint::{self, Endpoint, Route};
 use protocol::hash::Sha256Hex;
 use protocol::json::{self, JsonError};
+use protocol::outcome::Outcome;
 use protocol::pbx::call::{ErrorResponse, Reply, Request, ResponseBody, read_reply};
 use protocol::pbx::sync::SyncReport;
 use protocol::problem::ProblemCode;
-use results::Outcome;
 use scenario::fault::Fault;
 use tokio::time::Instant;
 

@@ -20,7 +20,7 @@ const ROLLBACK_TIMER: &str = "pbx-agent-rollback.timer";
 const ROLLBACK: &str = r#""$LAB_BINARY.prev" --root "$LAB_DIR" rollback"#;
 
 #[derive(Default)]
-pub struct Host {
+pub(crate) struct Host {
     has_datastore: bool,
     /// Identifies the latest start of the rollback timer.
     timer_started: Option<SystemTime>,
@@ -28,7 +28,7 @@ pub struct Host {
 }
 
 impl Host {
-    pub fn install(node: &Node) -> io::Result<Self> {
+    pub(crate) fn install(node: &Node) -> io::Result<Self> {
         for file in K3S_FILES {
             node.write(file.path, file.mode, file.content)?;
         }
@@ -40,7 +40,7 @@ impl Host {
     }
 
     /// Reacts to the units that the agent has started or stopped.
-    pub fn update(&mut self, agent: &mut Supervisor) -> io::Result<()> {
+    pub(crate) fn update(&mut self, agent: &mut Supervisor) -> io::Result<()> {
         let root = agent.node.directory();
         if !self.has_datastore && has_started_k3s(root) {
             agent.node.write(DATASTORE, 0o600, new_datastore(root)?)?;

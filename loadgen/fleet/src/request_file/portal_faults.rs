@@ -6,8 +6,9 @@ use std::collections::BTreeMap;
 
 use protocol::endpoint::Endpoint;
 use protocol::id::AgentId;
+use protocol::outcome::Outcome;
+use results::Micros;
 use results::population::AgentName;
-use results::{Micros, Outcome};
 use serde::{Deserialize, Serialize};
 
 use crate::request_file::row::Row;
@@ -57,13 +58,13 @@ pub struct ConnectionFault {
 
 /// The logged faults whose requests may still get a row.
 #[derive(Debug, Default)]
-pub struct FaultIndex {
+pub(crate) struct FaultIndex {
     by_sender: BTreeMap<RequestSender, Vec<RequestFault>>,
     connections: Vec<ConnectionFault>,
 }
 
 impl FaultIndex {
-    pub fn add(&mut self, faults: PortalFaults) {
+    pub(crate) fn add(&mut self, faults: PortalFaults) {
         self.connections = faults.connections;
         for fault in faults.requests {
             let sender = fault.sender.clone();
@@ -72,7 +73,7 @@ impl FaultIndex {
     }
 
     /// Adds the portal's faults to a row, unless it already names some.
-    pub fn annotate(&self, row: &mut Row) {
+    pub(crate) fn annotate(&self, row: &mut Row) {
         if row.observed.faults.is_empty() {
             row.observed.faults = match self.request_fault(row) {
                 Some(fault) => fault.rules.clone(),
@@ -83,7 +84,7 @@ impl FaultIndex {
 
     /// Call this after annotating the rows that ended by `time`. Of a sender's entries up to then,
     /// only the last can belong to a request without a row.
-    pub fn prune(&mut self, time: Micros) {
+    pub(crate) fn prune(&mut self, time: Micros) {
         for faults in self.by_sender.values_mut() {
             let earlier = faults.partition_point(|fault| fault.at <= time);
             faults.drain(..earlier.saturating_sub(1));

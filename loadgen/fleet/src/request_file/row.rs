@@ -10,10 +10,12 @@ use std::sync::Arc;
 use agent_drive::secrets::redact_known;
 use protocol::endpoint::Endpoint;
 use protocol::id::{AgentId, ClusterId, NodeName};
+use protocol::label::Label as _;
+use protocol::outcome::Outcome;
 use protocol::text::printable;
 use protocol::time::Timestamp;
+use results::Micros;
 use results::run::RowCounts;
-use results::{Label as _, Micros, Outcome};
 
 use super::Batch;
 
@@ -131,27 +133,27 @@ impl Row {
 
 /// Builds a [`Batch`].
 #[derive(Debug)]
-pub struct RowFormatter {
+pub(crate) struct RowFormatter {
     started_at: Timestamp,
     batch: Batch,
 }
 
 impl RowFormatter {
     /// `started_at` is the time in UTC at which the run's clock was zero.
-    pub fn new(started_at: Timestamp) -> Self {
+    pub(crate) fn new(started_at: Timestamp) -> Self {
         Self {
             started_at,
             batch: Batch::default(),
         }
     }
 
-    pub fn add(&mut self, row: &Row) {
+    pub(crate) fn add(&mut self, row: &Row) {
         row.count_in(&mut self.batch.rows);
         self.write_line(row)
             .expect("writing to a string cannot fail");
     }
 
-    pub fn finish(self) -> Batch {
+    pub(crate) fn finish(self) -> Batch {
         self.batch
     }
 

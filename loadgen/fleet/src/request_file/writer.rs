@@ -23,7 +23,7 @@ const UNFINISHED: &str = "the disk was still busy when the run ended";
 
 /// The handle of the thread that writes the file. Only [`Self::finish`] waits for that thread.
 #[derive(Debug)]
-pub struct Writer {
+pub(crate) struct Writer {
     texts: mpsc::Sender<String>,
     /// Never locked during I/O.
     ledger: Arc<Mutex<Ledger>>,
@@ -44,7 +44,7 @@ struct Ledger {
 
 impl Writer {
     /// Starts to replace the file at `path`. If that fails, all rows count as lost.
-    pub fn start(path: PathBuf) -> Self {
+    pub(crate) fn start(path: PathBuf) -> Self {
         Self::start_with(move || Disk::create(&path, HEADER.as_bytes()))
     }
 
@@ -78,7 +78,7 @@ impl Writer {
     }
 
     /// Queues a batch, or counts it as lost.
-    pub fn append(&self, batch: Batch) {
+    pub(crate) fn append(&self, batch: Batch) {
         if batch.text.is_empty() {
             return;
         }
@@ -96,12 +96,12 @@ impl Writer {
     }
 
     /// Counts rows that were dropped before they reached the writer.
-    pub fn record_lost(&self, rows: &RowCounts, reason: &str) {
+    pub(crate) fn record_lost(&self, rows: &RowCounts, reason: &str) {
         lock(&self.ledger).file.record_lost(rows, reason);
     }
 
     /// Waits at most `timeout` for the queued rows, and counts the rest as lost.
-    pub async fn finish(self, timeout: Duration) -> RequestFile {
+    pub(crate) async fn finish(self, timeout: Duration) -> RequestFile {
         drop(self.texts);
         let reason = match tokio::time::timeout(timeout, self.ended).await {
             Ok(_) => "the thread that writes the file has failed",

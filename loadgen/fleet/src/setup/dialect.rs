@@ -14,7 +14,7 @@ use crate::plan::secrets::register_credentials;
 ///
 /// # Errors
 /// If the file is invalid, or does not fit the scenario.
-pub fn embedded_dialect(
+pub(crate) fn embedded_dialect(
     options: &Options,
     external: &ExternalOptions,
     scenario: &Scenario,

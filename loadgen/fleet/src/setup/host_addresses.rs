@@ -33,7 +33,7 @@ const TOO_MANY_REQUESTS: u16 = 429;
 
 /// The source addresses of a run's hosts.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum HostAddresses {
+pub(crate) enum HostAddresses {
     /// Each host has a loopback address of its own.
     Separate,
     /// All hosts share one loopback address from which a key is required. A scenario with
@@ -48,7 +48,7 @@ pub enum HostAddresses {
 
 /// Why the hosts cannot have addresses of their own.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum SharingCause {
+pub(crate) enum SharingCause {
     Proxy,
     RemoteManager,
     NoKey,
@@ -58,7 +58,7 @@ pub enum SharingCause {
 
 /// How the hosts of a run appear to an external Manager.
 #[derive(Debug, Clone)]
-pub struct ManagerAccess {
+pub(crate) struct ManagerAccess {
     given_addresses: Vec<IpAddr>,
     has_key: bool,
     has_wrong_keys: bool,
@@ -71,7 +71,7 @@ pub struct ManagerAccess {
 
 impl ManagerAccess {
     /// Examines a target that is known to respond. Returns `None` if it is not a Manager.
-    pub async fn examine(
+    pub(crate) async fn examine(
         target: &ValidatedTarget,
         scenario: &Scenario,
     ) -> Result<Option<Self>, NotStarted> {
@@ -104,7 +104,7 @@ impl ManagerAccess {
         Ok(Some(access))
     }
 
-    pub fn addresses(&self) -> HostAddresses {
+    pub(crate) fn addresses(&self) -> HostAddresses {
         if !self.given_addresses.is_empty() {
             HostAddresses::Given(self.given_addresses.clone())
         } else if let Some(cause) = self.sharing_cause() {
@@ -133,12 +133,12 @@ impl ManagerAccess {
     }
 
     /// Whether the hosts send an API key.
-    pub fn has_key(&self) -> bool {
+    pub(crate) fn has_key(&self) -> bool {
         self.has_key
     }
 
     /// The line that names the addresses before the run starts.
-    pub fn announcement(&self) -> String {
+    pub(crate) fn announcement(&self) -> String {
         let first = loopback_address(0);
         let description = match self.addresses() {
             HostAddresses::Separate => format!("each host has its own, from {first} up"),
@@ -158,7 +158,7 @@ impl ManagerAccess {
 
     /// A note on the Manager's own 429 responses, if some of the `hosts` that sent a request shared
     /// an address.
-    pub fn rate_limit_note(
+    pub(crate) fn rate_limit_note(
         &self,
         responses: &Responses,
         check_ins: u64,
@@ -202,7 +202,7 @@ impl ManagerAccess {
     }
 
     /// A note for a run whose successful check-ins cost the Manager less than those of real hosts.
-    pub fn cost_note(&self) -> Option<String> {
+    pub(crate) fn cost_note(&self) -> Option<String> {
         const EFFECT: &str = "the Manager of mieweb/opensource-server spends most of a remote host's check-in on verifying \
              the key, so this run understates its CPU cost";
         if !self.has_key {
@@ -237,7 +237,7 @@ impl HostAddresses {
     /// The address of the host of `site`, or `None` if the operating system chooses it. Sites are
     /// numbered across all populations and shards, so the address does not depend on how the fleet
     /// is split.
-    pub fn of_host(&self, site: SiteId) -> Option<IpAddr> {
+    pub(crate) fn of_host(&self, site: SiteId) -> Option<IpAddr> {
         let index = site.0.saturating_sub(1);
         match self {
             Self::Separate => Some(loopback_address(index).into()),

@@ -7,17 +7,17 @@
 //! gives the same tokens and IDs in every run. A binary without the `portal` feature has no
 //! embedded portal.
 
-mod agents;
-mod counters;
+pub(crate) mod agents;
+pub(crate) mod counters;
 mod desired_state;
 #[cfg(not(feature = "portal"))]
 mod disabled;
-mod fault_log;
-mod faults;
-mod operations;
+pub(crate) mod fault_log;
+pub(crate) mod faults;
+pub(crate) mod operations;
 #[cfg(feature = "portal")]
 mod server;
-mod setup;
+pub(crate) mod setup;
 
 use std::sync::Arc;
 
@@ -25,19 +25,17 @@ use protocol::pbx::release::Manifest;
 use results::traffic::PortalCounters;
 use tokio::runtime::Runtime;
 
-pub use self::agents::{MakeTokens, Revoke};
-pub use self::counters::{Count, CpuTime};
+use self::agents::{MakeTokens, Revoke};
+use self::counters::{Count, CpuTime};
 pub(crate) use self::counters::{add_response_counters, injection_counters, reset_portal};
 #[cfg(not(feature = "portal"))]
 use self::disabled::{RunningServer, serve, take_faults};
-pub use self::fault_log::{StartFaultLog, TakeFaults};
-pub use self::faults::{Clear, Inject, Reset, Restart};
-use self::operations::LookUpOperations;
-pub use self::operations::{InspectOperations, PostOperations};
+use self::fault_log::{StartFaultLog, TakeFaults};
+use self::faults::{Clear, Inject, Reset, Restart};
+use self::operations::{InspectOperations, LookUpOperations, PostOperations};
 #[cfg(feature = "portal")]
 use self::server::{serve, take_faults};
-use self::setup::PortalReady;
-pub use self::setup::{PortalLaunch, PortalSetup};
+use self::setup::{PortalLaunch, PortalReady, PortalSetup};
 use super::control::{ControlError, DescribeSites, Publish, SetClusterDocuments, SetDocuments};
 use crate::usage::{self, ThreadGroup, check_thread_capacity, runtime_threads};
 use crate::worker::{Service, serve_process, worker_commands};

@@ -5,10 +5,10 @@
 
 pub mod adapter;
 pub mod calls;
-pub mod cancellation;
+pub(crate) mod cancellation;
 pub(crate) mod clusters;
 mod error;
 mod inspector;
-pub mod interceptor;
+pub(crate) mod interceptor;
 pub mod ownership;
 pub mod request_ids;

@@ -15,7 +15,8 @@ use results::traffic::RequestTrace;
 use scenario::CheckedResponse;
 use tokio::time::Instant;
 
-use crate::evidence::{Capture, Recording};
+use crate::evidence::Capture;
+use crate::evidence::store::Recording;
 use crate::metrics::collector::AgentRecorder;
 use crate::plan::population::AgentSpec;
 
@@ -26,7 +27,7 @@ const EMBEDDED_SAMPLE: usize = 32;
 /// One agent's tap. It sees the real exchange, before any fault in front of an external target
 /// changes it.
 #[derive(Debug)]
-pub struct Tap {
+pub(crate) struct Tap {
     recording: Arc<Recording>,
     spec: Arc<AgentSpec>,
     recorder: AgentRecorder,
@@ -37,7 +38,7 @@ pub struct Tap {
 
 impl Tap {
     /// Returns `None` if this agent is not captured.
-    pub fn new(
+    pub(crate) fn new(
         spec: &Arc<AgentSpec>,
         recorder: &AgentRecorder,
         clock: SystemClock,

@@ -12,7 +12,7 @@ use scenario::Scenario;
 use scenario::timeline::Condition;
 
 /// The pending steps, each identified by its index in the timeline.
-pub struct Agenda {
+pub(crate) struct Agenda {
     agents: u64,
     starts: Vec<Start>,
     /// The number of steps whose time has passed.
@@ -27,7 +27,7 @@ struct Start {
 }
 
 impl Agenda {
-    pub fn new(scenario: &Scenario) -> Self {
+    pub(crate) fn new(scenario: &Scenario) -> Self {
         let starts = scenario.timeline.iter().map(|entry| Start {
             at: entry.at,
             once: entry.once,
@@ -42,12 +42,12 @@ impl Agenda {
 
     /// Continues with a scenario that differs only after the steps that were
     /// [reached](Self::reached).
-    pub fn follow(&mut self, scenario: &Scenario) {
+    pub(crate) fn follow(&mut self, scenario: &Scenario) {
         self.starts = Self::new(scenario).starts;
     }
 
     /// The number of steps whose time has passed.
-    pub fn reached(&self) -> usize {
+    pub(crate) fn reached(&self) -> usize {
         self.reached
     }
 
@@ -62,13 +62,13 @@ impl Agenda {
     }
 
     /// The time of the next step, if there is one.
-    pub fn next_at(&self) -> Option<Duration> {
+    pub(crate) fn next_at(&self) -> Option<Duration> {
         self.starts.get(self.reached).map(|start| start.at)
     }
 
     /// Returns the steps that are due by `time`, in order. Steps with a condition start waiting
     /// instead.
-    pub fn take_due(&mut self, time: Duration) -> Vec<usize> {
+    pub(crate) fn take_due(&mut self, time: Duration) -> Vec<usize> {
         let mut due = Vec::new();
         while let Some(start) = self.starts.get(self.reached).filter(|it| it.at <= time) {
             match start.once {
@@ -91,7 +91,7 @@ impl Agenda {
 
     /// Like [`Self::take_satisfied`], but the steps after `unfinished` keep waiting. Their
     /// conditions may be about its effect.
-    pub fn take_satisfied_before(
+    pub(crate) fn take_satisfied_before(
         &mut self,
         unfinished: Option<usize>,
         gauges: &ByLabel<Gauge, u64>,
@@ -107,7 +107,7 @@ impl Agenda {
     }
 
     /// The waiting steps among `met`, whose conditions were evaluated elsewhere.
-    pub fn take_selected(&mut self, met: &BTreeSet<usize>) -> Vec<usize> {
+    pub(crate) fn take_selected(&mut self, met: &BTreeSet<usize>) -> Vec<usize> {
         let selected = self.waiting.extract_if(.., |number| met.contains(number));
         selected.collect()
     }
@@ -115,7 +115,7 @@ impl Agenda {
 
 #[cfg(test)]
 mod tests {
-    use results::Outcome;
+    use protocol::outcome::Outcome;
 
     use super::*;
 

@@ -18,7 +18,7 @@ use scenario::fault::Injection;
 use scenario::timeline::{Action, OperationSpec, TimelineEntry};
 use scenario::{Population, Scenario, SiteSpec};
 
-pub use super::ledger::{AgentView, OperationSummary};
+pub(crate) use super::ledger::{AgentView, OperationSummary};
 use super::ledger::{Ledger, QueuedOperation, save_for};
 use super::reach::{FaultRemoval, StepNotice, StepPhase};
 use super::selection::Selection;
@@ -35,7 +35,7 @@ use crate::worker::WorkerLost;
     async_fn_in_trait,
     reason = "only this workspace uses it, with concrete types"
 )]
-pub trait FleetControl {
+pub(crate) trait FleetControl {
     /// The time since the start of the run, and the wall time.
     fn now(&self) -> (Micros, Timestamp);
     /// Starts measuring convergence on these generations of `template`, one per cluster.
@@ -75,7 +75,7 @@ pub trait FleetControl {
 
 /// Performs steps for one part of a fleet.
 #[derive(Default)]
-pub struct Interpreter {
+pub(crate) struct Interpreter {
     selection: Selection,
     ledger: Ledger,
     /// See [`results::Details::counts_at_repeats`].
@@ -91,7 +91,7 @@ pub struct Interpreter {
 
 /// The result of a step in one part of a fleet.
 #[derive(Default)]
-pub struct StepResult {
+pub(crate) struct StepResult {
     targets: u64,
     failures: Vec<ControlError>,
 }
@@ -104,7 +104,7 @@ impl StepResult {
     }
 
     /// The result in a part whose worker was lost during the step.
-    pub fn lost(error: WorkerLost) -> Self {
+    pub(crate) fn lost(error: WorkerLost) -> Self {
         Self {
             targets: 1,
             failures: vec![ControlError::lost(&error)],
@@ -112,7 +112,7 @@ impl StepResult {
     }
 
     /// Combines the results of several parts.
-    pub fn combine(at: Micros, parts: &[Self]) -> StepOutcome {
+    pub(crate) fn combine(at: Micros, parts: &[Self]) -> StepOutcome {
         let failures = parts.iter().flat_map(|part| &part.failures);
         StepOutcome::new(
             at,
@@ -141,7 +141,7 @@ impl StepResult {
 }
 
 /// The actions that set the state which a scenario starts with.
-pub fn initial_actions(scenario: &Scenario) -> impl Iterator<Item = Action> + use<> {
+pub(crate) fn initial_actions(scenario: &Scenario) -> impl Iterator<Item = Action> + use<> {
     let document = scenario
         .portal
         .document
@@ -183,7 +183,7 @@ async fn revoke(
 }
 
 impl Interpreter {
-    pub fn new(selection: Selection, part: usize) -> Self {
+    pub(crate) fn new(selection: Selection, part: usize) -> Self {
         Self {
             selection,
             is_first_part: part == 0,
@@ -191,12 +191,12 @@ impl Interpreter {
         }
     }
 
-    pub fn has_queued_operations(&self) -> bool {
+    pub(crate) fn has_queued_operations(&self) -> bool {
         !self.ledger.queued.is_empty()
     }
 
     /// Performs an action. `number` is its index in the timeline, if it is a step.
-    pub async fn perform(
+    pub(crate) async fn perform(
         &mut self,
         scenario: &Scenario,
         action: &Action,
@@ -468,7 +468,7 @@ impl Interpreter {
 
     /// Looks up every queued operation at the end of the run. `wait_for_replicas` waits a moment
     /// and returns true, unless the given time has passed.
-    pub async fn settle(
+    pub(crate) async fn settle(
         &self,
         scenario: &Scenario,
         agents: AgentView,

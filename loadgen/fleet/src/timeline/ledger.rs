@@ -50,7 +50,7 @@ impl QueuedOperation {
 }
 
 /// Operations from the agents' point of view at the end of the run.
-pub struct AgentView {
+pub(crate) struct AgentView {
     pub accepted: Vec<(OperationId, OperationKind, OperationEnd)>,
     /// The operations that are still running, or only just finished.
     pub active: BTreeSet<OperationId>,
@@ -60,7 +60,7 @@ pub struct AgentView {
 
 /// The state of the queued operations at the end of the run.
 #[derive(Default)]
-pub struct OperationSummary {
+pub(crate) struct OperationSummary {
     /// Counts of operations and results.
     pub fleet: Fleet,
     /// For each operation that its agent finished, the number of final events that the portal

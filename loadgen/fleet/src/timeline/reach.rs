@@ -15,7 +15,7 @@ use super::ledger::QueuedOperation;
 
 /// The effect of a step on the triggers of expectations.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub enum StepNotice {
+pub(crate) enum StepNotice {
     Reached {
         /// The name of the step or of its fault.
         name: String,

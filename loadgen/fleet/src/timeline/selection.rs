@@ -36,7 +36,7 @@ fn runs_operation(populations: &[Population], index: u64, operation: &OperationS
 
 /// The agents and clusters that a portal serves.
 #[derive(Default)]
-pub struct Selection {
+pub(crate) struct Selection {
     /// The agents' indices, by population.
     ranges: Vec<IndexRange>,
     /// Their clusters, by population.
@@ -49,7 +49,7 @@ pub struct Selection {
 }
 
 impl Selection {
-    pub fn new(ranges: Vec<IndexRange>, clusters: Vec<Vec<ClusterServers>>) -> Self {
+    pub(crate) fn new(ranges: Vec<IndexRange>, clusters: Vec<Vec<ClusterServers>>) -> Self {
         Self {
             ranges,
             clusters,
@@ -60,7 +60,7 @@ impl Selection {
 
     /// Gives every operation in these clusters a target.
     #[must_use]
-    pub fn with_shared_clusters(self, shared: BTreeSet<ClusterId>) -> Self {
+    pub(crate) fn with_shared_clusters(self, shared: BTreeSet<ClusterId>) -> Self {
         Self { shared, ..self }
     }
 

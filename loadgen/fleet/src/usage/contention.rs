@@ -7,7 +7,7 @@ use super::cgroup::{directories, field};
 /// Counters since the boot, for the cores on which this process may run. Without procfs, all are
 /// zero.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
-pub struct Contention {
+pub(crate) struct Contention {
     pub(crate) cores: u32,
     /// The CPU time of all programs. Interrupts do not count, because most of them handle the
     /// generator's own traffic.
@@ -25,7 +25,7 @@ pub(crate) struct Throttling {
 }
 
 impl Contention {
-    pub fn read() -> Self {
+    pub(crate) fn read() -> Self {
         Self::from_files(|path| fs::read_to_string(path).ok())
     }
 

@@ -11,9 +11,10 @@ use fleet_sim::host::{DatastoreEvent, SimHost};
 use fleet_sim::simulation::{CheckInEvent, Observer};
 use protocol::endpoint::Endpoint;
 use protocol::id::NodeName;
+use protocol::outcome::Outcome;
 use protocol::pbx::call::ResponseBody;
+use results::Micros;
 use results::traffic::{Gauge, Sample};
-use results::{Micros, Outcome};
 use tracing::error_span;
 
 use super::trace::{Entry, Trace};

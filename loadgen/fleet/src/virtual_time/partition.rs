@@ -36,16 +36,17 @@ use crate::metrics::GRACE;
 use crate::metrics::collector::{MetricsCollector, run_time};
 use crate::metrics::report::{PartReport, STOP_POLL_INTERVAL_MS, no_response_note, timeline};
 use crate::metrics::sum::Report;
+use crate::plan::population::seed::Purpose;
 use crate::plan::population::{
-    AgentSeed, AgentSpec, CrashRemnants, PopulationConfig, Purpose, crash_remnants,
-    expects_rejection, site_of,
+    AgentSeed, AgentSpec, CrashRemnants, PopulationConfig, crash_remnants, expects_rejection,
+    site_of,
 };
 use crate::plan::roster::{ClusterServers, populations};
 use crate::plan::secrets::canaries;
 use crate::targets::control::ControlError;
-use crate::targets::embedded::{
-    MakeTokens, PortalSetup, add_response_counters, injection_counters,
-};
+use crate::targets::embedded::agents::MakeTokens;
+use crate::targets::embedded::setup::PortalSetup;
+use crate::targets::embedded::{add_response_counters, injection_counters};
 use crate::timeline::interpreter::{
     AgentView, Interpreter, OperationSummary, StepResult, initial_actions,
 };

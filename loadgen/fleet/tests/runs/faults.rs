@@ -23,7 +23,7 @@ use mock_portal::serve::{self, ConnectionFaults, Connections, ListenerConfig, Ph
 use mock_portal::wire::Progress;
 use portal_core::fault::script::Script;
 use protocol::dialect::Dialect;
-use results::Outcome;
+use protocol::outcome::Outcome;
 use scenario::fault::{Bit, Cut, Fault, Framing, Http, ResponsePart, Slow};
 use tokio::sync::watch;
 

@@ -18,8 +18,9 @@ use fleet::virtual_time::outcome::SimulationOutcome;
 use fleet::virtual_time::{Options, Processors, Progress, simulate_scenario};
 use fleet_sim::simulation::Wire;
 use results::{Bound, Exit, Quantity};
+use scenario::RunSpec;
+use scenario::Scenario;
 use scenario::expect::{Expected, PeakLimit};
-use scenario::{Overrides, Scenario};
 use serde_json::json;
 
 /// The fleet size for a default test run.
@@ -42,9 +43,9 @@ fn herds(agents: Option<u64>) -> Vec<Scenario> {
     files.sort();
     let read = |file: &std::path::PathBuf| {
         let text = fs::read_to_string(file).unwrap();
-        let overrides = Overrides {
+        let overrides = RunSpec {
             agents,
-            ..Overrides::default()
+            ..RunSpec::default()
         };
         let scenario = Scenario::parse_with(&file.to_string_lossy(), &text, overrides);
         scenario.unwrap_or_else(|errors| panic!("{errors}"))

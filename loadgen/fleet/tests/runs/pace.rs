@@ -11,18 +11,22 @@ use std::collections::BTreeMap;
 use fleet::virtual_time::{Options, Processors, Progress, simulate_scenario};
 use fleet_sim::simulation::Wire;
 use results::{RunResult, Verdict};
-use scenario::{Adjustments, Overrides, Scenario};
+use scenario::RunSpec;
+use scenario::Scenario;
 
 /// Enough for every share and peak in the shipped scenarios.
 const AGENTS: u64 = 100;
 
 fn parse(text: &str, real_pace: bool) -> Scenario {
-    let overrides = Overrides {
+    let overrides = RunSpec {
         agents: Some(AGENTS),
-        ..Overrides::default()
+        ..RunSpec::default()
     };
-    let adjustments = Adjustments::from(overrides).with_real_pace(real_pace);
-    Scenario::parse_with("s", text, adjustments).unwrap_or_else(|error| panic!("{error}"))
+    let spec = RunSpec {
+        real_pace,
+        ..overrides
+    };
+    Scenario::parse_with("s", text, spec).unwrap_or_else(|error| panic!("{error}"))
 }
 
 fn at_tempo(text: &str, tempo: f64) -> Scenario {
@@ -165,7 +169,7 @@ fn slower_tempo_does_not_excuse_a_target_that_stays_down() {
     let mut result = simulate(&slowed(DOWN, deficit));
     // Without its step, the outage is the target's own.
     result.timeline.clear();
-    let decision = slowed("", deficit).evaluate(&mut result);
+    let decision = verdict::evaluate(&slowed("", deficit), &mut result);
     assert_eq!(decision.exit.code(), 1, "{}", decision.reason);
 }
 

@@ -6,7 +6,8 @@ use std::collections::BTreeSet;
 use protocol::pbx::operation::Step;
 use results::Exit;
 use results::run::Unavailable;
-use scenario::{Overrides, PortalKind, Scenario};
+use scenario::RunSpec;
+use scenario::{PortalKind, Scenario};
 
 use super::worse_faults::simulate;
 
@@ -223,7 +224,7 @@ fn a_setting_that_takes_effect_or_is_zero_passes() {
         "node.crash_share = 0",
     ] {
         let text = text(&format!("{three}, {setting}"), operations, "");
-        let scenario = Scenario::parse_strictly("s", &text, Overrides::default()).unwrap();
+        let scenario = Scenario::parse_strictly("s", &text, RunSpec::default()).unwrap();
         let decision = simulate(&scenario).decision;
         assert_eq!(decision.exit, Exit::Held, "{}", decision.reason);
     }
@@ -233,7 +234,7 @@ fn a_setting_that_takes_effect_or_is_zero_passes() {
 fn check_rejects_a_setting_for_a_step_that_does_no_work() {
     for setting in ["failure_share.register = 1", "step_cost.report = '1s'"] {
         let text = text(&format!("count = 1, node.{setting}"), FLEETS[1].1, "");
-        let errors = Scenario::parse_strictly("s", &text, Overrides::default()).unwrap_err();
+        let errors = Scenario::parse_strictly("s", &text, RunSpec::default()).unwrap_err();
         assert!(errors.to_string().contains("has no effect"), "{errors}");
     }
 }
@@ -249,9 +250,9 @@ fn fewer_agents_only_qualify_a_pass_if_the_setting_works_at_the_files_size() {
         (renamed("smoke"), 0),
         (too_rare, 5),
     ] {
-        let overrides = Overrides {
+        let overrides = RunSpec {
             agents: Some(6),
-            ..Overrides::default()
+            ..RunSpec::default()
         };
         let decision = simulate(&Scenario::parse_with("s", &text, overrides).unwrap()).decision;
         assert_eq!(decision.exit.code(), code, "{}", decision.reason);

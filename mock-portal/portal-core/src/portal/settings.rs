@@ -37,7 +37,7 @@ pub struct Settings {
 }
 
 /// Seals a secret to a validated public key.
-pub type Seal = fn(&SealingPublicKey, &[u8], &mut ChaCha20Rng) -> Sealed;
+pub(crate) type Seal = fn(&SealingPublicKey, &[u8], &mut ChaCha20Rng) -> Sealed;
 
 /// The limits beyond which the portal returns 429. There are none by default.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

@@ -16,7 +16,7 @@ use crate::latency::LatencyLine;
 
 /// The response of `GET /counters` and `POST /reset`.
 #[derive(Debug, Serialize, JsonSchema)]
-pub struct CountersView {
+pub(super) struct CountersView {
     /// Request outcomes at the portal and the Manager.
     #[serde(flatten)]
     pub counters: Counters,
@@ -32,7 +32,7 @@ pub struct CountersView {
 
 /// Connection counters.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
-pub struct ConnectionsView {
+pub(super) struct ConnectionsView {
     pub accepted: u64,
     pub open: u64,
     pub tls_full: u64,

@@ -12,8 +12,8 @@ use super::periods::{Counts, SIGNIFICANCE_LEVEL};
 use super::requests::{Buckets, sum};
 use super::symptom_series::SymptomSeries;
 use crate::base::micros::{Micros, Window};
-use crate::base::outcome::Outcome;
 use crate::recording::traffic::sent::{ABORTED_WAIT_MIN, Ending, Symptom};
+use protocol::outcome::Outcome;
 
 /// The fewest requests that show a recovery, or its absence.
 const REQUESTS_MIN: u64 = 5;

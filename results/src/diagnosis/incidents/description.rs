@@ -17,12 +17,12 @@ use super::episodes::Episode;
 use super::requests::{Buckets, LONG_WAIT, is_periodic, sum};
 use super::{Incident, Measured, Peak, Recovery, Row, origin, periods};
 use crate::base::micros::{Micros, Window};
-use crate::base::outcome::Outcome;
 use crate::base::text::{grouped, pluralize};
 use crate::diagnosis::history::noun;
 use crate::diagnosis::{Cause, FindingKind, server_timing};
 use crate::recording::traffic::latencies::CompactBins;
 use crate::recording::traffic::sent::{Origin, Symptom};
+use protocol::outcome::Outcome;
 
 const CAUSES_NAMED_MAX: usize = 3;
 /// Longer lists of names are replaced by their count, because a verdict is one short line.

@@ -14,9 +14,9 @@ use super::description;
 use super::episodes::Episode;
 use super::requests::{Buckets, Requests, is_periodic, sum};
 use crate::base::micros::{Micros, Window};
-use crate::base::outcome::Outcome;
 use crate::diagnosis::Citation;
 use crate::recording::traffic::sent::{Ending, Symptom};
+use protocol::outcome::Outcome;
 
 /// The most incidents that are marked for one expectation. Each has at least a quarter of the first
 /// one's weight.

@@ -9,9 +9,9 @@ use super::agents;
 use super::requests::sum;
 use super::symptom_series::{Period, SymptomSeries};
 use crate::base::micros::{Micros, Window};
-use crate::base::outcome::Outcome;
 use crate::diagnosis::Cause;
 use crate::recording::traffic::sent::{Origin, Symptom};
+use protocol::outcome::Outcome;
 
 /// A step's time is that of its end, and a fault also hits the requests in flight.
 const SLACK: Micros = Micros::from_ms(500);

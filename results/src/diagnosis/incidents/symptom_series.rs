@@ -4,9 +4,9 @@ use std::ops::Range;
 
 use super::periods::Counts;
 use super::requests::{Buckets, Requests, sum};
-use crate::base::outcome::Outcome;
 use crate::recording::traffic::latencies::CompactBins;
 use crate::recording::traffic::sent::{ABORTED_WAIT_MIN, Ending, Origin, Spell, Symptom, Track};
+use protocol::outcome::Outcome;
 
 /// Consecutive spells of a track, by their indexes. It is never empty.
 pub(super) type Period = Range<usize>;

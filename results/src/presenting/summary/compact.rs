@@ -3,7 +3,6 @@
 
 pub use super::injected::lines as injected_lines;
 use super::{BRIEF_EVENTS, error_list, history_lines, invariant_problems, shown_verdict, table};
-use crate::base::label::Label as _;
 use crate::judging::evaluation::Evaluation;
 use crate::judging::titles::Titles;
 use crate::judging::verdict::Verdict;
@@ -11,6 +10,7 @@ use crate::presenting::requests::whole_run;
 use crate::recording::traffic::responses::ErrorKind;
 use crate::recording::traffic::sent::{Origin, Symptom};
 use crate::result_file::result::RunResult;
+use protocol::label::Label as _;
 
 const ERRORS_SHOWN: usize = 3;
 /// The columns at which wrapped text continues: that of any line, of an error, and of an event in a

@@ -11,13 +11,13 @@ use serde::{Deserialize, Serialize};
 
 use protocol::endpoint::Endpoint;
 
-use crate::base::label::Label as _;
 use crate::base::micros::Micros;
-use crate::base::outcome::Outcome;
 use crate::recording::traffic::series::Gauge;
+use protocol::label::Label as _;
+use protocol::outcome::Outcome;
 
 /// Maximum number of events stored for one agent.
-pub const EVENTS_KEPT: usize = 500;
+pub(crate) const EVENTS_KEPT: usize = 500;
 
 /// A request for one page of the agent list.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]

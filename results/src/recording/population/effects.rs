@@ -6,7 +6,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::base::label::ByLabel;
-use crate::base::outcome::Outcome;
+use protocol::outcome::Outcome;
 
 /// Counts of what happened on the nodes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -13,13 +13,14 @@ use protocol::pbx::operation::OperationKind;
 use protocol::pbx::sync::OperationState;
 
 use crate::base::histogram::Histogram;
-use crate::base::label::{ByLabel, Label, as_name};
+use crate::base::label::ByLabel;
 use crate::base::micros::Micros;
 use crate::recording::population::agents::AgentName;
 use crate::recording::population::offenders::Offenders;
 use crate::recording::population::worst::WorstAgents;
 use crate::recording::traffic::recorder::RequestMetrics;
 use crate::recording::traffic::responses::Responses;
+use protocol::label::{Label, as_name};
 
 /// Fleet-wide counters.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]

@@ -14,11 +14,11 @@ use std::sync::Arc;
 use protocol::endpoint::Endpoint;
 use protocol::id::AgentVersion;
 
-use crate::base::label::Label as _;
 use crate::base::micros::Micros;
-use crate::base::outcome::Outcome;
 use crate::base::text::truncate;
 use crate::recording::population::history::{HistoryEvent, HistoryEventKind};
+use protocol::label::Label as _;
+use protocol::outcome::Outcome;
 
 /// The size of one agent's entries. The rest of its 1 KiB is left for fixed fields.
 const BYTES_MAX: usize = 960;

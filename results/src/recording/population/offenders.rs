@@ -10,10 +10,10 @@ use serde::{Deserialize, Serialize};
 use protocol::endpoint::Endpoint;
 
 use crate::base::micros::{Micros, Window};
-use crate::base::outcome::Outcome;
 use crate::recording::population::worst::WorstAgents;
 use crate::recording::traffic::samples::Sample;
 use crate::recording::traffic::series::Gauge;
+use protocol::outcome::Outcome;
 
 /// Agent behaviour that an expectation limits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

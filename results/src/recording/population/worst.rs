@@ -13,7 +13,7 @@ use crate::recording::population::agents::AgentName;
 use crate::recording::population::history::{AgentHistory, HISTORIES_MAX};
 
 /// The maximum number of named agents.
-pub const NAMED: usize = 5;
+pub(crate) const NAMED: usize = 5;
 
 /// The agents with the worst values of a metric.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]

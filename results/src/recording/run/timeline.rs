@@ -11,7 +11,7 @@ use crate::base::micros::Micros;
 use crate::base::text::grouped;
 
 /// Maximum number of rejection reasons stored per step. All rejections are counted.
-pub const REASONS_KEPT: usize = 20;
+pub(crate) const REASONS_KEPT: usize = 20;
 
 string_enum! {
     /// A state change that needs the target's cooperation. Faults need none.

@@ -18,8 +18,8 @@ use protocol::endpoint::Endpoint;
 use protocol::problem::ProblemCode;
 
 use crate::base::label::ByLabel;
-use crate::base::outcome::{Class, Outcome};
 use crate::recording::traffic::bucket::Bucket;
+use protocol::outcome::{Class, Outcome};
 
 /// Request counters, by endpoint.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]

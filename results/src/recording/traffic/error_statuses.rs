@@ -8,9 +8,9 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use crate::base::label::ByLabel;
-use crate::base::outcome::{Class, Outcome};
 use crate::recording::traffic::responses::Responses;
 use crate::recording::traffic::sent::SentRequests;
+use protocol::outcome::{Class, Outcome};
 
 /// A kind of failed request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

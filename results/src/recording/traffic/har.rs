@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use crate::base::micros::Micros;
 use crate::base::text::truncate;
-use crate::recording::traffic::clients::HttpVersion;
+use protocol::client::HttpVersion;
 
 /// The number of exchanges in a file.
 pub const HAR_ENTRIES_MAX: usize = 100;

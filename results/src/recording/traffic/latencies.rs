@@ -25,7 +25,7 @@ use crate::recording::traffic::recent::Percentiles;
 use crate::recording::traffic::series::Width;
 
 /// The maximum number of time buckets. Beyond it, their width doubles.
-pub const BUCKETS_MAX: usize = 512;
+pub(crate) const BUCKETS_MAX: usize = 512;
 
 /// Request durations, by the second in which they ended.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
@@ -449,9 +449,9 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::base::outcome::Outcome;
     use crate::recording::traffic::samples::Sample;
     use crate::recording::traffic::samples::tests::any_sample;
+    use protocol::outcome::Outcome;
 
     impl Latencies {
         fn record(&mut self, sample: &Sample) {

@@ -11,12 +11,12 @@ use serde::{Deserialize, Serialize};
 use protocol::endpoint::Endpoint;
 
 use crate::base::micros::{Micros, Window};
-use crate::base::outcome::Class;
 use crate::recording::traffic::bucket::Bucket;
 use crate::recording::traffic::counters::RequestCounters;
 use crate::recording::traffic::recent::RecentMetrics;
 use crate::recording::traffic::samples::{Sample, Samples, WindowMetrics};
 use crate::recording::traffic::series::{Gauge, Series};
+use protocol::outcome::Class;
 
 /// Records the requests of one worker.
 #[derive(Debug, Clone)]
@@ -234,8 +234,8 @@ mod tests {
 
     use super::*;
     use crate::base::label::ByLabel;
-    use crate::base::outcome::Outcome;
     use crate::recording::traffic::samples::tests::any_sample;
+    use protocol::outcome::Outcome;
 
     fn window() -> Window {
         Window {

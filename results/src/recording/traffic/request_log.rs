@@ -9,7 +9,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::base::micros::Micros;
-use crate::base::outcome::Outcome;
+use protocol::outcome::Outcome;
 
 const PER_KIND: usize = 20;
 const FAILED_MAX: usize = 200;

@@ -11,11 +11,11 @@ use protocol::string_enum;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::base::outcome::Outcome;
+use protocol::outcome::Outcome;
 
 /// Error kinds and unknown fields that are kept by name. Further errors are grouped by status and
 /// outcome.
-pub const KINDS_MAX: usize = 64;
+pub(crate) const KINDS_MAX: usize = 64;
 
 /// Characters of an example.
 pub const EXAMPLE_CHARS_MAX: usize = 240;

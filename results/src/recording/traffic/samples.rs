@@ -20,9 +20,9 @@ use protocol::endpoint::Endpoint;
 use crate::base::histogram::Histogram;
 use crate::base::label::ByLabel;
 use crate::base::micros::{Micros, Window};
-use crate::base::outcome::Outcome;
 use crate::recording::population::fleet::Syncs;
 use crate::recording::traffic::unanswered::Unanswered;
+use protocol::outcome::Outcome;
 
 /// The timing of one finished request. All times are relative to the start of the run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

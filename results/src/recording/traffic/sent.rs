@@ -17,16 +17,17 @@ use protocol::string_enum;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-pub use self::recorder::{Occurrence, Sender, SentRecorder};
+pub(crate) use self::recorder::{Occurrence, Sender, SentRecorder};
 pub(crate) use self::symptom::{ABORTED_WAIT_MIN, SLOW_LEVELS};
-pub use self::symptom::{Symptom, WrongResponses};
+pub(crate) use self::symptom::{Symptom, WrongResponses};
 pub(crate) use self::track::{AgentCount, Ranking, Spell, SpellNames, Track};
-use crate::base::label::{ByLabel, Label as _};
+use crate::base::label::ByLabel;
 use crate::base::micros::{Micros, Window};
-use crate::base::outcome::{Class, Outcome};
 use crate::recording::population::fleet::Kind;
 use crate::recording::traffic::latencies::{CompactBins, Row};
 use crate::recording::traffic::series::Width;
+use protocol::label::Label as _;
+use protocol::outcome::{Class, Outcome};
 
 const BUCKETS_MAX: usize = 1_024;
 

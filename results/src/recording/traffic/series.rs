@@ -17,17 +17,17 @@ use protocol::endpoint::Endpoint;
 
 use crate::base::label::ByLabel;
 use crate::base::micros::{Micros, Window};
-use crate::base::outcome::Outcome;
 use crate::recording::traffic::bucket::Bucket;
 use crate::recording::traffic::counters::{EndpointCounters, RequestCounters};
 use crate::recording::traffic::latencies::Latencies;
+use protocol::outcome::Outcome;
 
 /// The longest run that is stored with a resolution of one second.
 pub const FULL_RESOLUTION_MAX: Micros = Micros::from_seconds(7_200);
 
 /// The maximum number of buckets before their width doubles. The extra minute is for responses that
 /// arrive after the end of a two-hour run.
-pub const BUCKETS_MAX: usize = 7_200 + 60;
+pub(crate) const BUCKETS_MAX: usize = 7_200 + 60;
 
 string_enum! {
     /// A count of agents. Each agent is in exactly one of [`Gauge::STATES`].

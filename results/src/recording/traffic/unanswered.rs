@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 use crate::base::histogram::Histogram;
 use crate::base::label::ByLabel;
 use crate::base::micros::{Micros, Window};
-use crate::base::outcome::Outcome;
 use crate::recording::traffic::samples::Sample;
+use protocol::outcome::Outcome;
 
 /// A request that starts later than this before the end of a window may meet a fault that begins
 /// after it.

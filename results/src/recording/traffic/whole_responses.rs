@@ -53,7 +53,7 @@ mod tests {
     use protocol::endpoint::Endpoint;
 
     use super::*;
-    use crate::base::outcome::Outcome;
+    use protocol::outcome::Outcome;
 
     #[test]
     fn is_bounded_in_any_merge_order() {

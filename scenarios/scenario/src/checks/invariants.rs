@@ -19,7 +19,8 @@ use crate::expect::expectation::{Expectation, Expected};
 use crate::fault::effects::Symptom;
 use crate::format::form::leaf::Count;
 use crate::format::form::{FromToml, Node, Reader};
-use crate::scenario::validated::{Overrides, Scenario};
+use crate::scenario::run_spec::RunSpec;
+use crate::scenario::validated::Scenario;
 use crate::shipped::current as shipped;
 use crate::timeline::entry::Action;
 
@@ -27,7 +28,7 @@ type Number = Count<1, { Invariant::ALL.len() as i64 }>;
 
 /// One of the invariants that `docs/rules.md` lists.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct InvariantId(pub(crate) Invariant);
+pub struct InvariantId(pub Invariant);
 
 /// The invariants that a run must check.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -219,7 +220,7 @@ impl Scenario {
     /// Whether the list came with the timeline from a shipped scenario. The list alone does not
     /// show that, because a user may choose the same invariants.
     fn has_shipped_invariants(&self) -> bool {
-        let Some(mut written) = self.reparsed(Overrides::default()) else {
+        let Some(mut written) = self.reparsed(RunSpec::default()) else {
             return false;
         };
         written.timeline.retain(|it| !self.is_added(&it.action));
@@ -228,13 +229,13 @@ impl Scenario {
             .filter_map(|it| Scenario::parse(it.name, it.text).ok())
             .filter(|original| original.referees == self.referees)
             // Both timelines must have their secrets redacted.
-            .filter_map(|original| original.reparsed(Overrides::default()))
+            .filter_map(|original| original.reparsed(RunSpec::default()))
             .any(|original| original.has_same_timeline(&written))
     }
 
     /// Marks the required invariants in `result`, apart from those that failed as declared, and
     /// returns the unchecked ones.
-    pub(crate) fn require_invariants(
+    pub fn require_invariants(
         &self,
         result: &mut RunResult,
         portal: PortalKind,
@@ -284,7 +285,7 @@ impl Scenario {
 
     /// The cause and the remedy for a required invariant that has nothing to check. `checked` are
     /// the required invariants that the run did check.
-    pub(crate) fn remedy(
+    pub fn remedy(
         &self,
         invariant: InvariantId,
         skip_reason: Option<&str>,
@@ -304,20 +305,20 @@ impl Scenario {
 
 /// The invariants of a scenario that a run did not check.
 #[derive(Default)]
-pub(crate) struct UncheckedInvariants {
+pub struct UncheckedInvariants {
     /// Those that prevent a PASS.
-    pub(crate) required: Vec<UncheckedInvariant>,
+    pub required: Vec<UncheckedInvariant>,
     /// Those that the target does not allow to check, and that the user did not insist on.
-    pub(crate) waived: Vec<Invariant>,
+    pub waived: Vec<Invariant>,
 }
 
 #[derive(Debug, Clone)]
-pub(crate) struct UncheckedInvariant {
-    pub(crate) id: InvariantId,
+pub struct UncheckedInvariant {
+    pub id: InvariantId,
     /// Whether it is required only because the scenario has no list of invariants.
-    pub(crate) is_default: bool,
+    pub is_default: bool,
     /// Why the step that it needs was skipped, if it was.
-    pub(crate) skip_reason: Option<String>,
+    pub skip_reason: Option<String>,
 }
 
 #[cfg(test)]
@@ -325,9 +326,9 @@ mod tests {
     use super::*;
 
     fn is_own(text: &str) -> bool {
-        let overrides = Overrides {
+        let overrides = RunSpec {
             agents: Some(6),
-            ..Overrides::default()
+            ..RunSpec::default()
         };
         let scenario = Scenario::parse_with("s", text, overrides).unwrap();
         scenario.has_own_invariants()

@@ -143,7 +143,7 @@ impl ResponseCheck {
         self.at_least.get() < 1.0
     }
 
-    pub(crate) fn evaluate(&self, counts: Option<&CheckCounts>) -> Evaluation {
+    pub fn evaluate(&self, counts: Option<&CheckCounts>) -> Evaluation {
         let counts = counts.cloned().unwrap_or_default();
         let total = counts.passed.saturating_add(counts.failed);
         let required = (self.at_least.get() * total as f64 - ROUNDING_TOLERANCE).ceil() as u64;

@@ -9,14 +9,14 @@ use crate::timeline::entry::{Action, TimelineEntry};
 
 /// A fault that moved the clock before any agent had enrolled.
 #[derive(Debug, Clone)]
-pub(crate) struct PrematureJump {
-    pub(crate) fault: String,
-    pub(crate) at: Micros,
+pub struct PrematureJump {
+    pub fault: String,
+    pub at: Micros,
 }
 
 impl Scenario {
     /// A fault from the very start is none of them, because it is meant as a constant offset.
-    pub(crate) fn premature_jumps(&self, result: &RunResult) -> Vec<PrematureJump> {
+    pub fn premature_jumps(&self, result: &RunResult) -> Vec<PrematureJump> {
         let jump = |(entry, step): (&TimelineEntry, &results::run::Step)| {
             let Action::Inject(injection) = &entry.action else {
                 return None;

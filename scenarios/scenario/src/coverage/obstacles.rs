@@ -28,7 +28,7 @@ pub(crate) const INTERVAL_SECONDS: f64 = 30.0;
 
 /// A statistical expectation that cannot be decided with so few agents.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct TooFewAgents<'a> {
+pub struct TooFewAgents<'a> {
     expectation: &'a Expectation,
     /// The agents that it is about.
     agents: u64,
@@ -37,7 +37,7 @@ pub(crate) struct TooFewAgents<'a> {
 }
 
 impl TooFewAgents<'_> {
-    pub(crate) fn advice(self) -> String {
+    pub fn advice(self) -> String {
         format!(
             "with {}, any peak could be random; pass --agents {} or more",
             pluralize(self.agents, "agent"),
@@ -114,15 +114,16 @@ impl Scenario {
     }
 
     /// Whether the declarations expect it to fail.
-    pub(crate) fn is_declared(&self, expectation: &Expectation) -> bool {
+    pub fn is_declared(&self, expectation: &Expectation) -> bool {
         let names = expectation.names();
-        self.declarations
+        self.spec
+            .declarations
             .checks
             .iter()
             .any(|declared| names.contains(&declared.name))
     }
 
-    pub(crate) fn too_few_agents<'a>(&'a self) -> Vec<TooFewAgents<'a>> {
+    pub fn too_few_agents<'a>(&'a self) -> Vec<TooFewAgents<'a>> {
         let shortage = |expectation: &'a Expectation| {
             let all = self.populations.iter();
             let populations = all.filter(|it| expectation.includes(&it.name));
@@ -189,7 +190,7 @@ impl Scenario {
     }
 
     /// Why the scenario gives no agent a version that the expectation selects.
-    pub(crate) fn unmatched_selector(&self, expectation: &Expectation) -> Option<String> {
+    pub fn unmatched_selector(&self, expectation: &Expectation) -> Option<String> {
         let range = expectation.agent_version.as_ref()?;
         let has_versions = self.populations.iter().any(|population| {
             population.protocol == Protocol::Pbx && expectation.includes(&population.name)
@@ -278,11 +279,7 @@ impl Scenario {
     }
 
     /// Why no agent tries to update to `version`, or, if it `must_succeed`, why none stays with it.
-    pub(crate) fn missing_update(
-        &self,
-        version: &AgentVersion,
-        must_succeed: bool,
-    ) -> Option<String> {
+    pub fn missing_update(&self, version: &AgentVersion, must_succeed: bool) -> Option<String> {
         if *version == self.first_agent_version() {
             return self.releases().next().is_none().then(|| {
                 format!("agents start with version {version}, and no `release` step has another; expect a later version")
@@ -339,7 +336,7 @@ impl Scenario {
         })
     }
 
-    pub(crate) fn has_documents(&self) -> bool {
+    pub fn has_documents(&self) -> bool {
         self.sets_document() || self.has_protocol(Protocol::CheckIn)
     }
 
@@ -365,7 +362,7 @@ fn demands(fault: &Fault, release: &ReleaseSpec) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::scenario::Overrides;
+    use crate::scenario::run_spec::RunSpec;
     use crate::shipped::current::SHIPPED;
 
     const RELEASE: &str =
@@ -425,7 +422,7 @@ mod tests {
             ),
         ] {
             let text = text(steps, expectation);
-            let error = Scenario::parse_strictly("s", &text, Overrides::default())
+            let error = Scenario::parse_strictly("s", &text, RunSpec::default())
                 .unwrap_err()
                 .to_string();
             assert!(error.contains(expected), "{expectation}: {error}");
@@ -458,7 +455,7 @@ mod tests {
             .map(String::as_str)
             .chain(SHIPPED.iter().map(|shipped| shipped.text))
         {
-            let scenario = Scenario::parse_strictly("s", text, Overrides::default()).unwrap();
+            let scenario = Scenario::parse_strictly("s", text, RunSpec::default()).unwrap();
             assert_eq!(reasons(&scenario, PortalKind::Embedded), "", "{text}");
         }
     }
@@ -466,9 +463,9 @@ mod tests {
     #[test]
     fn a_peak_names_the_agents_that_it_needs() {
         let with = |agents| {
-            let overrides = Overrides {
+            let overrides = RunSpec {
                 agents: Some(agents),
-                ..Overrides::default()
+                ..RunSpec::default()
             };
             let scenario = Scenario::parse_with(
                 "s",

@@ -5,10 +5,10 @@
 
 use std::fmt;
 
+use protocol::client::HttpClient;
 use protocol::pbx::operation::{OperationKind, Step};
 use results::population::{NodeEffects, Protocol, StepTasks};
 use results::run::StepStatus;
-use results::traffic::HttpClient;
 use results::{RunResult, pluralize};
 
 use crate::checks::invariants::PortalKind;
@@ -22,7 +22,7 @@ use crate::timeline::entry::{Action, ReleaseSpec};
 
 /// A setting that has no effect.
 #[derive(Debug, Clone)]
-pub(crate) struct UnusedSetting {
+pub struct UnusedSetting {
     /// Such as ``"`crash_share` of population `nodes`"``.
     name: String,
     /// The cause, and then the remedy.
@@ -128,7 +128,7 @@ impl Scenario {
     }
 
     /// The settings that had no effect in a run.
-    pub(crate) fn unused_settings(
+    pub fn unused_settings(
         &self,
         portal: PortalKind,
         result: &RunResult,
@@ -150,7 +150,7 @@ impl Scenario {
 
     /// The settings without effect that only qualify a PASS, because the command line
     /// caused that.
-    pub(crate) fn waived_settings(&self) -> Vec<UnusedSetting> {
+    pub fn waived_settings(&self) -> Vec<UnusedSetting> {
         let mut unused = self.settings_for_larger_fleet().lost_by_scaling;
         let populations = self.populations.iter();
         for population in populations.filter(|it| self.processes.populations.contains(&it.name)) {
@@ -179,10 +179,10 @@ impl Scenario {
         };
         let unused = of_fleet(self);
 
-        let mut adjustments = self.adjustments();
-        let is_scaled = adjustments.overrides.agents.take().is_some();
+        let mut spec = self.spec.clone();
+        let is_scaled = spec.agents.take().is_some();
         let at_own_size = if is_scaled && !unused.is_empty() {
-            self.reparsed(adjustments).as_ref().map(of_fleet)
+            self.reparsed(spec).as_ref().map(of_fleet)
         } else {
             None
         };
@@ -350,7 +350,7 @@ impl Scenario {
 }
 
 /// The message about a step without targets. `step` is its description.
-pub(crate) fn describe_empty_step(step: &str) -> String {
+pub fn describe_empty_step(step: &str) -> String {
     format!("a timeline step selects no agents: {step}; raise its `share`, or use more agents")
 }
 

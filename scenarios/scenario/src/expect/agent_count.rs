@@ -11,7 +11,7 @@ use super::expectation::{Expectation, Expected};
 const ROUNDING_ERROR_MAX: f64 = 1e-6;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct AgentCount {
+pub struct AgentCount {
     pub(crate) count: u64,
     pub(crate) of: u64,
 }
@@ -24,13 +24,13 @@ impl fmt::Display for AgentCount {
 
 impl Expectation {
     /// The number of its agents that can update themselves.
-    pub(crate) fn updatable_agents(&self, evidence: &Evidence<'_>) -> u64 {
+    pub fn updatable_agents(&self, evidence: &Evidence<'_>) -> u64 {
         self.within_population(evidence, |evidence| evidence.updatable)
     }
 
     /// `None` unless the value of `evaluation` is a share that a whole number of agents make up. A
     /// state's share can be the mean of several seconds.
-    pub(crate) fn agent_count(
+    pub fn agent_count(
         &self,
         evidence: &Evidence<'_>,
         evaluation: &Evaluation,

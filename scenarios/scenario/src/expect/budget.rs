@@ -11,7 +11,7 @@ use super::{Evidence, Limit};
 
 /// Safety factor on the rate of the remaining requests, relative to the observed or the planned
 /// rate.
-pub(crate) const RATE_MARGIN: f64 = 2.0;
+pub const RATE_MARGIN: f64 = 2.0;
 
 impl Expectation {
     /// Whether the expectation will fail regardless of how the run continues until `end`.

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
-use results::Outcome;
+use protocol::outcome::Outcome;
 use results::population::PopulationMetrics;
 use results::traffic::Gauge;
 
@@ -93,7 +93,7 @@ impl Expectation {
 
     /// Whether it is about the states of versions that no agent had reported by the end of its time
     /// range.
-    pub(crate) fn selected_nobody(&self, evidence: &Evidence<'_>) -> bool {
+    pub fn selected_nobody(&self, evidence: &Evidence<'_>) -> bool {
         let so_far = from_start(self.expected.window(evidence.window).until);
         // A cohort counts the agents with other versions as waiting.
         self.agent_version.is_some()
@@ -118,7 +118,7 @@ impl Scenario {
 
     /// Gives each expectation that selects versions an entry of its own. Version 0.4.0 stored them
     /// so, and a reader of `result.json` may select an entry by its position.
-    pub(crate) fn copy_shared_cohorts(&self, cohorts: &mut BTreeMap<usize, PopulationMetrics>) {
+    pub fn copy_shared_cohorts(&self, cohorts: &mut BTreeMap<usize, PopulationMetrics>) {
         for (index, expectation) in self.expect.iter().enumerate() {
             if expectation.agent_version.is_some()
                 && !cohorts.contains_key(&index)

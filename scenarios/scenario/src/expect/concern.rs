@@ -2,9 +2,10 @@
 //! explains it.
 
 use protocol::endpoint::Endpoint;
+use protocol::outcome::Outcome;
 use results::diagnosis::{FailedExpectation, Measure};
 use results::traffic::Gauge;
-use results::{Bound, Evaluation, Micros, Outcome, Quantity, Window};
+use results::{Bound, Evaluation, Micros, Quantity, Window};
 
 use super::Time;
 use super::expectation::{Expectation, Expected, Outcomes};
@@ -35,7 +36,7 @@ impl Scenario {
 
 impl Expectation {
     /// `None` if no incident can explain the failure.
-    pub(crate) fn concern(
+    pub fn concern(
         &self,
         index: usize,
         evaluation: &Evaluation,
@@ -156,7 +157,7 @@ fn requests_with(outcomes: Outcomes) -> Measure {
 }
 
 /// Whether the measured value is below a limit that it had to reach.
-pub(crate) fn is_too_low(evaluation: &Evaluation) -> bool {
+pub fn is_too_low(evaluation: &Evaluation) -> bool {
     match evaluation.bound {
         Bound::AtLeast(limit) | Bound::Exactly(limit) => evaluation
             .figure

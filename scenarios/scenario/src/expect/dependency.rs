@@ -10,7 +10,7 @@ use crate::timeline::entry::{Action, TimelineEntry};
 
 impl Expectation {
     /// Whether the expectation measures the effect of `step`.
-    pub(crate) fn depends_on(&self, step: &TimelineEntry) -> bool {
+    pub fn depends_on(&self, step: &TimelineEntry) -> bool {
         let expected = &self.expected;
         if self.each_agent().is_some_and(|it| it.is_triggered_by(step)) {
             return true;

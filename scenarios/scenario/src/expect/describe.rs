@@ -1,7 +1,9 @@
 //! Human-readable descriptions of an expectation, its limit and the period that it covers.
 
 use protocol::endpoint::Endpoint;
-use results::{Label as _, Micros, Outcome, Quantity, grouped};
+use protocol::label::Label as _;
+use protocol::outcome::Outcome;
+use results::{Micros, Quantity, grouped};
 
 use super::expectation::{Coverage, Expected, Outcomes};
 use super::{Evidence, Limit, PeakLimit, Time};

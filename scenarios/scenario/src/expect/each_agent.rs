@@ -31,8 +31,7 @@ use results::Micros;
 
 pub use self::evaluate::Stage;
 pub use self::monitor::{AgentMonitor, Reaction, StopCause};
-use self::pattern::RequestPattern;
-pub use self::pattern::{EndedRequest, RequestContent};
+pub use self::pattern::{EndedRequest, RequestContent, RequestPattern};
 pub use self::standing::{Observation, Standing};
 pub use self::subject::{DocumentStatus, StepDocument, Subject};
 use crate::expect::time_range::TimeRange;
@@ -145,7 +144,7 @@ impl EachAgent {
         times.into_iter().flatten()
     }
 
-    pub(crate) fn requires_reaction(&self) -> bool {
+    pub fn requires_reaction(&self) -> bool {
         matches!(self.timing, Timing::Within(_))
     }
 

@@ -17,7 +17,7 @@ impl Expectation {
 
     /// Like [`Self::text`], for a summary. `None` if that text needs no correction. A repeated
     /// expectation is described by its `worst` repetition.
-    pub(crate) fn shown_requirement(&self, worst: Option<&Self>) -> Option<String> {
+    pub fn shown_requirement(&self, worst: Option<&Self>) -> Option<String> {
         let measured = worst.unwrap_or(self);
         let text = measured.qualify(measured.expected.text_with_minimum()?);
         Some(self.with_title(text) + &self.repetition_suffix())
@@ -230,7 +230,7 @@ impl Expectation {
 }
 
 /// Gives an evaluation a verdict that has no measured value and no violation.
-pub(crate) fn withdraw_value(evaluation: &mut Evaluation, verdict: Verdict) {
+pub fn withdraw_value(evaluation: &mut Evaluation, verdict: Verdict) {
     evaluation.verdict = verdict;
     evaluation.figure = None;
     evaluation.of = None;

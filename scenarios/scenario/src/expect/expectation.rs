@@ -41,17 +41,17 @@ pub struct Expectation {
 
 impl Expectation {
     /// The title as a person reads it.
-    pub(crate) fn shown_title(&self) -> Option<&str> {
+    pub fn shown_title(&self) -> Option<&str> {
         self.shown_as.as_deref().or(self.title.as_deref())
     }
 
     /// Whether its scope includes the population with this name.
-    pub(crate) fn includes(&self, population: &str) -> bool {
+    pub fn includes(&self, population: &str) -> bool {
         self.population.as_ref().is_none_or(|it| it == population)
     }
 
     /// An expectation about the whole fleet that gets no allowance for a small one.
-    pub(crate) fn plain(expected: Expected) -> Self {
+    pub fn plain(expected: Expected) -> Self {
         Self {
             expected,
             allow_empty: false,
@@ -200,7 +200,7 @@ pub(super) enum Coverage {
 
 impl Expected {
     /// The only endpoint that is measured, if there is one.
-    pub(crate) fn endpoint(&self) -> Option<Endpoint> {
+    pub fn endpoint(&self) -> Option<Endpoint> {
         match self {
             Expected::Latency { endpoint, .. }
             | Expected::Count { endpoint, .. }

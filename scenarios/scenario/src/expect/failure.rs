@@ -5,8 +5,10 @@
 //! `at_most_per_agent` always starts with the worst. An overloaded run names no agents.
 
 use protocol::endpoint::Endpoint;
+use protocol::label::Label as _;
+use protocol::outcome::Outcome;
 use results::diagnosis::request_noun;
-use results::{Bound, Evaluation, Label as _, Micros, Outcome, Quantity, pluralize};
+use results::{Bound, Evaluation, Micros, Quantity, pluralize};
 
 use super::concern::{is_too_low, number};
 use super::expectation::{Expectation, Expected, Outcomes};
@@ -15,7 +17,7 @@ use crate::checks::response_checks::ResponseCheck;
 
 impl Expectation {
     /// Such as `only 83.9 % of syncs succeeded (expected 99.9 %)`. `None` without a value.
-    pub(crate) fn failure_text(
+    pub fn failure_text(
         &self,
         evaluation: &Evaluation,
         agents: Option<AgentCount>,
@@ -54,7 +56,7 @@ impl Expectation {
     }
 
     /// Such as `83.9 % of syncs succeeded`. `None` without a value.
-    pub(crate) fn measurement_text(
+    pub fn measurement_text(
         &self,
         evaluation: &Evaluation,
         agents: Option<AgentCount>,
@@ -77,7 +79,7 @@ impl Expectation {
 
 impl ResponseCheck {
     /// Like [`Expectation::failure_text`].
-    pub(crate) fn failure_text(&self, evaluation: &Evaluation) -> Option<String> {
+    pub fn failure_text(&self, evaluation: &Evaluation) -> Option<String> {
         Some(format!(
             "{} passed check `{}` (expected {})",
             Value::of(evaluation, None)?.with_noun("response"),

@@ -5,8 +5,9 @@
 //! limit applies to several, and the worst one decides.
 
 use protocol::endpoint::Endpoint;
+use protocol::outcome::{Class, Outcome};
 use results::traffic::Samples;
-use results::{Class, Histogram, Micros, Outcome};
+use results::{Histogram, Micros};
 
 use super::expectation::Expected;
 use super::{Evidence, Time};

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use protocol::endpoint::Endpoint;
 use protocol::id::AgentVersion;
+use protocol::outcome::Outcome;
 use results::population::{
     AgentName, Kind, OperationEnd, Period, Recovery, Syncs, ViolationKind, ViolationRule,
     WorstAgents,
@@ -16,7 +17,7 @@ use results::population::{
 use results::traffic::{
     EndpointCounters, Gauge, LatencyKind, Samples, WindowMetrics, are_distinguishable,
 };
-use results::{Bound, ByLabel, Micros, Outcome, Peak, Quantity, ViolationDetails, Window, grouped};
+use results::{Bound, ByLabel, Micros, Peak, Quantity, ViolationDetails, Window, grouped};
 
 use super::expectation::{Coverage, Expected, Outcomes};
 use super::significance::BusiestSecond;
@@ -627,7 +628,7 @@ impl Expected {
     }
 
     /// The period that the measured value covers, given the measurement `window`.
-    pub(crate) fn window(&self, window: Window) -> Window {
+    pub fn window(&self, window: Window) -> Window {
         self.during().resolve(match self.coverage() {
             Coverage::Run => from_start(window.until),
             Coverage::Window | Coverage::Documents | Coverage::End => window,

@@ -9,15 +9,15 @@
 pub(crate) mod decide;
 pub(crate) mod parse;
 pub(crate) mod selector;
-mod wording;
+pub(crate) mod wording;
 
 use results::run::{MetricLimit, MetricReads, ObservedMetrics};
 use results::{Micros, Window};
 
-pub use self::decide::LATEST_READ;
+pub(crate) use self::decide::LATEST_READ;
 use self::decide::{Finding, Missing};
-pub use self::selector::Selector;
-pub use self::wording::MetricOutcome;
+pub(crate) use self::selector::Selector;
+pub(crate) use self::wording::MetricOutcome;
 use super::each_agent::Stage;
 use super::expectation::{Expectation, Expected};
 use crate::expect::time_range::TimeRange;
@@ -34,7 +34,7 @@ pub struct Metric {
 }
 
 impl Expectation {
-    pub(crate) fn metric(&self) -> Option<&Metric> {
+    pub fn metric(&self) -> Option<&Metric> {
         match &self.expected {
             Expected::Metric(metric) => Some(metric),
             _ => None,
@@ -68,7 +68,7 @@ impl Scenario {
     }
 
     /// Like [`Self::evaluate_metric`], for another measurement window than the scenario's.
-    pub(crate) fn evaluate_metric_in(
+    pub fn evaluate_metric_in(
         &self,
         window: Window,
         index: usize,
@@ -108,7 +108,7 @@ impl Scenario {
         let metric = expectation
             .metric()
             .filter(|_| self.search_scope.is_none())?;
-        let missing = if self.is_observed {
+        let missing = if self.spec.is_observed {
             Missing::in_range(metric.limit, expectation.expected.window(self.window()))?
         } else {
             Missing::NotObserved

@@ -13,7 +13,7 @@ use crate::scenario::validated::Scenario;
 
 /// Why a run ended before its time.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum EarlyEnd {
+pub enum EarlyEnd {
     /// The user ended it.
     Interrupted,
     /// It stopped itself, for a reason that the verdict gives together with its remedy.
@@ -22,7 +22,7 @@ pub(crate) enum EarlyEnd {
 
 impl Scenario {
     /// Adds the cause and the remedy to a final evaluation that has no value.
-    pub(crate) fn explain_missing_data(
+    pub fn explain_missing_data(
         &self,
         expectation: &Expectation,
         evidence: &Evidence<'_>,

@@ -9,7 +9,7 @@ use super::expectation::{Expectation, Expected, Outcomes};
 use super::{Evidence, Limit};
 
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub(crate) enum Omission {
+pub enum Omission {
     /// The rate including the failed requests.
     FailedRequests(Quantity),
     UnfinishedOperations(u64),
@@ -17,7 +17,7 @@ pub(crate) enum Omission {
 
 impl Omission {
     /// For the last line of a run.
-    pub(crate) fn brief(self) -> String {
+    pub fn brief(self) -> String {
         match self {
             Self::FailedRequests(rate) => {
                 format!(
@@ -48,11 +48,7 @@ impl fmt::Display for Omission {
 }
 
 impl Expectation {
-    pub(crate) fn omission(
-        &self,
-        evidence: &Evidence<'_>,
-        evaluation: &Evaluation,
-    ) -> Option<Omission> {
+    pub fn omission(&self, evidence: &Evidence<'_>, evaluation: &Evaluation) -> Option<Omission> {
         self.within_population(evidence, |evidence| self.expected.omission(evidence))
             .filter(|_| evaluation.verdict == Verdict::Pass)
     }

@@ -9,7 +9,7 @@ use super::expectation::{Expectation, Expected};
 
 impl Expectation {
     /// The limit applies as written at every size, and a count covers only the window.
-    pub(crate) fn evaluate_at_one_size(&self, evidence: &Evidence<'_>) -> Evaluation {
+    pub fn evaluate_at_one_size(&self, evidence: &Evidence<'_>) -> Evaluation {
         let as_written = Self {
             each: Vec::new(),
             agents: 0,

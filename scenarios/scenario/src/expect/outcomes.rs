@@ -7,7 +7,9 @@
 
 use std::fmt;
 
-use results::{ByLabel, Label as _, Outcome};
+use protocol::label::Label as _;
+use protocol::outcome::Outcome;
+use results::ByLabel;
 use serde_json::{Value, json};
 use toml::de::DeValue;
 
@@ -133,12 +135,12 @@ impl Outcomes {
     }
 
     /// Whether it selects only successes.
-    pub(crate) fn is_success(self) -> bool {
+    pub fn is_success(self) -> bool {
         self != Self::All && self.label().is_success()
     }
 
     /// Whether it selects the successes, so that a working fleet keeps adding to its count.
-    pub(crate) fn includes_successes(self) -> bool {
+    pub fn includes_successes(self) -> bool {
         self == Self::All || self.is_success()
     }
 

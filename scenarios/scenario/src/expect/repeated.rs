@@ -39,7 +39,7 @@ impl Expectation {
     }
 
     /// The worst repetition with its own evaluation. `None` without `each`.
-    pub(crate) fn find_worst_repetition(
+    pub fn find_worst_repetition(
         &self,
         evaluate: impl Fn(&Self) -> Evaluation,
     ) -> Option<(Self, Evaluation)> {
@@ -62,7 +62,7 @@ impl Expectation {
 
     /// The texts by which a declarations file may name the expectation after a run. Those of a
     /// repeated one describe its `worst` repetition.
-    pub(crate) fn names_after_run(&self, worst: Option<&Self>) -> Vec<String> {
+    pub fn names_after_run(&self, worst: Option<&Self>) -> Vec<String> {
         let Some(worst) = worst else {
             return self.names();
         };

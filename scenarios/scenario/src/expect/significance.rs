@@ -66,16 +66,16 @@ impl BusiestSecond {
 
 /// A peak that was decided in a fleet too small for its limit.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct CoarsePeak {
-    pub(crate) agents: u64,
+pub struct CoarsePeak {
+    pub agents: u64,
     /// The most requests in one second that random variation explains.
-    pub(crate) requests: u64,
+    pub requests: u64,
 }
 
 impl Expectation {
     /// Decides a peak that has too few requests for the usual allowance, by the exact distribution.
     /// Returns what the decision can detect.
-    pub(crate) fn decide_sparse_peak(
+    pub fn decide_sparse_peak(
         &self,
         evidence: &Evidence<'_>,
         evaluation: &mut Evaluation,

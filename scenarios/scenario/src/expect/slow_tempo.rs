@@ -386,7 +386,7 @@ impl Scenario {
         let at_risk = self.expect.iter().filter(|it| outlook.is_at_risk(it));
         let count = at_risk.count() as u64;
         let written = self.slowed_from?;
-        let tempo = self.tempo_override?;
+        let tempo = self.spec.tempo?;
         (count > 0).then(|| {
             format!(
                 "the scenario's times are written for tempo {written}, and at --tempo {tempo} they may be too short for {}; missing such \
@@ -398,7 +398,7 @@ impl Scenario {
 
     /// Withdraws a failure that `--tempo` may have caused. Returns whether the expectation is
     /// undecided for that reason.
-    pub(crate) fn excuse_slow_tempo(
+    pub fn excuse_slow_tempo(
         &self,
         expectation: &Expectation,
         evidence: &Evidence<'_>,

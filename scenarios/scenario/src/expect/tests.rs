@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use protocol::endpoint::Endpoint;
+use protocol::outcome::Outcome;
 use protocol::pbx::operation::OperationKind;
 use protocol::problem::ProblemCode;
 use results::population::{AgentName, Fleet, Kind, Offenders, OperationEnd};
 use results::traffic::{Gauge, Recorder, Sample};
-use results::{Evaluation, Micros, Outcome, Verdict, Window};
+use results::{Evaluation, Micros, Verdict, Window};
 
 use super::expectation::{Expectation, Expected};
 use super::{Evidence, Limit, Time};

@@ -93,7 +93,7 @@ impl TimeRange {
 }
 
 /// The window from the start of the run, including the warm-up.
-pub(crate) fn from_start(until: Micros) -> Window {
+pub fn from_start(until: Micros) -> Window {
     Window {
         from: Micros::ZERO,
         until,

@@ -24,7 +24,7 @@ use crate::fault::pattern::NamePatterns;
 use crate::setup::share::Share;
 
 /// The maximum number of stored rules, including expired ones.
-pub const RULES_MAX: usize = 1_000;
+pub(crate) const RULES_MAX: usize = 1_000;
 
 /// The active fault rules and their injection counts.
 #[derive(Debug, Clone, Default)]

@@ -3,7 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use results::{Micros, Outcome, RunResult, Window};
+use protocol::outcome::Outcome;
+use results::{Micros, RunResult, Window};
 
 use super::lifetime::{Ending, Lifetime, lifetimes};
 use super::names::FleetNames;
@@ -18,14 +19,14 @@ const WARNINGS_MAX: usize = 20;
 
 /// The findings about a timeline's fault rules.
 #[derive(Debug, Default)]
-pub(crate) struct Audit {
+pub struct Audit {
     /// The rules that are never active, by name, each with the reason.
-    pub(crate) never_active: BTreeMap<String, String>,
+    pub never_active: BTreeMap<String, String>,
     /// The name of a rule that hides it, for each hidden rule.
-    pub(crate) hidden_by: BTreeMap<String, String>,
+    pub hidden_by: BTreeMap<String, String>,
     /// The rules that share their name, and so their injection count, with a rule of the profile.
-    pub(crate) shared_names: BTreeSet<String>,
-    pub(crate) warnings: Vec<String>,
+    pub shared_names: BTreeSet<String>,
+    pub warnings: Vec<String>,
 }
 
 impl Scenario {
@@ -45,7 +46,7 @@ impl Scenario {
 
     /// Audits a finished run, or the plan if there is no `result`. Steps without a condition count
     /// at their scheduled time, so that the findings do not depend on the delays of a live run.
-    pub(crate) fn audit_faults(&self, result: Option<&RunResult>) -> Audit {
+    pub fn audit_faults(&self, result: Option<&RunResult>) -> Audit {
         let end = result.map_or(self.duration.into(), |it| it.run.window.until);
         let timed = self
             .timeline
@@ -118,7 +119,7 @@ impl Scenario {
 
     /// The names of the fault periods in which a connection was refused. A closed port cannot count
     /// its connections, so this is the evidence that a `refuse` fault had an effect.
-    pub(crate) fn periods_with_refusals(&self, result: &RunResult) -> BTreeSet<String> {
+    pub fn periods_with_refusals(&self, result: &RunResult) -> BTreeSet<String> {
         // Only whole buckets are summed, and a live step completes slightly after its rule is
         // added.
         let margin = Micros::from_seconds(result.series.width_seconds()) + Micros::from_ms(100);

@@ -6,9 +6,10 @@
 
 use std::time::Duration;
 
+use protocol::outcome::{Class, Outcome};
 use results::population::AgentName;
 use results::traffic::Sample;
-use results::{Class, Micros, Outcome, Window};
+use results::{Micros, Window};
 
 use super::effects::Silence;
 use super::lifetime::lifetimes;

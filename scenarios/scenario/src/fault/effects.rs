@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use protocol::limits::REQUEST_SECONDS_MAX;
+use protocol::outcome::{Class, Outcome};
 use protocol::problem::ProblemCode;
-use results::{Class, Outcome};
 
 use super::catalog::Fault;
 use crate::setup::node::Cost;
@@ -12,24 +12,24 @@ use crate::setup::node::Cost;
 const TIMEOUT: Duration = Duration::from_secs(REQUEST_SECONDS_MAX);
 /// A shorter delay does not explain a timeout.
 const LONG_DELAY: Duration = Duration::from_secs(1);
-pub(crate) const TIMEOUTS: [Outcome; 2] = [Outcome::TimedOutAnswer, Outcome::TimedOutConnect];
+pub const TIMEOUTS: [Outcome; 2] = [Outcome::TimedOutAnswer, Outcome::TimedOutConnect];
 
 #[derive(Debug, Default)]
-pub(crate) struct Effects {
+pub struct Effects {
     /// The failures that it can cause.
-    pub(crate) outcomes: Vec<Outcome>,
+    pub outcomes: Vec<Outcome>,
     /// The only HTTP status of those failures, if it has one.
-    pub(crate) status: Option<u16>,
+    pub status: Option<u16>,
     /// The longest time that it usually adds.
-    pub(crate) delay: Duration,
+    pub delay: Duration,
     /// Whether the target itself sends those failures, as its correct response.
-    pub(crate) is_indirect: bool,
+    pub is_indirect: bool,
     /// Whether the failures go on after it.
-    pub(crate) is_permanent: bool,
+    pub is_permanent: bool,
 }
 
 impl Effects {
-    pub(crate) fn failing(outcomes: &[Outcome]) -> Self {
+    pub fn failing(outcomes: &[Outcome]) -> Self {
         Self {
             outcomes: outcomes.to_vec(),
             ..Self::default()
@@ -37,7 +37,7 @@ impl Effects {
     }
 
     /// No fault exhausts the generator's resources or breaks name resolution.
-    pub(crate) fn breaking_connections(others: &[Outcome]) -> Self {
+    pub fn breaking_connections(others: &[Outcome]) -> Self {
         let mut effects = Self::failing(others);
         effects
             .outcomes
@@ -66,7 +66,7 @@ impl Effects {
         }
     }
 
-    pub(crate) fn rejecting_for_good(codes: &[ProblemCode]) -> Self {
+    pub fn rejecting_for_good(codes: &[ProblemCode]) -> Self {
         Self {
             outcomes: codes.iter().copied().map(Outcome::Problem).collect(),
             status: None,
@@ -180,7 +180,7 @@ impl Fault {
         }
     }
 
-    pub(crate) fn effects(&self) -> Effects {
+    pub fn effects(&self) -> Effects {
         use Outcome::{BrokenAnswer, Status3xx, StatusOther, TimedOutAnswer, TimedOutConnect};
         match self.properties().symptom {
             Symptom::Unreachable => Effects::breaking_connections(&TIMEOUTS),

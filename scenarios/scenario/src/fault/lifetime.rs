@@ -40,11 +40,11 @@ impl Injection {
 
 /// The time during which one rule is active.
 #[derive(Debug)]
-pub(crate) struct Lifetime<'a> {
+pub struct Lifetime<'a> {
     pub(crate) injection: &'a Injection,
     pub(crate) added_at: Micros,
     /// The start includes `when.after`, and so can be later than the end.
-    pub(crate) window: Window,
+    pub window: Window,
     pub(super) ending: Ending,
     /// The time of a step that clears the rule by name after it has expired.
     pub(super) late_clear: Option<Micros>,
@@ -80,7 +80,7 @@ impl<'a> Lifetime<'a> {
         }
     }
 
-    pub(crate) fn rule(&self) -> &'a FaultRule {
+    pub fn rule(&self) -> &'a FaultRule {
         &self.injection.rule
     }
 
@@ -99,7 +99,7 @@ impl<'a> Lifetime<'a> {
 
 /// The lifetimes of the `profile`'s rules and of those that `steps` inject, in the order in which
 /// they are added. `steps` is sorted by time.
-pub(crate) fn lifetimes<'a>(
+pub fn lifetimes<'a>(
     profile: &'a [Injection],
     steps: &[(Micros, &'a Action)],
     end: Micros,

@@ -20,7 +20,7 @@ pub struct FaultPeriod {
 
 impl Scenario {
     /// The steps that took place, sorted by their time.
-    pub(crate) fn performed_steps(&self, result: &RunResult) -> Vec<(Micros, &Action)> {
+    pub fn performed_steps(&self, result: &RunResult) -> Vec<(Micros, &Action)> {
         let end = result.run.window.until;
         let performed = self.timeline.iter().zip(&result.timeline);
         let mut steps: Vec<_> = performed

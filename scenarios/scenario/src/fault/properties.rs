@@ -1,8 +1,8 @@
 //! Describes each kind of fault once. Other code asks the description instead of listing faults.
 
 use protocol::endpoint::Endpoint;
+use protocol::outcome::Outcome;
 use protocol::problem::ProblemCode;
-use results::Outcome;
 
 use super::catalog::{Bit, Clock, Cut, Fault, Json, RetryAfter};
 use super::effects::Symptom;

@@ -202,7 +202,7 @@ impl FaultRule {
     }
 
     /// The endpoint of all requests that the rule can affect, if they have only one.
-    pub(crate) fn only_endpoint(&self) -> Option<Endpoint> {
+    pub fn only_endpoint(&self) -> Option<Endpoint> {
         let affected: Vec<_> = Endpoint::ALL
             .iter()
             .filter(|endpoint| self.fault.applies_to(Some(**endpoint)))

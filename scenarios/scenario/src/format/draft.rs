@@ -24,6 +24,11 @@ const KEY_ORDER: &str = "name about seed duration warm_up invariants population 
                          expect count at once kind version release fault when";
 
 impl Draft {
+    /// The value at a JSON pointer, for an edit in place.
+    pub fn value_mut(&mut self, pointer: &str) -> Option<&mut Value> {
+        self.0.pointer_mut(pointer)
+    }
+
     /// The draft of `scenario`, which was parsed from `source`, with its overrides and short forms
     /// written out. Parameters that are not yet filled in get their defaults.
     ///
@@ -37,7 +42,7 @@ impl Draft {
         draft.set("duration", duration_value(scenario.duration));
         for (index, population) in scenario.populations.iter().enumerate() {
             draft.set_count(index, population.count);
-            if scenario.tempo_override.is_some()
+            if scenario.spec.tempo.is_some()
                 && let Some(written) = draft.0.pointer_mut(&format!("/population/{index}"))
             {
                 written["tempo"] = population.tempo.into();
@@ -99,7 +104,7 @@ impl Draft {
     }
 
     /// The entries of a top-level array.
-    pub(crate) fn list(&self, key: &str) -> &[Value] {
+    pub fn list(&self, key: &str) -> &[Value] {
         self.0[key].as_array().map_or(&[], Vec::as_slice)
     }
 
@@ -111,7 +116,7 @@ impl Draft {
     }
 
     /// Keeps the entries of a top-level array for whose index and value `keep` is true.
-    pub(crate) fn retain(&mut self, key: &str, keep: impl Fn(usize, &Value) -> bool) {
+    pub fn retain(&mut self, key: &str, keep: impl Fn(usize, &Value) -> bool) {
         let kept = self
             .list(key)
             .iter()
@@ -122,7 +127,7 @@ impl Draft {
     }
 
     /// Resizes a population. Its arrival stages keep their proportions.
-    pub(crate) fn set_count(&mut self, index: usize, count: u64) {
+    pub fn set_count(&mut self, index: usize, count: u64) {
         let Some(population) = self.0.pointer_mut(&format!("/population/{index}")) else {
             return;
         };
@@ -145,7 +150,7 @@ pub fn duration_value(duration: Duration) -> Value {
     duration_text(duration).into()
 }
 
-pub(crate) fn duration_of(value: &Value) -> Option<Duration> {
+pub fn duration_of(value: &Value) -> Option<Duration> {
     read_duration(value.as_str()?).ok()
 }
 
@@ -225,21 +230,21 @@ fn inline(value: &Value) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::scenario::validated::Overrides;
+    use crate::scenario::run_spec::RunSpec;
 
     #[test]
     fn shipped_scenarios_survive_rendering_with_their_overrides() {
         for shipped in crate::shipped::current::shipped() {
-            let overrides = Overrides {
+            let overrides = RunSpec {
                 agents: Some(200),
                 seed: Some(9),
-                duration: None,
+                ..RunSpec::default()
             };
             let scenario = Scenario::parse_with(shipped.name, shipped.text, overrides).unwrap();
             let draft = Draft::from_source(&scenario, shipped.text).unwrap();
             let mut rendered = Scenario {
                 text: scenario.text.clone(),
-                overrides: scenario.overrides.clone(),
+                spec: scenario.spec.clone(),
                 ..draft.to_scenario().unwrap()
             };
             // An expectation records the fleet size in the file, which is now the overridden one.

@@ -3,12 +3,13 @@
 //! The doc comments in the macros are the descriptions in the JSON Schema. The modules of the
 //! validated types explain how a run uses the values.
 
+use protocol::client::HttpClient;
 use protocol::endpoint::Endpoint;
 use protocol::id::{AddonName, AgentVersion, ReleaseVersion};
 use protocol::pbx::operation::{OperationKind, Step};
 use protocol::pbx::sync::{IngressMode, TimeOfDay, Weekday};
 use results::population::{OperationEnd, Protocol};
-use results::traffic::{Gauge, HttpClient};
+use results::traffic::Gauge;
 
 use crate::coverage::skip::selection::OptionalPart;
 use crate::expect::Time;

@@ -298,7 +298,7 @@ pub(crate) fn sanitize(text: &str) -> String {
 /// Describes the first invisible character of `text`, such as `U+00A0 (no-break space)`. Spaces,
 /// tabs and line breaks do not count.
 pub fn describe_invisible(text: &str) -> Option<String> {
-    results::describe_invisible(text)
+    protocol::text::describe_invisible(text)
 }
 
 /// Describes an invisible character in the key or value at `span`, or with `whole_line`, in the

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use super::client::CLIENT;
 use super::ramp::RAMP;
 use super::real_pace::REAL_PACE;
-use super::validated::Scenario;
+use super::validated::{AGENTS, DURATION, SEED, Scenario};
 use crate::expect::PeakLimit;
 use crate::expect::expectation::Expected;
 use crate::expect::time_range::TimeRange;
@@ -224,7 +224,7 @@ impl Scenario {
     /// that.
     pub fn widen_empty_operations(&mut self) -> BTreeSet<String> {
         let mut messages = BTreeSet::new();
-        if self.overrides.agents.is_none() {
+        if self.spec.agents.is_none() {
             return messages;
         }
         for step in &mut self.timeline {
@@ -251,17 +251,26 @@ impl Scenario {
 
     /// The overrides and adaptations, as stored in a result.
     pub fn stored_overrides(&self) -> BTreeMap<String, String> {
-        let mut map = self.overrides.to_map();
-        if let Some(ramp) = self.ramp {
+        let mut map = BTreeMap::new();
+        if let Some(agents) = self.spec.agents {
+            map.insert(AGENTS.to_owned(), agents.to_string());
+        }
+        if let Some(duration) = &self.spec.duration {
+            map.insert(DURATION.to_owned(), duration.clone());
+        }
+        if let Some(seed) = self.spec.seed {
+            map.insert(SEED.to_owned(), seed.to_string());
+        }
+        if let Some(ramp) = self.spec.ramp {
             map.insert(RAMP.to_owned(), ramp.to_string());
         }
-        if let Some(tempo) = self.tempo_override {
+        if let Some(tempo) = self.spec.tempo {
             map.insert(TEMPO.to_owned(), tempo.to_string());
         }
-        if let Some(client) = self.clients.option {
+        if let Some(client) = self.spec.client {
             map.insert(CLIENT.to_owned(), client.to_string());
         }
-        if self.real_pace {
+        if self.spec.real_pace {
             map.insert(REAL_PACE.to_owned(), true.to_string());
         }
         if !self.added_faults.is_empty() {

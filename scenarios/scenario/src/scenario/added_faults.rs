@@ -132,7 +132,7 @@ impl Scenario {
     pub(super) fn add_step(&mut self, step: Value) -> Result<(), InvalidChange> {
         let mut draft = Draft::of_text(&self.text)?;
         draft.push("timeline", step);
-        let mut parsed = Self::parse_redacted(&self.name, &draft.to_string(), self.adjustments())?;
+        let mut parsed = Self::parse_redacted(&self.name, &draft.to_string(), self.spec.clone())?;
         if parsed.overruns.len() > self.overruns.len() {
             return Err(InvalidChange::AfterEnd(self.duration));
         }
@@ -185,16 +185,19 @@ fn round_down(time: Duration) -> Duration {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Adjustments;
-    use crate::scenario::validated::Overrides;
+    use crate::scenario::run_spec::RunSpec;
 
     fn steady(ramp: Option<&str>, real_pace: bool) -> Scenario {
         let ramp = ramp.map(|it| it.parse().unwrap());
-        let adjustments = Adjustments::new(Overrides::default(), ramp).with_real_pace(real_pace);
+        let spec = RunSpec {
+            ramp,
+            real_pace,
+            ..RunSpec::default()
+        };
         Scenario::parse_with(
             "s",
             crate::shipped::current::find("steady").unwrap().text,
-            adjustments,
+            spec,
         )
         .unwrap()
     }
@@ -241,7 +244,7 @@ mod tests {
             for real_pace in [false, true] {
                 let values = ["503,at=5s,lasts=2s", "429,at=41s,lasts=7s"];
                 let scenario = add(steady(ramp, real_pace), &values).unwrap();
-                let stored = Scenario::parse_redacted("s", &scenario.text, scenario.adjustments());
+                let stored = Scenario::parse_redacted("s", &scenario.text, scenario.spec.clone());
                 for scenario in [&scenario, &stored.unwrap()] {
                     let rounded = faults(scenario)
                         .into_iter()

@@ -127,8 +127,7 @@ impl Repetition {
         draft.set("duration", duration_value(longest));
         let advice = DurationAdvice {
             text: &draft.to_string(),
-            adjustments: &scenario.adjustments(),
-            tempo: scenario.tempo_override(),
+            spec: &scenario.spec,
             unavailable: &Unavailable::new(),
         };
         let duration = advice.at_least(shortest).unwrap_or(scenario.duration);
@@ -148,14 +147,13 @@ mod tests {
     use results::Window;
 
     use super::*;
-    use crate::Adjustments;
-    use crate::scenario::validated::Overrides;
+    use crate::scenario::run_spec::RunSpec;
 
-    fn parse(name: &str, adjustments: Adjustments) -> Scenario {
+    fn parse(name: &str, spec: RunSpec) -> Scenario {
         Scenario::parse_with(
             name,
             crate::shipped::current::find(name).unwrap().text,
-            adjustments,
+            spec,
         )
         .unwrap()
     }
@@ -194,17 +192,16 @@ mod tests {
             hosts: Default::default(),
         };
         let repetition = Repetition::of_run(&run).unwrap();
-        let mut adjustments = scenario.adjustments();
-        adjustments.overrides.duration = None;
-        let mut repeated =
-            Scenario::parse_with("s", &repetition.draft.to_string(), adjustments).unwrap();
+        let mut spec = scenario.spec.clone();
+        spec.duration = None;
+        let mut repeated = Scenario::parse_with("s", &repetition.draft.to_string(), spec).unwrap();
         repeated.added_faults.clone_from(&scenario.added_faults);
         (repetition, repeated)
     }
 
     #[test]
     fn only_active_added_faults_are_ended() {
-        let storm = parse("storm-426", Adjustments::default());
+        let storm = parse("storm-426", RunSpec::default());
         assert!(matches!(
             end(&storm, 70_000),
             Err(InvalidChange::NothingToEnd)
@@ -228,7 +225,7 @@ mod tests {
 
     #[test]
     fn steps_outside_the_remaining_run_are_rejected() {
-        let steady = parse("steady", Adjustments::default());
+        let steady = parse("steady", RunSpec::default());
         let past = add(&steady, "503,at=40s", 40_000);
         assert!(matches!(past, Err(InvalidChange::InThePast)));
         let late = add(&steady, "503", 119_500);
@@ -237,21 +234,30 @@ mod tests {
 
     #[test]
     fn repetition_has_the_length_and_the_steps_of_the_run() {
-        let longer = Overrides {
+        let longer = RunSpec {
             duration: Some("2h".to_owned()),
-            ..Overrides::default()
+            ..RunSpec::default()
         };
-        for (adjustments, start) in [
-            (Adjustments::default(), 0),
-            (Adjustments::from(longer), 3_600),
-            (Adjustments::default().with_real_pace(true), 60),
+        for (spec, start) in [
+            (RunSpec::default(), 0),
+            (longer, 3_600),
             (
-                Adjustments::new(Overrides::default(), "1m".parse().ok()),
+                RunSpec {
+                    real_pace: true,
+                    ..RunSpec::default()
+                },
+                60,
+            ),
+            (
+                RunSpec {
+                    ramp: "1m".parse().ok(),
+                    ..RunSpec::default()
+                },
                 30,
             ),
         ] {
             let ms = |offset: u64| start * 1_000 + offset;
-            let changed = add(&parse("playground", adjustments), "503", ms(20_100)).unwrap();
+            let changed = add(&parse("playground", spec), "503", ms(20_100)).unwrap();
             let changed = end(&changed, ms(26_900)).unwrap();
             let changed = add(&changed, "429", ms(35_000)).unwrap();
             // The run ends before this step.
@@ -266,7 +272,7 @@ mod tests {
 
     #[test]
     fn repetition_of_a_run_that_ended_in_its_ramp_ends_with_the_ramp() {
-        let changed = add(&parse("playground", Adjustments::default()), "503", 2_000).unwrap();
+        let changed = add(&parse("playground", RunSpec::default()), "503", 2_000).unwrap();
         let (repetition, repeated) = repeat(&changed, 6_000);
         assert!(repetition.is_extended);
         assert_eq!(repeated.duration.as_secs(), 10);
@@ -275,7 +281,7 @@ mod tests {
     #[test]
     fn repetition_keeps_the_later_steps_of_every_scenario() {
         for shipped in crate::shipped::current::shipped() {
-            let changed = add(&parse(shipped.name, Adjustments::default()), "503", 0).unwrap();
+            let changed = add(&parse(shipped.name, RunSpec::default()), "503", 0).unwrap();
             let (repetition, repeated) = repeat(&changed, 1_500);
             assert_eq!(repetition.duration, repeated.duration, "{}", shipped.name);
             assert_eq!(repetition.is_extended, repeated.duration.as_secs() > 2);

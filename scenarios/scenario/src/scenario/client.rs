@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use results::traffic::HttpClient;
+use protocol::client::HttpClient;
 
 use super::validated::Scenario;
 use crate::format::raw;
@@ -10,12 +10,10 @@ use crate::setup::population::Population;
 
 pub(super) const CLIENT: &str = "--client";
 
-/// The `client` settings, for which the released [`Population`] has no field.
+/// The `client` of each population that has one.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct ClientSettings {
     by_population: BTreeMap<String, HttpClient>,
-    /// `--client`, which replaces each population's setting.
-    pub(super) option: Option<HttpClient>,
 }
 
 impl ClientSettings {
@@ -27,10 +25,7 @@ impl ClientSettings {
                 Some((name.clone(), population.value.client.valid()?.value))
             })
             .collect();
-        Self {
-            by_population,
-            option: None,
-        }
+        Self { by_population }
     }
 }
 
@@ -38,7 +33,7 @@ impl Scenario {
     /// The client that the population's simulated agents use in a live run.
     pub fn client_of(&self, population: &Population) -> HttpClient {
         let written = self.written_client(population);
-        self.clients.option.unwrap_or(written)
+        self.spec.client.unwrap_or(written)
     }
 
     /// Each population's client according to the file, whatever `--client` says.
@@ -60,7 +55,7 @@ impl Scenario {
 
     /// The option or key that selects Go's client, as a message names it.
     pub(crate) fn go_client_setting(&self) -> &'static str {
-        match self.clients.option {
+        match self.spec.client {
             Some(_) => "`--client go`",
             None => "`client = \"go\"`",
         }
@@ -79,7 +74,7 @@ impl Scenario {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Adjustments;
+    use crate::scenario::run_spec::RunSpec;
 
     const TEXT: &str = "name = 's'\nduration = '1m'\nexpect = [{ enrolled.exactly = 'all' }]\n\
                         population = [{ name = 'a', count = 1 }, { name = 'b', count = 1, client = 'go' }]";
@@ -100,10 +95,13 @@ mod tests {
             (Some(Go), [Go, Go]),
             (Some(Default), [Default, Default]),
         ] {
-            let adjustments = Adjustments::default().with_client(option);
-            let scenario = Scenario::parse_with("s", TEXT, adjustments).unwrap();
+            let spec = RunSpec {
+                client: option,
+                ..RunSpec::default()
+            };
+            let scenario = Scenario::parse_with("s", TEXT, spec).unwrap();
             assert_eq!(clients(&scenario), expected);
-            let copy = Scenario::parse_redacted("s", &scenario.text, scenario.adjustments());
+            let copy = Scenario::parse_redacted("s", &scenario.text, scenario.spec.clone());
             assert_eq!(clients(&copy.unwrap()), expected);
             let stored = scenario.stored_overrides().remove(CLIENT);
             assert_eq!(stored, option.map(|it| it.to_string()));

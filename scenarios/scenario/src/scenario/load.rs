@@ -4,8 +4,9 @@ use results::RunInfo;
 
 use super::ramp::RAMP;
 use super::secret_labels::hidden_as_in;
-use super::validated::{Overrides, Scenario};
+use super::validated::Scenario;
 use crate::format::validation::ValidationErrors;
+use crate::scenario::run_spec::RunSpec;
 use crate::timeline::entry::{Action, TimelineEntry};
 
 /// The run whose stored scenario this version cannot parse.
@@ -31,7 +32,7 @@ pub fn load_differences(
     let baseline = &hidden_as_in(baseline, candidate);
     let candidate = &hidden_as_in(candidate, baseline);
     let as_written = |run: &RunInfo| {
-        Scenario::parse_redacted(&run.scenario, &run.scenario_toml, Overrides::default())
+        Scenario::parse_redacted(&run.scenario, &run.scenario_toml, RunSpec::default())
     };
     // A file may be valid only with its options, so an error here decides nothing.
     if baseline.overrides.get(RAMP) == candidate.overrides.get(RAMP)

@@ -71,12 +71,12 @@ impl Scenario {
         // The counts of several populations still decide their proportions.
         let is_fleet_size = self.populations.len() == 1 || name == assignment::AGENTS;
         match (path, in_population) {
-            ("duration", _) if self.overrides.duration.is_some() => Some(DURATION),
-            ("seed", _) if self.overrides.seed.is_some() => Some(SEED),
-            (_, Some("count")) if is_fleet_size && self.overrides.agents.is_some() => Some(AGENTS),
-            (_, Some("tempo")) if self.tempo_override.is_some() => Some(TEMPO),
+            ("duration", _) if self.spec.duration.is_some() => Some(DURATION),
+            ("seed", _) if self.spec.seed.is_some() => Some(SEED),
+            (_, Some("count")) if is_fleet_size && self.spec.agents.is_some() => Some(AGENTS),
+            (_, Some("tempo")) if self.spec.tempo.is_some() => Some(TEMPO),
             (_, Some("arrival.ramp.over"))
-                if self.populations.len() == 1 && self.ramp.is_some() =>
+                if self.populations.len() == 1 && self.spec.ramp.is_some() =>
             {
                 Some(super::ramp::RAMP)
             }

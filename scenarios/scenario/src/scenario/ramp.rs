@@ -177,21 +177,24 @@ fn periods(arrival: &mut Slot<raw::Arrival>) -> Vec<&mut Duration> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Adjustments;
     use crate::format::validation::ValidationErrors;
-    use crate::scenario::validated::{Overrides, Scenario};
+    use crate::scenario::run_spec::RunSpec;
+    use crate::scenario::validated::Scenario;
 
     fn with_ramp(
         text: &str,
         ramp: &str,
         duration: Option<&str>,
     ) -> Result<Scenario, ValidationErrors> {
-        let overrides = Overrides {
+        let overrides = RunSpec {
             duration: duration.map(str::to_owned),
-            ..Overrides::default()
+            ..RunSpec::default()
         };
-        let adjustments = Adjustments::new(overrides, Some(ramp.parse().unwrap()));
-        Scenario::parse_with("s", text, adjustments)
+        let spec = RunSpec {
+            ramp: Some(ramp.parse().unwrap()),
+            ..overrides
+        };
+        Scenario::parse_with("s", text, spec)
     }
 
     fn large_fleet() -> &'static str {
@@ -274,7 +277,7 @@ mod tests {
             assert_eq!(times(&scenario)[0], 1800, "{}", shipped.name);
             assert_eq!(scenario.stored_overrides()[RAMP], "30m");
             let copy =
-                Scenario::parse_redacted("s", &scenario.text, scenario.adjustments()).unwrap();
+                Scenario::parse_redacted("s", &scenario.text, scenario.spec.clone()).unwrap();
             assert_eq!(
                 (copy.duration, copy.expect),
                 (scenario.duration, scenario.expect)

@@ -79,7 +79,7 @@ impl RealPace {
         for population in &mut scenario.populations {
             population.tempo = 1.0;
         }
-        scenario.real_pace = true;
+        scenario.spec.real_pace = true;
         Ok(())
     }
 }
@@ -102,7 +102,7 @@ fn counts_requests(expected: &Expected) -> bool {
 impl Scenario {
     /// Says how long the scenario takes, if `--real-pace` has changed it.
     pub fn real_pace_note(&self) -> Option<String> {
-        self.real_pace.then(|| {
+        self.spec.real_pace.then(|| {
             format!(
                 "note: at the real pace, the scenario takes {}",
                 Micros::from(self.duration)
@@ -114,21 +114,24 @@ impl Scenario {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Adjustments;
     use crate::format::validation::ValidationErrors;
-    use crate::scenario::validated::Overrides;
+    use crate::scenario::run_spec::RunSpec;
 
     fn parse(
         text: &str,
         duration: Option<&str>,
         ramp: Option<&str>,
     ) -> Result<Scenario, ValidationErrors> {
-        let overrides = Overrides {
+        let overrides = RunSpec {
             duration: duration.map(str::to_owned),
-            ..Overrides::default()
+            ..RunSpec::default()
         };
-        let adjustments = Adjustments::new(overrides, ramp.map(|it| it.parse().unwrap()));
-        Scenario::parse_with("s", text, adjustments.with_real_pace(true))
+        let spec = RunSpec {
+            ramp: ramp.map(|it| it.parse().unwrap()),
+            real_pace: true,
+            ..overrides
+        };
+        Scenario::parse_with("s", text, spec)
     }
 
     fn text_of(name: &str) -> &'static str {
@@ -162,7 +165,7 @@ mod tests {
             assert_eq!(times(&scenario), expected);
             assert_eq!(scenario.populations[0].tempo, 1.0);
             assert_eq!(scenario.stored_overrides()[REAL_PACE], "true");
-            let copy = Scenario::parse_redacted("s", &scenario.text, scenario.adjustments());
+            let copy = Scenario::parse_redacted("s", &scenario.text, scenario.spec.clone());
             assert_eq!(copy.unwrap(), scenario);
         }
     }

@@ -10,12 +10,12 @@ use std::time::Duration;
 use protocol::pbx::operation::Kind;
 use results::run::Unavailable;
 
-use super::tempo::Tempo;
-use super::validated::{Adjustments, DURATION, Scenario};
+use super::validated::{DURATION, Scenario};
 use crate::expect::expectation::Expected;
 use crate::fault::RuleDuration;
 use crate::format::form::leaf::{duration_text, read_duration};
 use crate::format::validation::{SourceLocation, ValidationError, ValidationErrors};
+use crate::scenario::run_spec::RunSpec;
 use crate::shipped::current as shipped;
 use crate::timeline::entry::Action;
 
@@ -41,8 +41,7 @@ const RECOVERY_TIME: Duration = Duration::from_secs(900);
 #[derive(Debug, Clone, Copy)]
 pub struct DurationAdvice<'a> {
     pub text: &'a str,
-    pub adjustments: &'a Adjustments,
-    pub tempo: Option<Tempo>,
+    pub spec: &'a RunSpec,
     /// The capabilities that the target lacks. The steps that need them take no time.
     pub unavailable: &'a Unavailable,
 }
@@ -73,7 +72,7 @@ impl DurationAdvice<'_> {
     }
 
     fn message(self) -> Option<String> {
-        let requested = read_duration(self.adjustments.overrides.duration.as_ref()?).ok()?;
+        let requested = read_duration(self.spec.duration.as_ref()?).ok()?;
         let written = self.parse(None)?;
         let Shortest { accepted, working } = self.shortest(&written, requested)?;
 
@@ -130,10 +129,9 @@ impl DurationAdvice<'_> {
 
     /// The scenario with a duration of `seconds`, or with its own.
     fn parse(self, seconds: Option<u64>) -> Option<Scenario> {
-        let mut adjustments = self.adjustments.clone();
-        adjustments.overrides.duration = seconds.map(seconds_text);
-        let scenario = Scenario::parse_redacted("", self.text, adjustments).ok()?;
-        Some(scenario.with_tempo(self.tempo))
+        let mut spec = self.spec.clone();
+        spec.duration = seconds.map(seconds_text);
+        Scenario::parse_redacted("", self.text, spec).ok()
     }
 
     fn accepts(self, seconds: u64) -> bool {
@@ -256,21 +254,20 @@ mod tests {
     use results::run::Capability;
 
     use super::*;
-    use crate::scenario::validated::Overrides;
+    use crate::scenario::run_spec::RunSpec;
 
-    fn lasting(duration: &str) -> Adjustments {
-        Adjustments::from(Overrides {
+    fn lasting(duration: &str) -> RunSpec {
+        RunSpec {
             duration: Some(duration.to_owned()),
-            ..Overrides::default()
-        })
+            ..RunSpec::default()
+        }
     }
 
-    fn advice(text: &str, adjustments: &Adjustments, lacking: &[Capability]) -> Option<String> {
+    fn advice(text: &str, spec: &RunSpec, lacking: &[Capability]) -> Option<String> {
         let unavailable = lacking.iter().map(|it| (*it, String::new())).collect();
         let advice = DurationAdvice {
             text,
-            adjustments,
-            tempo: None,
+            spec,
             unavailable: &unavailable,
         };
         advice.message()
@@ -311,9 +308,16 @@ mod tests {
         let tokens_alone = [Capability::Operation, Capability::Document];
         let rows = [
             (lasting("10s"), &tokens_alone[..], "40s (26s "),
-            (lasting("60s").with_real_pace(true), &[], "8m50s (5m51s "),
             (
-                Adjustments {
+                RunSpec {
+                    real_pace: true,
+                    ..lasting("60s")
+                },
+                &[],
+                "8m50s (5m51s ",
+            ),
+            (
+                RunSpec {
                     ramp: Some("80s".parse().unwrap()),
                     ..lasting("60s")
                 },
@@ -321,8 +325,8 @@ mod tests {
                 "2m46s (2m11s ",
             ),
         ];
-        for (adjustments, lacking, expected) in rows {
-            let advice = advice(steady(), &adjustments, lacking).unwrap();
+        for (spec, lacking, expected) in rows {
+            let advice = advice(steady(), &spec, lacking).unwrap();
             assert!(advice.contains(expected), "{advice}");
         }
     }

@@ -93,16 +93,11 @@ impl Scenario {
         for population in &mut self.populations {
             population.tempo = tempo.0;
         }
-        self.tempo_override = Some(tempo);
-    }
-
-    /// The value of `--tempo`.
-    pub fn tempo_override(&self) -> Option<Tempo> {
-        self.tempo_override
+        self.spec.tempo = Some(tempo);
     }
 
     /// Names the fleet that a live run equals at the real pace, or the pace of its processes.
-    pub(crate) fn pace_clause(&self) -> Option<String> {
+    pub fn pace_clause(&self) -> Option<String> {
         self.real_pace_clause(self.agents())
             .or_else(|| self.timers_clause())
     }
@@ -125,7 +120,7 @@ impl Scenario {
 
     /// Names the real fleet that syncs as often as `agents` of this one, unless both are equal. A
     /// run of agent processes tests those, and not the portal.
-    pub(crate) fn real_pace_clause(&self, agents: u64) -> Option<String> {
+    pub fn real_pace_clause(&self, agents: u64) -> Option<String> {
         let whole: f64 = self
             .populations
             .iter()

@@ -11,13 +11,11 @@ use serde_json::Value;
 
 use results::population::{Protocol, ViolationRule};
 use results::run::Capability;
-use results::{Declarations, Micros, Window};
+use results::{Micros, Window};
 
 pub(super) use self::overrides::{AGENTS, DURATION, SEED, from_option, report_option};
-pub use self::overrides::{Adjustments, Overrides};
 use super::client::ClientSettings;
-use super::ramp::Ramp;
-use super::tempo::Tempo;
+use super::run_spec::RunSpec;
 use super::written_times::WrittenTimes;
 use crate::checks::invariants::InvariantSet;
 use crate::checks::response_checks::ResponseCheck;
@@ -32,7 +30,7 @@ use crate::format::parameters::errors::LabelUses;
 use crate::format::parameters::schema::with_parameters;
 use crate::format::raw;
 use crate::format::short_forms::schema::with_short_forms;
-use crate::search::capacity::scope::SearchScope;
+use crate::scenario::search_scope::SearchScope;
 use crate::setup::population::Population;
 use crate::setup::portal::PortalSpec;
 use crate::setup::share::Share;
@@ -59,26 +57,20 @@ pub struct Scenario {
     /// At least one expectation.
     pub expect: Vec<Expectation>,
     pub checks: Vec<ResponseCheck>,
-    /// Set from the command line, never from the file.
-    pub declarations: Declarations,
-    /// The values of `--tag`, including secret ones. They do not change the run.
-    pub tags: BTreeMap<String, String>,
     /// The invariants that a run must check.
     pub referees: InvariantSet,
     /// Set from the command line, never from the file.
     pub processes: Processes,
     /// The value of each relative time in the file.
-    pub(crate) resolved_times: BTreeMap<Relative, Duration>,
+    pub resolved_times: BTreeMap<Relative, Duration>,
     /// The longest time by which a `repeat.until` counts back from the end.
     pub(crate) final_pause: Option<Duration>,
     /// Capabilities that an external target may lack without preventing a PASS.
     pub optional: BTreeSet<Capability>,
-    /// Whether `optional` lists `observe`, for which the released [`Capability`] has no variant.
+    /// Whether `optional` lists `observe`, which is no [`Capability`] of a target.
     pub(crate) is_observe_optional: bool,
     /// Whether `optional` lists `enrollment`.
-    pub(crate) is_enrollment_optional: bool,
-    /// Whether the run reads the target's metrics. Set from the command line, never from the file.
-    pub is_observed: bool,
+    pub is_enrollment_optional: bool,
     /// Limits on the generator's own performance.
     pub generator: GeneratorLimits,
     /// The source text with its short forms expanded and its secrets redacted, for storing in a
@@ -92,19 +84,10 @@ pub struct Scenario {
     /// Set by [`Self::for_capacity`].
     pub search_scope: Option<SearchScope>,
     pub(crate) parameter_labels: Option<LabelUses>,
-    /// The command-line overrides that were applied.
-    pub overrides: Overrides,
-    /// `--tempo`, for which the released [`Overrides`] has no field.
-    pub(crate) tempo_override: Option<Tempo>,
+    /// The options with which the text was read.
+    pub spec: RunSpec,
     /// The smallest `tempo` in the file, if `--tempo` is larger.
     pub(crate) slowed_from: Option<f64>,
-    /// Whether `--real-pace` has changed the scenario.
-    pub(crate) real_pace: bool,
-    /// Whether the run starts although it seems not to fit into memory. Set from the command line,
-    /// never from the file.
-    pub skips_memory_check: bool,
-    /// `--ramp`, which has no field in [`Overrides`] either.
-    pub(crate) ramp: Option<Ramp>,
     /// The parts that do not fit into `--duration`; see [`Self::parse_for_target`].
     pub(crate) overruns: Vec<Overrun>,
     /// See [`Self::client_of`].
@@ -112,7 +95,7 @@ pub struct Scenario {
     pub(crate) written_times: WrittenTimes,
     /// The names of the faults that were added by hand, in that order. Their steps are part of
     /// `text`.
-    pub(crate) added_faults: Vec<String>,
+    pub added_faults: Vec<String>,
 }
 
 table! {
@@ -154,13 +137,6 @@ pub fn schema() -> Value {
 }
 
 impl Scenario {
-    /// The options with which the scenario's text was read.
-    pub fn adjustments(&self) -> Adjustments {
-        Adjustments::new(self.overrides.clone(), self.ramp)
-            .with_real_pace(self.real_pace)
-            .with_client(self.clients.option)
-    }
-
     /// A human-readable description of each step of the timeline.
     pub fn step_texts(&self) -> Vec<String> {
         self.timeline
@@ -183,7 +159,7 @@ impl Scenario {
         tempos.fold(0.0, f64::max)
     }
 
-    pub(crate) fn has_protocol(&self, protocol: Protocol) -> bool {
+    pub fn has_protocol(&self, protocol: Protocol) -> bool {
         self.populations.iter().any(|it| it.protocol == protocol)
     }
 

@@ -13,7 +13,7 @@ use protocol::id::{AddonName, AgentVersion, ReleaseVersion};
 use protocol::pbx::operation::OperationKind;
 use results::population::Protocol;
 
-pub use self::condition::Condition;
+pub(crate) use self::condition::Condition;
 use self::params::check_params;
 use super::current_documents::{WrittenAction, WrittenStep};
 use super::document_change::RELEASE_KEY;

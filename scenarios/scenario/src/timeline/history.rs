@@ -15,7 +15,7 @@ const STEPS_MAX: usize = 24;
 impl Scenario {
     /// Adds the timeline steps and the ends of faults to a history, without the faults that select
     /// other nodes.
-    pub(crate) fn with_steps(&self, history: AgentHistory, result: &RunResult) -> AgentHistory {
+    pub fn with_steps(&self, history: AgentHistory, result: &RunResult) -> AgentHistory {
         let end = result.run.window.until;
         // Rules refer to the scenario's names, and an external target's tokens give agents other
         // ones.

@@ -1,9 +1,7 @@
-//! Tests of scenario files, from parsing to the verdict.
+//! Tests of scenario files.
 
-mod capacity;
 mod document_changes;
 mod each_agent;
-mod evaluation;
 mod invariants_page;
 mod parameters;
 mod parsing;
@@ -11,5 +9,4 @@ mod populations;
 mod response_checks;
 mod schedule;
 mod short_forms;
-mod trends;
 mod validation;

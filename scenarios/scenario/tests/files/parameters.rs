@@ -6,7 +6,8 @@
     reason = "a panic in a helper fails the calling test"
 )]
 
-use scenario::{Adjustments, Assignment, Overrides, Parameters, Scenario, ValidationErrors};
+use scenario::RunSpec;
+use scenario::{Assignment, Parameters, Scenario, ValidationErrors};
 use serde_json::Value;
 
 const TEXT: &str = r#"name = "s"
@@ -42,8 +43,11 @@ fn assignments(set: &[&str]) -> Vec<Assignment> {
 }
 
 fn try_parse(text: &str, set: &[&str]) -> Result<Scenario, ValidationErrors> {
-    let adjustments = Adjustments::default().with_assignments(assignments(set));
-    Scenario::parse_with("s.toml", text, adjustments)
+    let spec = RunSpec {
+        assignments: assignments(set),
+        ..RunSpec::default()
+    };
+    Scenario::parse_with("s.toml", text, spec)
 }
 
 fn parse(text: &str, set: &[&str]) -> Scenario {
@@ -118,7 +122,7 @@ fn any_text_stays_one_value() {
     ] {
         let scenario = parse(TEXT, &[&format!("about={text}")]);
         assert_eq!((scenario.about.as_str(), scenario.seed), (text, 1));
-        let stored = Scenario::parse_redacted("s", &scenario.text, Overrides::default());
+        let stored = Scenario::parse_redacted("s", &scenario.text, RunSpec::default());
         assert_eq!(stored.unwrap().about, text);
     }
 }

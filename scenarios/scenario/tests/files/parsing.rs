@@ -12,17 +12,18 @@ use std::time::Duration;
 use protocol::pbx::sync::DesiredState;
 use protocol::seal::Sealed;
 use results::Micros;
+use scenario::RunSpec;
 use scenario::fault::profile::Profile;
 use scenario::shipped::{find, shipped};
 use scenario::timeline::Action;
-use scenario::{Arrival, InvariantId, Overrides, PortalKind, Scenario, schema};
+use scenario::{Arrival, InvariantId, PortalKind, Scenario, schema};
 use serde_json::Value;
 
 fn parse(text: &str) -> Scenario {
     Scenario::parse("s.toml", text).unwrap_or_else(|e| panic!("{e}"))
 }
 
-fn parse_with(text: &str, overrides: Overrides) -> Scenario {
+fn parse_with(text: &str, overrides: RunSpec) -> Scenario {
     Scenario::parse_with("s.toml", text, overrides).unwrap_or_else(|e| panic!("{e}"))
 }
 
@@ -144,10 +145,11 @@ fn last_cluster_may_have_fewer_servers() {
 
 #[test]
 fn overrides_take_precedence_and_are_stored() {
-    let overrides = Overrides {
+    let overrides = RunSpec {
         agents: Some(100),
         duration: Some("3m".to_owned()),
         seed: Some(9),
+        ..RunSpec::default()
     };
     let scenario = parse_with(find("steady").unwrap().text, overrides);
     assert_eq!(scenario.agents(), 100);
@@ -155,10 +157,10 @@ fn overrides_take_precedence_and_are_stored() {
         (scenario.duration, scenario.seed),
         (Duration::from_secs(180), 9)
     );
-    let stored: Vec<(String, String)> = scenario.overrides.to_map().into_iter().collect();
+    let stored: Vec<(String, String)> = scenario.stored_overrides().into_iter().collect();
     let rows = [("--agents", "100"), ("--duration", "3m"), ("--seed", "9")];
     assert_eq!(stored, rows.map(|(o, v)| (o.to_owned(), v.to_owned())));
-    assert_eq!(steady().overrides.to_map().len(), 0);
+    assert_eq!(steady().stored_overrides().len(), 0);
 }
 
 // `--agents` is the total over all populations.
@@ -181,9 +183,9 @@ fn agents_override_keeps_population_proportions() {
         (100, [69, 30, 1]),
         (3, [1, 1, 1]),
     ] {
-        let overrides = Overrides {
+        let overrides = RunSpec {
             agents: Some(agents),
-            ..Overrides::default()
+            ..RunSpec::default()
         };
         let scenario = parse_with(text, overrides);
         let sizes: Vec<u64> = scenario.populations.iter().map(|p| p.count).collect();

@@ -29,7 +29,7 @@ fn population_survives_when_redaction_exceeds_the_size_limit() {
     assert!(scenario.text.len() > BYTES_MAX);
     assert_eq!(scenario.timeline[0].action.population(), Some(1));
 
-    let stored = Scenario::parse_redacted("s", &scenario.text, scenario.adjustments()).unwrap();
+    let stored = Scenario::parse_redacted("s", &scenario.text, scenario.spec.clone()).unwrap();
     assert_eq!(stored.timeline[0], scenario.timeline[0]);
     assert!(Scenario::parse("s.toml", &(text + "#")).is_err());
 }

@@ -8,9 +8,10 @@
 
 use std::time::Duration;
 
+use scenario::RunSpec;
 use scenario::expect::Expected;
 use scenario::timeline::Action;
-use scenario::{Overrides, Scenario, ValidationErrors};
+use scenario::{Scenario, ValidationErrors};
 
 fn text(steps: &str, expect: &str) -> String {
     format!(
@@ -24,7 +25,7 @@ expect = [{{ {expect} }}]
     )
 }
 
-fn parse(steps: &str, overrides: Overrides) -> Result<Scenario, ValidationErrors> {
+fn parse(steps: &str, overrides: RunSpec) -> Result<Scenario, ValidationErrors> {
     Scenario::parse_with(
         "s.toml",
         &text(steps, "enrolled = { at_least = 1 }"),
@@ -32,7 +33,7 @@ fn parse(steps: &str, overrides: Overrides) -> Result<Scenario, ValidationErrors
     )
 }
 
-fn times(steps: &str, overrides: Overrides) -> Vec<u64> {
+fn times(steps: &str, overrides: RunSpec) -> Vec<u64> {
     let timeline = parse(steps, overrides).unwrap().timeline;
     timeline.iter().map(|step| step.at.as_secs()).collect()
 }
@@ -59,11 +60,11 @@ fn repeat_ends_by_count_by_time_or_with_the_run() {
         let step = crash(&format!(
             r#"name = "c", at = "1m", repeat = {{ {repeat} }}"#
         ));
-        assert_eq!(times(&step, Overrides::default()), expected, "{repeat}");
+        assert_eq!(times(&step, RunSpec::default()), expected, "{repeat}");
     }
-    let shorter = Overrides {
+    let shorter = RunSpec {
         duration: Some("11m".to_owned()),
-        ..Overrides::default()
+        ..RunSpec::default()
     };
     assert_eq!(
         times(&crash(r#"at = "1m", repeat.every = "5m""#), shorter),
@@ -153,7 +154,7 @@ fn population_limits_faults_crashes_and_revocations() {
         + r#"{ at = "2s", do.inject = { name = "b", fault = "api_down", when.population = "edge" } },
              { at = "3s", do.crash = { share = 0.5, population = "edge" } },
              { at = "4s", do.revoke = { share = 0.5, population = "core" } }"#;
-    let scenario = parse(&steps, Overrides::default()).unwrap();
+    let scenario = parse(&steps, RunSpec::default()).unwrap();
     let rules = scenario.fault_rules();
     let rules: Vec<_> = rules
         .into_iter()
@@ -174,9 +175,9 @@ fn population_limits_faults_crashes_and_revocations() {
     assert!(describe(2).ends_with("of the nodes of `edge` lose power briefly"));
     assert!(describe(3).ends_with("of the agents of `core` are revoked"));
 
-    let few = Overrides {
+    let few = RunSpec {
         agents: Some(4),
-        ..Overrides::default()
+        ..RunSpec::default()
     };
     let errors = parse(&steps, few).unwrap_err().to_string();
     assert!(
@@ -188,9 +189,9 @@ fn population_limits_faults_crashes_and_revocations() {
 #[test]
 fn times_count_back_from_the_end_of_the_run() {
     let seconds = |steps: &str, duration: &str| {
-        let overrides = Overrides {
+        let overrides = RunSpec {
             duration: Some(duration.to_owned()),
-            ..Overrides::default()
+            ..RunSpec::default()
         };
         let timeline = parse(steps, overrides).unwrap().timeline;
         Vec::from_iter(timeline.iter().map(|step| step.at.as_secs()))
@@ -327,7 +328,7 @@ fn each_invalid_time_gets_one_error() {
         ),
     ];
     for (steps, expected) in rows {
-        let errors = parse(&steps, Overrides::default()).unwrap_err();
+        let errors = parse(&steps, RunSpec::default()).unwrap_err();
         assert!(
             errors.len() == 1 && errors.to_string().contains(expected),
             "{steps}\n{errors}"

@@ -2,7 +2,8 @@
 
 #![expect(clippy::panic, reason = "a panic in a helper fails the calling test")]
 
-use scenario::{BYTES_MAX, Overrides, Scenario};
+use scenario::RunSpec;
+use scenario::{BYTES_MAX, Scenario};
 
 /// A valid scenario that uses every section, as the base for invalid variants.
 const VALID: &str = r#"# Everything, and right.
@@ -619,10 +620,11 @@ fn reports_all_syntax_errors_and_continues_after_duplicate_keys() {
 
 #[test]
 fn validates_command_line_overrides() {
-    let overrides = |agents, duration: Option<&str>, seed| Overrides {
+    let overrides = |agents, duration: Option<&str>, seed| RunSpec {
         agents,
         duration: duration.map(ToOwned::to_owned),
         seed,
+        ..RunSpec::default()
     };
     let rows = [
         (
@@ -754,9 +756,9 @@ fn errors_are_available_as_json() {
             "suggestion": { "did_you_mean": "count" },
         })
     );
-    let overrides = Overrides {
+    let overrides = RunSpec {
         agents: Some(0),
-        ..Overrides::default()
+        ..RunSpec::default()
     };
     let errors = Scenario::parse_with("s.toml", VALID, overrides).unwrap_err();
     assert_eq!(errors.to_json()[0]["option"], "--agents");

@@ -12,7 +12,7 @@ pub(super) const MODULES_ENABLED: &str = "/etc/nginx/modules-enabled/*.conf";
 pub(super) const CONF_D: &str = "/etc/nginx/conf.d/*.conf";
 
 /// The files that each pattern matches, in nginx's order.
-pub type IncludedFiles = BTreeMap<String, Vec<IncludedFile>>;
+pub(crate) type IncludedFiles = BTreeMap<String, Vec<IncludedFile>>;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct IncludedFile {

@@ -52,7 +52,7 @@ const PLACEHOLDER_END: char = '\u{e001}';
 
 /// The inputs for rendering one add-on.
 #[derive(Debug, Clone, Copy)]
-pub struct Inputs<'a> {
+pub(crate) struct Inputs<'a> {
     pub addon: &'a AddonName,
     pub template: &'a str,
     /// The options from the document.
@@ -65,7 +65,7 @@ pub struct Inputs<'a> {
 
 /// Rendering an add-on failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum RenderError {
+pub(crate) enum RenderError {
     /// The template failed to compile or run.
     #[error("template error: {0}")]
     Template(String),
@@ -96,7 +96,7 @@ pub enum RenderError {
 
 /// Renders an add-on's objects with their labels, in the template's order. Fails if any of them is
 /// invalid.
-pub fn render(inputs: Inputs<'_>) -> Result<Vec<Object>, RenderError> {
+pub(crate) fn render(inputs: Inputs<'_>) -> Result<Vec<Object>, RenderError> {
     let documents = cache::documents(inputs)?;
     if documents.len() > OBJECTS_MAX {
         let count = documents.len();

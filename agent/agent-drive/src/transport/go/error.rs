@@ -2,7 +2,7 @@
 
 use std::io;
 
-use results::Outcome;
+use protocol::outcome::Outcome;
 
 use crate::failure::Failure;
 

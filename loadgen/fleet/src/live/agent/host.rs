@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use crate::metrics::collector::AgentRecorder;
 use crate::plan::check_in::host_facts;
-use crate::plan::population::Purpose;
+use crate::plan::population::seed::Purpose;
 use agent_core::checkin::durable::{Durable, Work};
 use agent_core::checkin::facts::Observation;
 use agent_core::checkin::{Agent, Task, TaskOutput};

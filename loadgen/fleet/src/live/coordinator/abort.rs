@@ -4,7 +4,8 @@
 //! No expectation is evaluated on a sum that lacks a shard.
 
 use crate::plan::forecast::syncs_per_second;
-use results::{Details, Label as _, Micros, Verdict, invariant};
+use protocol::label::Label as _;
+use results::{Details, Micros, Verdict, invariant};
 use scenario::expect::Expectation;
 use scenario::expect::each_agent::Stage;
 use serde::{Deserialize, Serialize};
@@ -91,7 +92,8 @@ impl Coordinator {
     pub(super) fn certain_overload(&self, totals: &ShardTotals, at: Micros) -> Option<String> {
         let recorded = &totals.recorded;
         let rate = syncs_per_second(&self.scenario.populations);
-        self.scenario.certain_overload(
+        verdict::certain_overload(
+            &self.scenario,
             &recorded.account.total(),
             &recorded.samples.lateness,
             at,
@@ -178,6 +180,7 @@ impl Coordinator {
 
     fn is_expected_to_fail(&self, check: &str) -> bool {
         self.scenario
+            .spec
             .declarations
             .checks
             .iter()

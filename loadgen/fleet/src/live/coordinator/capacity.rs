@@ -11,16 +11,16 @@ use std::time::Duration;
 use results::capacity::{Measurement, Purpose};
 use results::traffic::Gauge;
 use results::{ByLabel, Decision, Details, Micros, RunResult, ShardId, Verdict, Window};
-use scenario::capacity::{Settling, SizeEvaluations};
 use scenario::fault::Injection;
 use scenario::timeline::Action;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
+use verdict::capacity::{Settling, SizeEvaluations};
 
 use super::Coordinator;
 use crate::live::capacity::{Event, Plan, running_on};
-use crate::live::distributed::{Membership, MessageError, ReportSum, Summable, unevaluated};
+use crate::live::distributed::{Membership, MessageError, ReportSum, Summable};
 use crate::live::shard::capacity::{
     CloseWindow, OpenWindow, Resize, StartPaused, UnfinishedRequests,
 };
@@ -100,7 +100,9 @@ impl Coordinator {
 
         let mut steps: Vec<Measurement> = Vec::new();
         let mut evaluations = Vec::new();
-        while let Some((agents, purpose)) = searcher.run.scenario.next_size(&plan.search, &steps) {
+        while let Some((agents, purpose)) =
+            verdict::capacity::next_size(&searcher.run.scenario, &plan.search, &steps)
+        {
             notify(Event::Started(agents, purpose));
             let after_overload = steps.last().is_some_and(|it| !it.passed());
             let Some((step, evaluated)) = searcher.step(agents, purpose, after_overload).await
@@ -123,7 +125,7 @@ impl Coordinator {
 
         let mut capacity = plan.search.conclude(steps);
         capacity.outage = plan.outage.map(|it| it.lasts.into());
-        let deciding = scenario::capacity::deciding_step(&capacity)
+        let deciding = verdict::capacity::deciding_step(&capacity)
             .and_then(|it| evaluations.into_iter().nth(it));
         let SizeEvaluations {
             evaluations,
@@ -141,11 +143,13 @@ impl Coordinator {
                 .clone_from(&scope.left_out);
         }
         let decision = match result.shard {
-            None => scenario.evaluate_search(&mut result, capacity, evaluations),
+            None => {
+                verdict::capacity::evaluate_search(&scenario, &mut result, capacity, evaluations)
+            }
             Some(_) => {
                 result.capacity = Some(capacity);
                 result.expectations = evaluations;
-                unevaluated(&result)
+                verdict::Ending::Shard(&result).decide()
             }
         };
         (result, decision)
@@ -182,9 +186,13 @@ impl Searcher<'_> {
             let evaluate = |searcher: &Self, report: WindowReport| {
                 let run = &*searcher.run;
                 let evidence = run.evidence(&report.totals, until, agents);
-                let step =
-                    run.scenario
-                        .measure(&evidence, &report.details, purpose, searcher.plan.outage);
+                let step = verdict::capacity::measure(
+                    &run.scenario,
+                    &evidence,
+                    &report.details,
+                    purpose,
+                    searcher.plan.outage,
+                );
                 (step, report.late_shard)
             };
             let ((mut step, evaluations), late_shard) = self.meet(report, evaluate).await?;

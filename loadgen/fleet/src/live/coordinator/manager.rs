@@ -63,9 +63,7 @@ impl Coordinator {
         let evidence = self.evidence(&totals, at, self.scenario.agents());
         let skips = self.scenario.skips(&self.unavailable);
         if self.stop_reason.is_none()
-            && self
-                .scenario
-                .is_decided_by_rejected_keys(skips, &evidence, &details)
+            && verdict::is_decided_by_rejected_keys(&self.scenario, skips, &evidence, &details)
         {
             self.stop(reason);
         }

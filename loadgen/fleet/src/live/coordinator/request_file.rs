@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use crate::request_file::{PortalFaults, Writer};
-use crate::targets::embedded::{StartFaultLog, TakeFaults};
+use crate::targets::embedded::fault_log::{StartFaultLog, TakeFaults};
 use protocol::time::Timestamp;
 use results::run::REQUESTS_FILE;
 use results::{Micros, RunResult};

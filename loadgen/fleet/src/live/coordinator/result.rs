@@ -165,10 +165,10 @@ impl Coordinator {
             result.details.cpu_pressure.push(pressure);
         }
 
-        result.details.tags = redacted_tags(&scenario.tags);
+        result.details.tags = redacted_tags(&scenario.spec.tags);
         result.shard = shard;
         crate::live::observer::add_observed(self.observed.borrow().clone(), &mut result);
-        result.details.declarations = scenario.declarations.clone();
+        result.details.declarations = scenario.spec.declarations.clone();
         result
     }
 

@@ -111,9 +111,9 @@ pub fn merge_shards(mut shards: Vec<RunResult>) -> Result<(RunResult, Decision),
     }
     let scenario = Scenario::of_run(&merged.run).map_err(MergeError::Scenario)?;
     let decision = match search {
-        None => scenario.evaluate(&mut merged),
+        None => verdict::evaluate(&scenario, &mut merged),
         Some((capacity, evaluations)) => {
-            scenario.evaluate_search(&mut merged, capacity, evaluations)
+            verdict::capacity::evaluate_search(&scenario, &mut merged, capacity, evaluations)
         }
     };
     Ok((merged, decision))

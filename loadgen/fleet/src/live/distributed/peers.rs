@@ -3,10 +3,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use protocol::outcome::Outcome;
+use results::Micros;
 use results::run::StepStatus;
 use results::snapshot::Snapshot;
 use results::traffic::Gauge;
-use results::{Micros, Outcome};
 use scenario::Scenario;
 use serde::{Deserialize, Serialize};
 

@@ -2,7 +2,11 @@
 
 use std::sync::Arc;
 
-use crate::evidence::{LatencyLimit, Offences, Recording, Redactor, build_pool};
+use crate::evidence::Redactor;
+use crate::evidence::latency_limit::LatencyLimit;
+use crate::evidence::offences::Offences;
+use crate::evidence::pool::build_pool;
+use crate::evidence::store::Recording;
 use crate::metrics::collector::lock;
 use crate::worker::Command;
 use agent_drive::secrets;

@@ -7,7 +7,7 @@ use crate::metrics::collector::lock;
 use crate::plan::names::scenario_names;
 use crate::setup::external::run_id;
 use crate::targets::control::{ControlError, Publish};
-use crate::targets::embedded::{Clear, Inject};
+use crate::targets::embedded::faults::{Clear, Inject};
 use crate::targets::external::interceptor::{Interception, relay_time};
 use crate::targets::external::request_ids::RequestIds;
 use crate::worker::Command;

@@ -287,7 +287,7 @@ impl Command<Shard> for Violations {
 #[cfg(test)]
 mod tests {
     use protocol::endpoint::Endpoint;
-    use results::Outcome;
+    use protocol::outcome::Outcome;
     use results::traffic::{ConnectTimes, Sample};
     use scenario::Scenario;
 

@@ -40,24 +40,21 @@ pub enum SetupError {
 }
 
 /// Serializes a scenario for a worker process, as its text (whose only secrets are labels) and its
-/// command-line overrides.
+/// options.
 pub(crate) mod as_text {
+    use std::collections::BTreeMap;
+
     use serde::de::Error as _;
 
     use super::{Arc, Deserialize, Deserializer, Serialize, Serializer};
-    use scenario::{Adjustments, Scenario};
+    use scenario::RunSpec;
+    use scenario::Scenario;
 
     #[derive(Serialize, Deserialize)]
     struct SerializedScenario {
         name: String,
         text: String,
-        overrides: Adjustments,
-        #[serde(default)]
-        tempo: Option<scenario::Tempo>,
-        #[serde(default)]
-        declarations: results::Declarations,
-        #[serde(default)]
-        is_observed: bool,
+        spec: RunSpec,
         /// In a capacity search, whether it has an outage. Expectations are identified by their
         /// index, so a worker must leave out the same ones.
         #[serde(default)]
@@ -71,10 +68,11 @@ pub(crate) mod as_text {
         let serialized = SerializedScenario {
             name: scenario.name.clone(),
             text: scenario.text.clone(),
-            overrides: scenario.adjustments(),
-            tempo: scenario.tempo_override(),
-            declarations: scenario.declarations.clone(),
-            is_observed: scenario.is_observed,
+            spec: RunSpec {
+                // A tag can be secret, and only the result needs it.
+                tags: BTreeMap::new(),
+                ..scenario.spec.clone()
+            },
             search_has_outage: scenario.search_scope.as_ref().map(|it| it.has_outage),
         };
         serialized.serialize(serializer)
@@ -85,16 +83,56 @@ pub(crate) mod as_text {
     ) -> Result<Arc<Scenario>, D::Error> {
         let serialized = SerializedScenario::deserialize(deserializer)?;
         let mut scenario =
-            Scenario::parse_redacted(&serialized.name, &serialized.text, serialized.overrides)
+            Scenario::parse_redacted(&serialized.name, &serialized.text, serialized.spec)
                 .map_err(D::Error::custom)?;
-        scenario.declarations = serialized.declarations;
-        scenario.is_observed = serialized.is_observed;
-        scenario = scenario.with_tempo(serialized.tempo);
         if let Some(has_outage) = serialized.search_has_outage {
             (scenario, _) = scenario
                 .for_capacity(has_outage)
                 .map_err(D::Error::custom)?;
         }
         Ok(Arc::new(scenario))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use protocol::client::HttpClient;
+    use results::{Declaration, Declarations};
+    use scenario::RunSpec;
+
+    use super::*;
+
+    #[test]
+    fn worker_gets_every_option_but_the_tags() {
+        let declaration = Declaration {
+            name: "pace".to_owned(),
+            reason: "known".to_owned(),
+        };
+        let spec = RunSpec {
+            agents: Some(7),
+            duration: Some("1h".to_owned()),
+            seed: Some(9),
+            ramp: Some("40s".parse().unwrap()),
+            tempo: Some("1".parse().unwrap()),
+            real_pace: true,
+            client: Some(HttpClient::Go),
+            assignments: Vec::new(),
+            tags: [("token".to_owned(), "hunter2".to_owned())].into(),
+            declarations: Declarations {
+                checks: vec![declaration],
+                ..Declarations::default()
+            },
+            is_observed: true,
+            skips_memory_check: true,
+        };
+        let text = scenario::shipped::find("steady").unwrap().text;
+        let mut scenario = Scenario::parse_with("steady", text, spec.clone()).unwrap();
+        assert_eq!(scenario.spec, spec);
+
+        let sent = Arc::new(scenario.clone());
+        let json = as_text::serialize(&sent, serde_json::value::Serializer).unwrap();
+        assert!(!json.to_string().contains("hunter2"));
+        scenario.spec.tags.clear();
+        assert_eq!(*as_text::deserialize(json).unwrap(), scenario);
     }
 }

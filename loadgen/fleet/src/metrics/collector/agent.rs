@@ -5,10 +5,11 @@ use protocol::checkin::EntityTag;
 use protocol::endpoint::Endpoint;
 use protocol::id::EnrollmentToken;
 use protocol::id::{AgentId, ClusterId, Generation, NodeName};
+use protocol::outcome::Outcome;
 use protocol::pbx::sync::DocumentReport;
+use results::Micros;
 use results::population::{AgentName, IdleWhy, Offenders, ViolationRule, WorstAgents};
 use results::traffic::Gauge;
-use results::{Micros, Outcome};
 
 use super::updates::Updates;
 use crate::metrics::keys::KeyCounts;

@@ -12,8 +12,9 @@ use agent_core::time::{Monotonic, Now};
 use agent_drive::transport::ConnectionUsage;
 use agent_drive::{CallRecord, Meter, SystemClock};
 use protocol::endpoint::Endpoint;
+use protocol::outcome::Class;
+use results::Micros;
 use results::traffic::{ConnectTimes, Gauge, Sample, TlsTimes};
-use results::{Class, Micros};
 use tokio::time::Instant;
 
 use super::{MetricsCollector, lock, run_time};

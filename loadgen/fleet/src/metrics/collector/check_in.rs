@@ -6,8 +6,9 @@ use agent_core::log_event::LogEvent;
 use agent_core::machine::{Action, Input};
 use protocol::checkin::snapshot::RawSnapshot;
 use protocol::checkin::{CheckInErrorResponse, EntityTag, LastApply, Reply, SiteId};
+use protocol::outcome::Outcome;
+use results::Micros;
 use results::traffic::{ErrorKind, Gauge, Occurrences};
-use results::{Micros, Outcome};
 
 use super::{MetricsCollector, Origin};
 use crate::metrics::sites::SiteCounts;

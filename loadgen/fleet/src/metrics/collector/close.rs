@@ -4,10 +4,11 @@ use std::collections::BTreeSet;
 
 use protocol::endpoint::Endpoint;
 use protocol::id::AgentVersion;
+use protocol::outcome::Outcome;
 use protocol::problem::ProblemCode;
+use results::Micros;
 use results::population::{Kind, OperationEnd, ViolationRule};
 use results::traffic::{EndpointCounters, Gauge};
-use results::{Micros, Outcome};
 
 use super::syncs::sync_windows;
 use super::{AcceptedOperation, MetricsCollector};

@@ -4,9 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use protocol::id::AgentVersion;
+use protocol::label::Label as _;
 use results::population::{Fleet, Offenders, PopulationMetrics, ViolationRule};
 use results::traffic::{Gauge, Recorder, Sample};
-use results::{Label as _, Micros, Window};
+use results::{Micros, Window};
 use scenario::expect::{Expectation, Expected, Outcomes};
 use scenario::{Scenario, VersionRange};
 

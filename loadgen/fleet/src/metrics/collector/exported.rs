@@ -3,11 +3,12 @@
 use std::sync::{Arc, Mutex};
 
 use agent_core::log_event::LogEvent;
+use protocol::label::Label as _;
+use protocol::outcome::Outcome;
 use results::catalogue::{Metric, Type};
 use results::exposition::Exposition;
 use results::population::Kind;
 use results::traffic::{RequestCounters, Sample};
-use results::{Label as _, Outcome};
 
 use super::{MetricsCollector, lock};
 
@@ -64,7 +65,7 @@ impl MetricsCollector {
     }
 
     pub(super) fn export_event(&mut self, event: &LogEvent) {
-        let (Some(exported), Some(metric)) = (&mut self.exported, event.metric()) else {
+        let (Some(exported), Some(metric)) = (&mut self.exported, metric_of(event)) else {
             return;
         };
         let labels: &[&str] = match event {
@@ -116,5 +117,49 @@ impl MetricsCollector {
             }
         }
         total
+    }
+}
+
+/// The metric that counts an event, if any.
+fn metric_of(event: &LogEvent) -> Option<Metric> {
+    match event {
+        LogEvent::Booted { .. } => Some(Metric::AgentBoots),
+        LogEvent::BackedOff { .. } => Some(Metric::AgentBackoffs),
+        LogEvent::PortalWait { .. } => Some(Metric::AgentPortalWaits),
+        LogEvent::SignedAgain { .. } => Some(Metric::AgentResigns),
+        LogEvent::ClockCorrected { .. } => Some(Metric::AgentClockCorrections),
+        LogEvent::Revoked { .. } => Some(Metric::AgentRevocations),
+        LogEvent::ProtocolTooOld { .. } => Some(Metric::AgentProtocolTooOld),
+        LogEvent::Enrolled { .. } => Some(Metric::AgentEnrollments),
+        LogEvent::EnrollmentGivenUp { .. } => Some(Metric::AgentEnrollmentsGivenUp),
+        LogEvent::Document { .. } => Some(Metric::AgentDocuments),
+        LogEvent::OperationEnded { .. } => Some(Metric::AgentOperations),
+        LogEvent::StepEnded { .. } => Some(Metric::AgentSteps),
+        LogEvent::KeysRotated { .. } => Some(Metric::AgentKeyRotations),
+        LogEvent::EventUndeliverable { .. } => Some(Metric::AgentEventsUndeliverable),
+        LogEvent::StoreFailed { .. } => Some(Metric::AgentStoreFailures),
+        LogEvent::TaskFailed { .. } => Some(Metric::AgentTaskFailures),
+        LogEvent::UnreadableRetryAfter { .. }
+        | LogEvent::RequestRefused { .. }
+        | LogEvent::OtherKeyTried
+        | LogEvent::RevocationLifted
+        | LogEvent::NoToken
+        | LogEvent::BootstrapUnopenable { .. }
+        | LogEvent::AgentVersionWanted { .. }
+        | LogEvent::Addon(_)
+        | LogEvent::OperationAccepted { .. }
+        | LogEvent::OperationAnsweredAgain { .. }
+        | LogEvent::OperationChanged { .. }
+        | LogEvent::OperationForAnother { .. }
+        | LogEvent::EventsDropped { .. }
+        | LogEvent::StoreRecovered
+        | LogEvent::UpdateBegun { .. }
+        | LogEvent::Updated { .. }
+        | LogEvent::UpdateFailed { .. }
+        | LogEvent::UpdateRefused { .. }
+        | LogEvent::Leadership { .. }
+        | LogEvent::K3sRestarted
+        | LogEvent::TaskOverdue { .. }
+        | LogEvent::CheckIn(_) => None,
     }
 }

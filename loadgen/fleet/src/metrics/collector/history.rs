@@ -6,10 +6,11 @@ use std::sync::Arc;
 use agent_core::checkin::log_event::{LogEvent as CheckInEvent, RunOutcome};
 use agent_core::log_event::{LogEvent, Severity};
 use protocol::id::ReleaseVersion;
+use protocol::label::Label as _;
+use results::Micros;
 use results::population::HistoryEventKind::{self, Problem, Routine, State};
 use results::population::{AgentHistory, AgentName, Event, Fleet, Wait, visit_rankings};
 use results::traffic::{Gauge, error_name};
-use results::{Label as _, Micros};
 
 use super::MetricsCollector;
 

@@ -6,12 +6,13 @@ use agent_core::time::{Monotonic, Now};
 use protocol::checkin::LastApply;
 use protocol::endpoint::Endpoint;
 use protocol::id::AgentVersion;
+use protocol::outcome::{Class, Outcome};
 use protocol::pbx::call::{Reply, Request, ResponseBody};
 use protocol::pbx::sync::{OperationState, SyncReport};
 use protocol::problem::ProblemCode;
+use results::Micros;
 use results::population::{IdleWhy, OperationEnd};
 use results::traffic::{Gauge, Sample};
-use results::{Class, Micros, Outcome};
 
 use super::MetricsCollector;
 use crate::content::audit::operation_state;

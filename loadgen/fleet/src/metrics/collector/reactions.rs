@@ -11,12 +11,13 @@ use protocol::checkin::{LastApply, ServiceReport};
 use protocol::endpoint::Endpoint;
 use protocol::id::{Generation, OperationId};
 use protocol::limits::REQUEST_SECONDS_MAX;
+use protocol::outcome::Outcome;
 use protocol::pbx::call::Request;
 use protocol::pbx::sync::DocumentResult;
 use protocol::problem::ProblemCode;
 use results::population::Reactions;
 use results::traffic::Gauge;
-use results::{ByLabel, Micros, Outcome};
+use results::{ByLabel, Micros};
 use scenario::Scenario;
 use scenario::expect::each_agent::{
     DocumentStatus, EndedRequest, Observation, RequestContent, StopCause,

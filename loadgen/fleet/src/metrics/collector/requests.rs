@@ -4,15 +4,18 @@ use agent_core::machine::Unreachable;
 use agent_drive::secrets::redact_start;
 use protocol::endpoint::Endpoint;
 use protocol::id::EnrollmentToken;
+use protocol::label::Label as _;
+use protocol::outcome::{Class, Outcome};
 use protocol::pbx::call::Reply;
 use protocol::problem::ProblemCode;
 use redaction::SecretSet;
+use results::Micros;
 use results::population::ViolationRule;
 use results::traffic::{ErrorKind, LoggedRequest, Occurrences, Recorder, Sample, Violation};
-use results::{Class, Label as _, Micros, Outcome};
 
 use super::{Interference, MetricsCollector, Origin};
-use crate::evidence::{AgentError, RejectionText, Source};
+use crate::evidence::offences::Source;
+use crate::evidence::{AgentError, RejectionText};
 use crate::metrics::GRACE;
 
 impl MetricsCollector {

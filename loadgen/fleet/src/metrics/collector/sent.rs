@@ -1,12 +1,13 @@
 //! Accounts for each request at the time when it was sent.
 
 use protocol::endpoint::Endpoint;
+use protocol::outcome::Outcome;
+use results::Micros;
 use results::population::OperationEnd;
 use results::traffic::{
     ContentKind, Ending, Occurrence, Origin, Sample, Sender, SentRecorder, SentRequests, Symptom,
     Waiting, WrongResponses,
 };
-use results::{Micros, Outcome};
 
 use super::MetricsCollector;
 use super::agent::{AgentState, FailurePeriod};

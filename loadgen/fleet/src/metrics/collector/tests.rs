@@ -9,12 +9,13 @@ use agent_core::time::{Monotonic, Now};
 use fleet_sim::invariants::Context;
 use protocol::endpoint::Endpoint;
 use protocol::id::{AgentVersion, Generation};
+use protocol::outcome::Outcome;
 use protocol::pbx::operation::OperationKind;
 use results::population::{
     AgentName, Kind, Offenders, OperationEnd, Period, ViolationKind, ViolationRule, WorstAgents,
 };
 use results::traffic::{Gauge, Recorder, Sample};
-use results::{Micros, Outcome, Window};
+use results::{Micros, Window};
 
 use super::*;
 

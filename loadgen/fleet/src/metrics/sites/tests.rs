@@ -86,6 +86,6 @@ fn declared_failure_does_not_stop_the_run() {
         name: scenario.expect[0].text(),
         reason: "one site is missing".to_owned(),
     };
-    scenario.declarations.checks.push(declaration);
+    scenario.spec.declarations.checks.push(declaration);
     assert!(!stops(&scenario, SiteStatus::ConfirmedMissing));
 }

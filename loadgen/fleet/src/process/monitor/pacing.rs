@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use protocol::endpoint::Endpoint;
 use protocol::hash::Sha256Hex;
+use protocol::outcome::Outcome;
 use protocol::pbx::call::RetryAfter;
 use protocol::problem::ProblemCode;
-use results::{Micros, Outcome};
+use results::Micros;
 
 use super::backoff::least_sum;
 use super::{Checks, Exchange, Recent};

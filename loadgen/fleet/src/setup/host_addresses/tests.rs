@@ -1,5 +1,5 @@
+use protocol::outcome::Outcome;
 use protocol::problem::ProblemCode;
-use results::Outcome;
 use results::traffic::{ErrorKind, Occurrences};
 
 use super::*;

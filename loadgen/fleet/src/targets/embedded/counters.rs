@@ -1,7 +1,7 @@
 //! The portal's counters and CPU time.
 
 use portal_core::control::{Control, Counters};
-use results::Outcome;
+use protocol::outcome::Outcome;
 use results::traffic::PortalCounters;
 use serde::{Deserialize, Serialize};
 

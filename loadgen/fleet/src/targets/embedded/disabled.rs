@@ -6,10 +6,9 @@ use std::time::Duration;
 use portal_core::control::Control;
 use results::traffic::PortalCounters;
 
-use super::PortalSetup;
 use crate::request_file::PortalFaults;
 use crate::targets::control::ControlError;
-use crate::targets::embedded::setup::PortalReady;
+use crate::targets::embedded::setup::{PortalReady, PortalSetup};
 
 /// Uninhabited, because this build cannot start a portal.
 pub enum RunningServer {}

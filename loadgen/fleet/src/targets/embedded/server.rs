@@ -8,15 +8,15 @@ use mock_portal::tls::Certificate;
 use mock_portal::{Config, Server};
 use portal_core::manager::KeyInput;
 use protocol::endpoint::Endpoint;
+use protocol::outcome::Outcome;
+use results::Micros;
 use results::population::AgentName;
-use results::{Micros, Outcome};
 use scenario::fault::Fault;
 
-use super::PortalSetup;
 use crate::request_file::PortalFaults;
 use crate::request_file::portal_faults::{ConnectionFault, RequestFault, RequestSender};
 use crate::targets::control::ControlError;
-use crate::targets::embedded::setup::PortalReady;
+use crate::targets::embedded::setup::{PortalReady, PortalSetup};
 
 /// Starts the server on a free loopback port.
 pub(super) async fn serve(

@@ -20,10 +20,11 @@ use portal_core::PortalNow;
 use portal_core::fault::relay::{Outgoing, Relay};
 use protocol::dialect::{Dialect, InvalidParts};
 use protocol::endpoint::{Endpoint, route};
+use protocol::outcome::Outcome;
 use protocol::time::Timestamp;
 use protocol::verified::ReleaseKeys;
+use results::Micros;
 use results::traffic::ResponseSource;
-use results::{Micros, Outcome};
 use scenario::fault::{Document, Fault};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
@@ -36,7 +37,7 @@ use crate::targets::tap::Tap;
 
 /// The state that the interceptors of a shard share.
 #[derive(Debug)]
-pub struct Interception {
+pub(crate) struct Interception {
     pub relay: Relay,
     /// Requests bypass the relay until the scenario has a fault for requests or connections.
     pub uses_relay: AtomicBool,
@@ -50,7 +51,7 @@ pub struct Interception {
 
 /// One agent's interceptor.
 #[derive(Debug)]
-pub struct AgentInterceptor<S> {
+pub(crate) struct AgentInterceptor<S> {
     shared: Arc<Interception>,
     spec: Arc<AgentSpec>,
     /// The address that identifies this agent to connection faults.
@@ -67,7 +68,7 @@ pub struct AgentInterceptor<S> {
 }
 
 /// The time by which fault rules start and end.
-pub fn relay_time(clock: SystemClock) -> PortalNow {
+pub(crate) fn relay_time(clock: SystemClock) -> PortalNow {
     let now = clock.now();
     PortalNow {
         wall: Timestamp::from_unix_ms(now.wall.unix_ms()),
@@ -154,7 +155,7 @@ impl<S: Signer + Sync + std::fmt::Debug> Interceptor for AgentInterceptor<S> {
 }
 
 impl<S: Signer> AgentInterceptor<S> {
-    pub fn new(
+    pub(crate) fn new(
         shared: &Arc<Interception>,
         spec: &Arc<AgentSpec>,
         config: &PopulationConfig,

@@ -20,9 +20,10 @@ use crate::targets::control::{
     ControlError, ControlResult, DescribeSites, Lookup, NewOperation, PortalControl, Publish,
     SetClusterDocuments,
 };
-use crate::targets::embedded::{
-    Clear, Inject, InspectOperations, PostOperations, Revoke, reset_portal,
-};
+use crate::targets::embedded::agents::Revoke;
+use crate::targets::embedded::faults::{Clear, Inject};
+use crate::targets::embedded::operations::{InspectOperations, PostOperations};
+use crate::targets::embedded::reset_portal;
 use crate::timeline::interpreter::FleetControl;
 use crate::timeline::reach::StepNotice;
 use crate::worker::WorkerLost;

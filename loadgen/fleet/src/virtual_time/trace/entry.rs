@@ -3,7 +3,7 @@
 
 use agent_core::log_event::Severity;
 use agent_core::machine::{Action, Evidence, Input, Machine, Wake, WakeReason};
-use results::Label as _;
+use protocol::label::Label as _;
 use results::traffic::Gauge;
 use serde::Serialize;
 use serde_json::{Value, json};

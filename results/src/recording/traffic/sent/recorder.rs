@@ -9,8 +9,8 @@ use super::symptom::{ABORTED_WAIT_MIN, SLOW_LEVELS, Symptom, WrongResponses};
 use super::track::{AgentCount, Ranking, Repeat, Track};
 use super::{Ending, Origin, SentRequests};
 use crate::base::micros::Micros;
-use crate::base::outcome::Outcome;
 use crate::recording::population::agents::AgentName;
+use protocol::outcome::Outcome;
 
 /// The agent that sent a request.
 #[derive(Clone, Copy)]

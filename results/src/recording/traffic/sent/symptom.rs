@@ -6,10 +6,10 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::base::micros::Micros;
-use crate::base::outcome::{Class, Outcome};
 use crate::base::text::pluralize;
 use crate::recording::traffic::content_kind::ContentKind;
 use crate::recording::traffic::error_statuses::RequestError;
+use protocol::outcome::{Class, Outcome};
 
 /// The durations from which a response can count as slow. Which one applies is known only at the
 /// end of the run, so a response is recorded under each that it reaches. Each is the start of a

@@ -80,7 +80,7 @@ impl Scenario {
     }
 
     /// Names what a PASS does not show about processes that do not use the whole stand-in node.
-    pub(crate) fn untested_on_node(&self) -> Option<String> {
+    pub fn untested_on_node(&self) -> Option<String> {
         if self.processes.node_use == NodeUse::Whole {
             return None;
         }
@@ -121,7 +121,7 @@ impl Scenario {
 
     /// Names the changes of a clock that only the portal emulates. That is equivalent only for a
     /// constant offset.
-    pub(crate) fn untested_clock_changes(&self) -> Option<String> {
+    pub fn untested_clock_changes(&self) -> Option<String> {
         let is_cleared = self.actions().any(|it| matches!(it, Action::Clear(_)));
         let changing = self.process_rules().filter(|(step, rule)| {
             let is_permanent = (step.at + rule.when.after).is_zero()

@@ -35,8 +35,7 @@ impl Skips<'_, '_> {
         }
         let advice = DurationAdvice {
             text: &scenario.text,
-            adjustments: &scenario.adjustments(),
-            tempo: scenario.tempo_override,
+            spec: &scenario.spec,
             unavailable: self.unavailable,
         };
         Err(advice.add_to(ValidationErrors::new(&scenario.name, "", errors)))
@@ -71,7 +70,8 @@ impl Skips<'_, '_> {
 mod tests {
     use results::run::{Capability, Unavailable};
 
-    use crate::scenario::validated::{Overrides, Scenario};
+    use crate::scenario::run_spec::RunSpec;
+    use crate::scenario::validated::Scenario;
 
     const TEXT: &str = r#"
         name = "s"
@@ -88,10 +88,10 @@ mod tests {
             { latency = { of = "response", endpoint = "sync", percentile = 99, at_most = "1s", from = "30s" } },
         ]"#;
 
-    fn lasting(duration: &str) -> Overrides {
-        Overrides {
+    fn lasting(duration: &str) -> RunSpec {
+        RunSpec {
             duration: Some(duration.to_owned()),
-            ..Overrides::default()
+            ..RunSpec::default()
         }
     }
 
@@ -124,7 +124,7 @@ mod tests {
     fn other_errors_are_not_deferred() {
         assert!(Scenario::parse_with("s", TEXT, lasting("40s")).is_err());
         let short = TEXT.replace("100s", "40s");
-        assert!(Scenario::parse_for_target("s", &short, Overrides::default()).is_err());
+        assert!(Scenario::parse_for_target("s", &short, RunSpec::default()).is_err());
         let warming = format!("warm_up = '50s'\n{TEXT}");
         assert!(Scenario::parse_for_target("s", &warming, lasting("40s")).is_err());
     }

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use protocol::id::AgentVersion;
+use protocol::outcome::Outcome;
 use protocol::pbx::operation::OperationKind;
-use results::Outcome;
 use results::invariant::Scope;
 use results::traffic::Gauge;
 
@@ -225,7 +225,7 @@ impl Processes {
     }
 
     /// Names the required invariants that are not checked.
-    pub(crate) fn untested(&self, required: &BTreeSet<InvariantId>) -> Option<String> {
+    pub fn untested(&self, required: &BTreeSet<InvariantId>) -> Option<String> {
         let hidden = required.iter().filter(|it| self.invariant(**it).is_some());
         let names: Vec<_> = hidden.map(|it| it.0.name()).collect();
         (!names.is_empty()).then(|| format!("untested for processes: {}", names.join(", ")))
@@ -253,7 +253,7 @@ fn is_invisible(outcomes: Outcomes) -> bool {
     let Outcomes::Only(outcome) = outcomes else {
         return false;
     };
-    outcome.class() != results::Class::Answered
+    outcome.class() != protocol::outcome::Class::Answered
         && !matches!(
             outcome,
             Outcome::Reset | Outcome::ClosedEarly | Outcome::ConnectRefused

@@ -66,7 +66,7 @@ impl Scenario {
 
     /// Whether [`Self::cut_off`] added the step. Its fault need not trigger, since the user's build
     /// may be defective itself.
-    pub(crate) fn is_cut_off(&self, action: &Action) -> bool {
+    pub fn is_cut_off(&self, action: &Action) -> bool {
         let mut names = (0..self.processes.cut_off.len()).map(rule_name);
         matches!(action, Action::Inject(it) if names.any(|name| name == it.rule.name))
     }

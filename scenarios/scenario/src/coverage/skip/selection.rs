@@ -63,7 +63,7 @@ impl Scenario {
         Skips {
             scenario: self,
             unavailable,
-            is_observed: self.is_observed,
+            is_observed: self.spec.is_observed,
         }
     }
 }
@@ -97,7 +97,7 @@ impl Action {
 impl<'a> Skips<'_, 'a> {
     /// For a result with these metrics. The scenario of a merged result does not know whether the
     /// shards had `--observe`.
-    pub(crate) fn with_metrics(mut self, observed: &ObservedMetrics) -> Self {
+    pub fn with_metrics(mut self, observed: &ObservedMetrics) -> Self {
         self.is_observed |= !observed.targets.is_empty();
         self
     }
@@ -230,7 +230,7 @@ impl<'a> Skips<'_, 'a> {
     }
 
     /// Describes each skipped step, and a repeated one only once.
-    pub(crate) fn steps(self) -> impl Iterator<Item = (String, Skip<'a>)> {
+    pub fn steps(self) -> impl Iterator<Item = (String, Skip<'a>)> {
         let steps = self
             .scenario
             .timeline

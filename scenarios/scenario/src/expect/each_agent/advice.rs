@@ -83,11 +83,7 @@ impl Scenario {
 
     /// Withholds a pass that only says that no agent reported a version which no step publishes. An
     /// external portal may have its own releases, so this applies only to the embedded one.
-    pub(crate) fn require_reaction_version(
-        &self,
-        expectation: &Expectation,
-        evaluation: &mut Evaluation,
-    ) {
+    pub fn require_reaction_version(&self, expectation: &Expectation, evaluation: &mut Evaluation) {
         let is_required = expectation
             .each_agent()
             .is_some_and(EachAgent::requires_reaction);

@@ -1,9 +1,10 @@
 //! Words an `each_agent` expectation, as a requirement and as a result.
 
 use protocol::endpoint::Endpoint;
+use protocol::outcome::Outcome;
 use protocol::pbx::sync::DocumentResult;
 use results::diagnosis::request_noun;
-use results::{Micros, Outcome, Quantity, grouped};
+use results::{Micros, Quantity, grouped};
 
 use super::pattern::{OperationPattern, ProblemPattern};
 use super::{EachAgent, Subject, Timing, Trigger};

@@ -81,7 +81,7 @@ impl Scenario {
 
     /// Moves the histories of the failed agents into their evaluations. A shard keeps them for the
     /// merge.
-    pub(crate) fn explain_reactions(
+    pub fn explain_reactions(
         &self,
         result: &RunResult,
         details: &mut Details,

@@ -3,8 +3,9 @@
 //! One open period stands for all triggers that wait for a reaction: the earliest has the strictest
 //! deadline, and the latest forbids a reaction for longest.
 
+use protocol::outcome::Outcome;
 use protocol::problem::ProblemCode;
-use results::{Micros, Outcome};
+use results::Micros;
 
 use super::standing::{Failure, Observation, Standing};
 use super::{EachAgent, EndedRequest, RequestContent, Timing};

@@ -2,9 +2,9 @@
 
 use protocol::endpoint::Endpoint;
 use protocol::id::AgentVersion;
+use protocol::outcome::Outcome;
 use protocol::pbx::operation::OperationKind;
 use protocol::problem::ProblemCode;
-use results::Outcome;
 
 use super::{EachAgent, Subject, Trigger};
 use crate::expect::each_agent::pattern::RequestPattern;
@@ -146,7 +146,7 @@ impl Scenario {
 
     /// Why no step can give an agent a version that an `each_agent` expectation names, with the
     /// remedy.
-    pub(crate) fn missing_reaction_version(&self, expectation: &Expectation) -> Option<String> {
+    pub fn missing_reaction_version(&self, expectation: &Expectation) -> Option<String> {
         let patterns = expectation.each_agent()?.patterns();
         let mut ranges = patterns.filter_map(|it| it.agent_version.as_ref());
         let range = ranges.find(|it| !self.has_version_in(it))?;

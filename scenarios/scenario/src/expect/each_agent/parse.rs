@@ -1,9 +1,9 @@
 //! Reads and validates an `each_agent` table.
 
 use protocol::endpoint::Endpoint;
+use protocol::label::Label as _;
 use protocol::pbx::operation::{EventState, OperationKind, Reason, Step};
 use protocol::pbx::sync::{ApiState, DocumentResult};
-use results::Label as _;
 use results::population::Protocol;
 use serde_json::{Value, json};
 use toml::de::DeValue;

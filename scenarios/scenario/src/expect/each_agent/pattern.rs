@@ -5,11 +5,12 @@
 
 use protocol::endpoint::Endpoint;
 use protocol::id::AgentVersion;
+use protocol::outcome::{Class, Outcome};
 use protocol::pbx::operation::{EventState, OperationEvent, OperationKind, Reason, Step};
 use protocol::pbx::sync::{ApiState, DocumentResult};
 use protocol::problem::ProblemCode;
+use results::Micros;
 use results::population::Protocol;
-use results::{Class, Micros, Outcome};
 
 use crate::expect::outcomes::Outcomes;
 use crate::setup::population::protocol_of;

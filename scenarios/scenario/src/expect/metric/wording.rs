@@ -27,11 +27,11 @@ pub struct MetricOutcome {
     pub evaluation: Evaluation,
     pub caption: Caption,
     /// What was measured and what was expected, for the last line of a failed run.
-    pub(crate) failure: Option<String>,
+    pub failure: Option<String>,
     /// Another explanation of that failure than the obvious one.
-    pub(crate) hint: Option<&'static str>,
+    pub hint: Option<&'static str>,
     /// Whether reads throughout the range showed that the series does not exist.
-    pub(crate) is_absent: bool,
+    pub is_absent: bool,
 }
 
 pub(super) struct Context<'a> {
@@ -60,7 +60,7 @@ struct Unit {
 
 impl MetricOutcome {
     /// Like [`Evaluation::message`], with the value in its own unit.
-    pub(crate) fn message(&self) -> String {
+    pub fn message(&self) -> String {
         let sentence = self.caption.sentence.clone();
         sentence.unwrap_or_else(|| self.evaluation.message())
     }

@@ -27,7 +27,7 @@ pub(crate) type EndTime = TimePoint<Positive>;
 
 /// A time relative to a named step or fault, or to the end of the run.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Relative {
+pub struct Relative {
     pub(crate) anchor: Anchor,
     pub(crate) is_before: bool,
     pub(crate) offset: Duration,
@@ -86,7 +86,7 @@ fn names_a_step(text: &str) -> bool {
 }
 
 impl Relative {
-    pub(crate) fn parse(text: &str) -> Result<Self, &'static str> {
+    pub fn parse(text: &str) -> Result<Self, &'static str> {
         let (anchor, rest) = Anchor::parse(text)?;
         let (is_before, offset) = match rest.trim_matches(' ').split_at_checked(1) {
             Some((sign @ ("+" | "-"), offset)) => {

@@ -7,7 +7,8 @@ use super::{faults, scenario};
 use crate::fault::catalog::Fault;
 use crate::fault::rule::Injection;
 use crate::format::form::FromToml as _;
-use crate::scenario::validated::{Overrides, Scenario};
+use crate::scenario::run_spec::RunSpec;
+use crate::scenario::validated::Scenario;
 
 /// The text of each block that starts with this line.
 fn blocks<'a>(page: &'a str, fence: &str) -> Vec<&'a str> {
@@ -19,7 +20,7 @@ fn blocks<'a>(page: &'a str, fence: &str) -> Vec<&'a str> {
 
 /// Validates a scenario as `loadgen check` does.
 fn assert_valid(text: &str) {
-    let parsed = Scenario::parse_strictly("example.toml", text, Overrides::default());
+    let parsed = Scenario::parse_strictly("example.toml", text, RunSpec::default());
     assert!(parsed.is_ok(), "{text}\n{}", parsed.unwrap_err());
 }
 

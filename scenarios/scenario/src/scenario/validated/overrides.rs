@@ -1,18 +1,12 @@
-//! The command-line options that override a scenario file.
+//! Applies `--agents`, `--duration` and `--seed` to a scenario file.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
-
-use serde::{Deserialize, Serialize};
-
-use results::traffic::HttpClient;
 
 use crate::format::form::leaf::{Count, DURATION_MAX, Positive, read_duration};
 use crate::format::form::{Located, Reader, Slot};
-use crate::format::parameters::assignment::Assignment;
 use crate::format::raw;
 use crate::format::validation::{Origin, PendingError, Suggestion, describe_invisible};
-use crate::scenario::ramp::Ramp;
+use crate::scenario::run_spec::RunSpec;
 use crate::setup::population::{AGENTS_MAX, apportion};
 use crate::setup::share::Share;
 
@@ -22,103 +16,21 @@ pub(crate) const DURATION: &str = "--duration";
 
 pub(crate) const SEED: &str = "--seed";
 
-/// Command-line options that override the scenario file.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct Overrides {
-    /// `--agents`: the total over all populations, which keep their proportions.
-    pub agents: Option<u64>,
-    /// `--duration`, unparsed.
-    pub duration: Option<String>,
-    /// `--seed`.
-    pub seed: Option<u64>,
-}
-
-impl Overrides {
-    /// The overrides by option name, as stored in a result.
-    pub fn to_map(&self) -> BTreeMap<String, String> {
-        let agents = self.agents.map(|agents| (AGENTS, agents.to_string()));
-        let duration = self.duration.clone().map(|duration| (DURATION, duration));
-        let seed = self.seed.map(|seed| (SEED, seed.to_string()));
-        [agents, duration, seed]
-            .into_iter()
-            .flatten()
-            .map(|(option, value)| (option.to_owned(), value))
-            .collect()
-    }
-}
-
-/// The options that change how a scenario's text is read. The successor of [`Overrides`].
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct Adjustments {
-    #[serde(flatten)]
-    pub overrides: Overrides,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub ramp: Option<Ramp>,
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub real_pace: bool,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub client: Option<HttpClient>,
-    /// Other processes get the text with these values filled in. The caller applies those of
-    /// `agents` and `tempo`, unless the scenario declares them.
-    #[serde(skip)]
-    pub assignments: Vec<Assignment>,
-}
-
-impl Adjustments {
-    pub fn new(overrides: Overrides, ramp: Option<Ramp>) -> Self {
-        Self {
-            overrides,
-            ramp,
-            real_pace: false,
-            client: None,
-            assignments: Vec::new(),
-        }
-    }
-
-    /// Sets `--set`.
-    #[must_use]
-    pub fn with_assignments(self, assignments: Vec<Assignment>) -> Self {
-        Self {
-            assignments,
-            ..self
-        }
-    }
-
-    /// Sets `--client`.
-    #[must_use]
-    pub fn with_client(self, client: Option<HttpClient>) -> Self {
-        Self { client, ..self }
-    }
-
-    /// Sets `--real-pace`.
-    #[must_use]
-    pub fn with_real_pace(self, real_pace: bool) -> Self {
-        Self { real_pace, ..self }
-    }
-}
-
-impl From<Overrides> for Adjustments {
-    fn from(overrides: Overrides) -> Self {
-        Self::new(overrides, None)
-    }
-}
-
 /// Applies the overrides, and reports their errors under the option's name. `as_written` converts a
 /// time of the run to one of the file.
 pub(super) fn apply_overrides(
     raw: &mut raw::Scenario,
-    overrides: &Overrides,
+    spec: &RunSpec,
     as_written: impl Fn(Duration) -> Duration,
     reader: &mut Reader,
 ) {
-    if let Some(seed) = overrides.seed {
+    if let Some(seed) = spec.seed {
         match i64::try_from(seed) {
             Ok(seed) => raw.seed = from_option(SEED, Count(seed)),
             Err(_) => report_option(reader, SEED, format!("{seed} is more than {}", i64::MAX)),
         }
     }
-    if let Some(text) = &overrides.duration {
+    if let Some(text) = &spec.duration {
         match read_duration(text) {
             Ok(Duration::ZERO) => {
                 report_option(reader, DURATION, "must be longer than zero".to_owned());
@@ -144,7 +56,7 @@ pub(super) fn apply_overrides(
             }
         }
     }
-    if let Some(agents) = overrides.agents {
+    if let Some(agents) = spec.agents {
         apply_agents(raw, agents, reader);
     }
 }

@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use results::traffic::HttpClient;
-use results::{Declarations, RunInfo};
+use protocol::client::HttpClient;
+use results::RunInfo;
 
 use super::cross_checks::{
     check_cleared, check_convergence, check_keys, check_measurable, deferring_overruns,
 };
-use super::overrides::{AGENTS, Adjustments, DURATION, Overrides, SEED, apply_overrides};
+use super::overrides::{AGENTS, DURATION, SEED, apply_overrides};
 use super::{GeneratorLimits, Scenario};
 use crate::checks::invariants::InvariantSet;
 use crate::checks::response_checks::parse_checks;
@@ -28,6 +28,7 @@ use crate::format::validation::{Origin, PendingError, Suggestion, ValidationErro
 use crate::scenario::client::{CLIENT, ClientSettings};
 use crate::scenario::ramp::{InvalidRamp, RAMP, RampChange};
 use crate::scenario::real_pace::{REAL_PACE, RealPace};
+use crate::scenario::run_spec::RunSpec;
 use crate::scenario::written_times::WrittenTimes;
 use crate::setup::population::{
     AGENTS_MAX, AgentCounts, Population, PopulationIndex, check_arrival,
@@ -48,11 +49,6 @@ impl Scenario {
     /// If this version cannot parse the result's copy of it.
     pub fn of_run(run: &RunInfo) -> Result<Self, ValidationErrors> {
         let number = |option| run.overrides.get(option).and_then(|it| it.parse().ok());
-        let overrides = Overrides {
-            agents: number(AGENTS),
-            duration: run.overrides.get(DURATION).cloned(),
-            seed: number(SEED),
-        };
         let ramp = run.overrides.get(RAMP).map(|text| text.parse()).transpose();
         let ramp = ramp.map_err(|error: InvalidRamp| {
             ValidationErrors::of_file(&run.scenario, format!("{RAMP}: {error}"))
@@ -64,13 +60,16 @@ impl Scenario {
         let client = client.transpose().map_err(|error| {
             ValidationErrors::of_file(&run.scenario, format!("{CLIENT}: {error}"))
         })?;
-        let mut scenario = Self::parse_redacted(
-            &run.scenario,
-            &run.scenario_toml,
-            Adjustments::new(overrides, ramp)
-                .with_real_pace(run.overrides.contains_key(REAL_PACE))
-                .with_client(client),
-        )?;
+        let spec = RunSpec {
+            agents: number(AGENTS),
+            duration: run.overrides.get(DURATION).cloned(),
+            seed: number(SEED),
+            ramp,
+            real_pace: run.overrides.contains_key(REAL_PACE),
+            client,
+            ..RunSpec::default()
+        };
+        let mut scenario = Self::parse_redacted(&run.scenario, &run.scenario_toml, spec)?;
         let adapted = scenario.adapt_as_stored(&run.overrides);
         adapted.map_err(|error| ValidationErrors::of_file(&run.scenario, error))?;
         Ok(scenario)
@@ -78,37 +77,29 @@ impl Scenario {
 
     /// The scenario of the same text with other options, and with its secrets redacted. `None` if
     /// the text is invalid with those, or if the scenario was built in code.
-    pub(crate) fn reparsed(&self, adjustments: impl Into<Adjustments>) -> Option<Self> {
-        Self::parse_redacted(&self.name, &self.text, adjustments).ok()
+    pub fn reparsed(&self, spec: RunSpec) -> Option<Self> {
+        Self::parse_redacted(&self.name, &self.text, spec).ok()
     }
 
     /// Parses and validates a scenario, and reports all errors at once. `file` is the name used in
     /// errors.
     pub fn parse(file: &str, text: &str) -> Result<Self, ValidationErrors> {
-        Self::parse_with(file, text, Overrides::default())
+        Self::parse_with(file, text, RunSpec::default())
     }
 
-    /// Like [`Self::parse`], and applies command-line overrides, which are validated too.
-    pub fn parse_with(
-        file: &str,
-        text: &str,
-        overrides: impl Into<Adjustments>,
-    ) -> Result<Self, ValidationErrors> {
-        Self::parse_within(syntax::BYTES_MAX, file, text, overrides, Reader::default())
+    /// Like [`Self::parse`], and applies the options, which are validated too.
+    pub fn parse_with(file: &str, text: &str, spec: RunSpec) -> Result<Self, ValidationErrors> {
+        Self::parse_within(syntax::BYTES_MAX, file, text, spec, Reader::default())
     }
 
     /// Like [`Self::parse_with`], and also rejects the expectations that no step can make true. A
     /// run accepts those, because its target may do by itself what the steps do not.
-    pub fn parse_strictly(
-        file: &str,
-        text: &str,
-        overrides: impl Into<Adjustments>,
-    ) -> Result<Self, ValidationErrors> {
+    pub fn parse_strictly(file: &str, text: &str, spec: RunSpec) -> Result<Self, ValidationErrors> {
         let reader = Reader {
             rejects_impossible: true,
             ..Reader::default()
         };
-        Self::parse_within(syntax::BYTES_MAX, file, text, overrides, reader)
+        Self::parse_within(syntax::BYTES_MAX, file, text, spec, reader)
     }
 
     /// Like [`Self::parse_with`], for an external target. Steps and expectations that do not fit
@@ -117,35 +108,30 @@ impl Scenario {
     pub fn parse_for_target(
         file: &str,
         text: &str,
-        overrides: impl Into<Adjustments>,
+        spec: RunSpec,
     ) -> Result<Self, ValidationErrors> {
-        Self::parse_within(syntax::BYTES_MAX, file, text, overrides, deferring_reader())
+        Self::parse_within(syntax::BYTES_MAX, file, text, spec, deferring_reader())
     }
 
     /// Parses the [`text`](Self::text) of a scenario, as stored in a result or sent to a worker.
-    pub fn parse_redacted(
-        name: &str,
-        text: &str,
-        overrides: impl Into<Adjustments>,
-    ) -> Result<Self, ValidationErrors> {
+    pub fn parse_redacted(name: &str, text: &str, spec: RunSpec) -> Result<Self, ValidationErrors> {
         let reader = Reader {
             is_stored: true,
             ..deferring_reader()
         };
-        Self::parse_within(REDACTED_BYTES_MAX, name, text, overrides, reader)
+        Self::parse_within(REDACTED_BYTES_MAX, name, text, spec, reader)
     }
 
     fn parse_within(
         bytes_max: usize,
         file: &str,
         text: &str,
-        adjustments: impl Into<Adjustments>,
+        spec: RunSpec,
         mut reader: Reader,
     ) -> Result<Self, ValidationErrors> {
-        let adjustments = adjustments.into();
-        let parameters = Parameters::resolve(file, text, &adjustments.assignments)?;
+        let parameters = Parameters::resolve(file, text, &spec.assignments)?;
         let long = LongForm::of_scenario(parameters.text(), bytes_max);
-        let scenario = Self::read(long.text(), bytes_max, &adjustments, &mut reader);
+        let scenario = Self::read(long.text(), bytes_max, &spec, &mut reader);
 
         let errors = if scenario.is_some() {
             Vec::new()
@@ -154,7 +140,10 @@ impl Scenario {
         };
         long.move_back(reader.secrets.iter_mut());
         let errors = parameters.explain(errors, &reader.secrets, || {
-            let defaults = adjustments.clone().with_assignments(Vec::new());
+            let defaults = RunSpec {
+                assignments: Vec::new(),
+                ..spec.clone()
+            };
             let reader = Reader {
                 defers_overruns: reader.defers_overruns,
                 rejects_impossible: reader.rejects_impossible,
@@ -168,7 +157,7 @@ impl Scenario {
             Some(scenario) if errors.is_empty() => Ok(scenario),
             _ => {
                 let mut errors = ValidationErrors::new(file, text, errors);
-                let fleet_size = adjustments.assignments.iter().find(|it| it.sets_agents());
+                let fleet_size = spec.assignments.iter().find(|it| it.sets_agents());
                 if let Some(assignment) = fleet_size {
                     errors.attribute(AGENTS, assignment);
                 }
@@ -179,28 +168,16 @@ impl Scenario {
 
     /// Reads a text without parameters and short forms. Returns `None` only with errors in
     /// `reader`.
-    fn read(
-        text: &str,
-        bytes_max: usize,
-        adjustments: &Adjustments,
-        reader: &mut Reader,
-    ) -> Option<Self> {
-        let Adjustments {
-            ref overrides,
-            ramp,
-            real_pace,
-            client,
-            assignments: _,
-        } = *adjustments;
-
+    fn read(text: &str, bytes_max: usize, spec: &RunSpec, reader: &mut Reader) -> Option<Self> {
         let scenario = syntax::with_tree(text, bytes_max, reader, |node, reader| {
             let mut raw = raw::Scenario::read(node, reader)?;
             let counts = counts_of(&raw);
-            let pace = real_pace.then(|| RealPace::of(&raw)).flatten();
+            let pace = spec.real_pace.then(|| RealPace::of(&raw)).flatten();
             let as_written = |time| pace.map_or(time, |pace| pace.as_written(time));
-            reader.ramp_change =
-                ramp.map(|ramp| RampChange::apply(as_written(ramp.length()), &mut raw));
-            apply_overrides(&mut raw, overrides, as_written, reader);
+            reader.ramp_change = spec
+                .ramp
+                .map(|ramp| RampChange::apply(as_written(ramp.length()), &mut raw));
+            apply_overrides(&mut raw, spec, as_written, reader);
 
             let expectations = raw.expect.valid().into_iter().flat_map(|list| &list.value);
             let locations: Vec<_> = expectations.map(Located::location).collect();
@@ -231,10 +208,12 @@ impl Scenario {
         match scenario {
             Some(mut scenario) if reader.errors.is_empty() => {
                 scenario.text = redact_secrets(text, reader.secrets.clone());
-                scenario.overrides = overrides.clone();
-                scenario.ramp = ramp;
-                scenario.clients.option = client;
-                Some(scenario)
+                scenario.spec = RunSpec {
+                    real_pace: scenario.spec.real_pace,
+                    assignments: Vec::new(),
+                    ..spec.clone()
+                };
+                Some(scenario.with_tempo(spec.tempo))
             }
             _ => {
                 if reader.errors.is_empty() {
@@ -315,8 +294,6 @@ impl Scenario {
             timeline: timeline?,
             expect: expect?,
             checks: checks?,
-            declarations: Declarations::default(),
-            tags: BTreeMap::new(),
             referees: invariants.or(InvariantSet::Default)?,
             processes: Processes::default(),
             resolved_times: std::mem::take(&mut reader.resolved_times),
@@ -324,19 +301,14 @@ impl Scenario {
             optional: optional.iter().filter_map(|it| it.capability()).collect(),
             is_observe_optional: optional.contains(&OptionalPart::Observe),
             is_enrollment_optional: optional.contains(&OptionalPart::Enrollment),
-            is_observed: false,
             generator: raw.generator.or(GeneratorLimits::default())?,
             text: String::new(),
             parameters: BTreeMap::new(),
             written_load: BTreeMap::new(),
             search_scope: None,
             parameter_labels: None,
-            overrides: Overrides::default(),
-            tempo_override: None,
+            spec: RunSpec::default(),
             slowed_from: None,
-            real_pace: false,
-            skips_memory_check: false,
-            ramp: None,
             overruns: std::mem::take(&mut reader.overruns),
             clients,
             written_times: WrittenTimes::default(),

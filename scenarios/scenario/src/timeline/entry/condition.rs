@@ -1,8 +1,10 @@
 //! The condition that a timeline step waits for.
 
 use protocol::endpoint::Endpoint;
+use protocol::label::Label as _;
+use protocol::outcome::Outcome;
 use results::traffic::{Gauge, RequestCounters};
-use results::{ByLabel, Label as _, Outcome, grouped};
+use results::{ByLabel, grouped};
 
 use crate::expect::outcomes::{CountedOutcomes, Outcomes};
 use crate::format::form::leaf::Count;

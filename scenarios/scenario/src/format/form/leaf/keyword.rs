@@ -6,13 +6,15 @@ use serde_json::{Value, json};
 use toml::de::DeValue;
 
 use protocol::StringEnum;
+use protocol::client::HttpClient;
 use protocol::endpoint::Endpoint;
+use protocol::label::Label;
+use protocol::outcome::Outcome;
 use protocol::pbx::operation::{OperationKind, Step};
 use protocol::pbx::sync::{IngressMode, Weekday};
 use protocol::problem::ProblemCode;
 use results::population::{OperationEnd, Protocol};
-use results::traffic::{Gauge, HttpClient};
-use results::{Label, Outcome};
+use results::traffic::Gauge;
 
 use crate::format::form::{FromToml, Node, Reader, table_fields};
 use crate::format::validation::{Suggestion, sanitize};
