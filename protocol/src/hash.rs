@@ -89,11 +89,7 @@ schema!(
 
 /// Writes bytes as lower-case hex, two digits per byte.
 pub(crate) fn write_hex(bytes: &[u8], hex: &mut [u8]) {
-    const DIGITS: &[u8; 16] = b"0123456789abcdef";
-    for (byte, pair) in bytes.iter().zip(hex.chunks_exact_mut(2)) {
-        pair[0] = DIGITS[usize::from(byte >> 4)];
-        pair[1] = DIGITS[usize::from(byte & 15)];
-    }
+    base16ct::lower::encode(bytes, hex).expect("the buffer has two digits for each byte");
 }
 
 /// Converts a buffer of ASCII bytes to a string.
@@ -104,23 +100,7 @@ pub(crate) fn ascii(bytes: &[u8]) -> &str {
 /// Decodes lower-case hex into exactly `output.len()` bytes. Returns false for any other input
 /// (KEY-2).
 pub(crate) fn read_hex(text: &str, output: &mut [u8]) -> bool {
-    let digit = |b: u8| match b {
-        b'0'..=b'9' => Some(b - b'0'),
-        b'a'..=b'f' => Some(b - b'a' + 10),
-        _ => None,
-    };
-    text.len() == 2 * output.len()
-        && text
-            .as_bytes()
-            .chunks_exact(2)
-            .zip(output)
-            .all(|(pair, byte)| match (digit(pair[0]), digit(pair[1])) {
-                (Some(high), Some(low)) => {
-                    *byte = high << 4 | low;
-                    true
-                }
-                _ => false,
-            })
+    text.len() == 2 * output.len() && base16ct::lower::decode(text, output).is_ok()
 }
 
 #[cfg(test)]

@@ -127,32 +127,12 @@ pub(crate) fn wrapped(text: &str, width: usize, indent: usize) -> Vec<String> {
     let text = text.replace(" %", &format!("{NO_BREAK_SPACE}%"));
     // Drop an indent that would leave too little space.
     let indent = if indent > width / 2 { 0 } else { indent };
-    let mut rows = Vec::new();
-    let mut row = String::new();
-    let mut used = 0;
-    let mut next = |row: &mut String, used: &mut usize| {
-        rows.push(finish_row(row));
-        *row = " ".repeat(indent);
-        *used = indent;
-    };
-    for word in text.split_inclusive(' ') {
-        if used + display_width(word.trim_end()) > width && !row.trim().is_empty() {
-            next(&mut row, &mut used);
-        }
-        for char in word.chars() {
-            let char_width = display_width(char.encode_utf8(&mut [0; 4]));
-            if used + char_width > width && used > indent {
-                if char == ' ' {
-                    continue;
-                }
-                next(&mut row, &mut used);
-            }
-            row.push(char);
-            used += char_width;
-        }
-    }
-    rows.push(finish_row(&row));
-    rows
+    let indent = " ".repeat(indent);
+    let options = textwrap::Options::new(width)
+        .subsequent_indent(&indent)
+        .word_splitter(textwrap::WordSplitter::NoHyphenation);
+    let rows = textwrap::wrap(&text, options);
+    rows.iter().map(|row| finish_row(row)).collect()
 }
 
 /// Like [`wrapped`], as lines with a single tone.

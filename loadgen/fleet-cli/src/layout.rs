@@ -14,6 +14,7 @@ const WIDTH_MIN: usize = 60;
 const WIDTH_DEFAULT: usize = 80;
 /// The width of tables and paragraphs in a pipe.
 const PIPE_WIDTH: usize = 100;
+const NO_BREAK_SPACE: &str = "\u{a0}";
 /// These stay on the line of their number.
 const UNITS: [&str; 6] = ["µs", "ms", "s", "min", "h", "%"];
 
@@ -82,23 +83,26 @@ pub(crate) fn redacted_line(text: &str) -> String {
 pub(crate) fn wrap(text: &str, width: usize, indent: &str) -> Vec<String> {
     let words: Vec<&str> = text.split_whitespace().collect();
     let is_unit = |word: &str| UNITS.contains(&word.trim_end_matches([',', '.', ';', ':', ')']));
-    let mut lines: Vec<String> = Vec::new();
     // A time such as `2 min 4 s` stays on one line.
     let continues_time = |word: &str, next: &str| {
         matches!(word, "h" | "min") && next.starts_with(|it: char| it.is_ascii_digit())
     };
-    for group in words.chunk_by(|word, next| is_unit(next) || continues_time(word, next)) {
-        let group = group.join(" ");
-        match lines.last_mut() {
-            Some(line) if line.chars().count() + group.chars().count() < width => {
-                line.push(' ');
-                line.push_str(&group);
-            }
-            Some(_) => lines.push(format!("{indent}{group}")),
-            None => lines.push(group),
-        }
+    let groups: Vec<String> = words
+        .chunk_by(|word, next| is_unit(next) || continues_time(word, next))
+        .map(|group| group.join(NO_BREAK_SPACE))
+        .collect();
+    if groups.is_empty() {
+        return Vec::new();
     }
-    lines
+
+    let options = textwrap::Options::new(width)
+        .subsequent_indent(indent)
+        .word_splitter(textwrap::WordSplitter::NoHyphenation)
+        .break_words(false);
+    textwrap::wrap(&groups.join(" "), options)
+        .iter()
+        .map(|row| row.replace(NO_BREAK_SPACE, " "))
+        .collect()
 }
 
 #[cfg(test)]

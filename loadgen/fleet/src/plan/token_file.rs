@@ -156,22 +156,10 @@ fn invisible_clause(subject: &str, text: &str) -> String {
     })
 }
 
-/// Decodes UTF-8, or the encoding that a byte order mark names. `encoding_rs` would add the tables
-/// of all its encodings to `pbx-agent`.
+/// Decodes UTF-8, or the encoding that a byte order mark names.
 pub(crate) fn decode(bytes: &[u8]) -> Option<String> {
-    match bytes {
-        [0xff, 0xfe, text @ ..] => decode_utf16(text, u16::from_le_bytes),
-        [0xfe, 0xff, text @ ..] => decode_utf16(text, u16::from_be_bytes),
-        [0xef, 0xbb, 0xbf, text @ ..] | text => String::from_utf8(text.to_vec()).ok(),
-    }
-}
-
-fn decode_utf16(bytes: &[u8], code_unit: fn([u8; 2]) -> u16) -> Option<String> {
-    let (pairs, []) = bytes.as_chunks() else {
-        return None;
-    };
-    let code_units: Vec<u16> = pairs.iter().copied().map(code_unit).collect();
-    String::from_utf16(&code_units).ok()
+    let (text, _, is_malformed) = encoding_rs::UTF_8.decode(bytes);
+    (!is_malformed).then(|| text.into_owned())
 }
 
 /// Parses all tokens and rejects duplicates.

@@ -64,7 +64,7 @@ pub fn bundle_redacted(mut sections: Vec<(Section, Vec<String>)>) -> DiagCollect
         lines.drain(..surplus);
     }
     loop {
-        if let Ok(bundle) = Bundle::new(gzip(&tar(&sections))) {
+        if let Ok(bundle) = Bundle::new(gzip(&archive(&sections))) {
             return DiagCollectResult { bundle, truncated };
         }
         truncated = true;
@@ -88,50 +88,24 @@ pub fn without_secret(line: LogLine) -> String {
     }
 }
 
-/// The offsets of the fields in a ustar header.
-mod ustar {
-    pub(crate) const NAME: usize = 0;
-    pub(crate) const MODE: usize = 100;
-    pub(crate) const UID: usize = 108;
-    pub(crate) const GID: usize = 116;
-    pub(crate) const SIZE: usize = 124;
-    pub(crate) const MTIME: usize = 136;
-    pub(crate) const CHECKSUM: usize = 148;
-    pub(crate) const TYPE_FLAG: usize = 156;
-    pub(crate) const MAGIC: usize = 257;
-    pub(crate) const VERSION: usize = 263;
-}
-
 /// Builds a POSIX ustar archive of regular files with mode 0600 and a zero timestamp.
-fn tar(sections: &[(Section, Vec<String>)]) -> Vec<u8> {
-    const BLOCK: usize = 512;
-    let mut tar = Vec::new();
+fn archive(sections: &[(Section, Vec<String>)]) -> Vec<u8> {
+    let mut builder = tar::Builder::new(Vec::new());
     for (section, lines) in sections {
-        let mut content = lines.join("\n");
-        content.push('\n');
-        let mut header = [0_u8; BLOCK];
-        let mut put = |offset: usize, text: &str| {
-            header[offset..offset + text.len()].copy_from_slice(text.as_bytes());
-        };
-        put(ustar::NAME, section.file());
-        put(ustar::MODE, "0000600\0");
-        put(ustar::UID, "0000000\0");
-        put(ustar::GID, "0000000\0");
-        put(ustar::SIZE, &format!("{:011o}\0", content.len()));
-        put(ustar::MTIME, "00000000000\0");
-        put(ustar::CHECKSUM, "        ");
-        put(ustar::TYPE_FLAG, "0");
-        put(ustar::MAGIC, "ustar\0");
-        put(ustar::VERSION, "00");
-        let sum: u32 = header.iter().map(|byte| u32::from(*byte)).sum();
-        header[ustar::CHECKSUM..ustar::TYPE_FLAG]
-            .copy_from_slice(format!("{sum:06o}\0 ").as_bytes());
-        tar.extend_from_slice(&header);
-        tar.extend_from_slice(content.as_bytes());
-        tar.resize(tar.len().next_multiple_of(BLOCK), 0);
+        let content = lines.join("\n") + "\n";
+        let mut header = tar::Header::new_ustar();
+        header.set_entry_type(tar::EntryType::Regular);
+        header.set_mode(0o600);
+        header.set_uid(0);
+        header.set_gid(0);
+        header.set_size(content.len() as u64);
+        builder
+            .append_data(&mut header, section.file(), content.as_bytes())
+            .expect("a section has a short name, and memory takes every write");
     }
-    tar.resize(tar.len() + 2 * BLOCK, 0);
-    tar
+    builder
+        .into_inner()
+        .expect("writing into memory does not fail")
 }
 
 fn gzip(bytes: &[u8]) -> Vec<u8> {
@@ -201,21 +175,17 @@ mod tests {
         assert!(text.contains("k3s v1.34.1+k3s1"));
     }
 
-    // Checks the header fields that `tar tv` reads: name, size and checksum.
     #[test]
-    fn bundle_is_a_valid_tar() {
-        let bytes = tar(&[(Section::Units, vec!["k3s.service active".to_owned()])]);
-        assert_eq!(&bytes[..9], b"units.txt");
-        assert_eq!(&bytes[124..136], b"00000000023\0");
-        assert_eq!(&bytes[257..265], b"ustar\x0000");
-        let mut header = bytes[..512].to_vec();
-        let checksum = std::str::from_utf8(&header[148..154]).unwrap();
-        let checksum = u32::from_str_radix(checksum, 8).unwrap();
-        header[ustar::CHECKSUM..ustar::TYPE_FLAG].fill(b' ');
-        assert_eq!(
-            checksum,
-            header.iter().map(|byte| u32::from(*byte)).sum::<u32>()
-        );
-        assert_eq!((bytes.len() % 512, bytes.len()), (0, 4 * 512));
+    fn archive_has_a_private_file_for_each_section() {
+        let bytes = archive(&[(Section::Units, vec!["k3s.service active".to_owned()])]);
+        let mut archive = tar::Archive::new(bytes.as_slice());
+        let mut entries = archive.entries().unwrap();
+        let mut entry = entries.next().unwrap().unwrap();
+        assert_eq!(&*entry.path_bytes(), b"units.txt");
+        assert_eq!(entry.header().mode().unwrap(), 0o600);
+        let mut content = String::new();
+        entry.read_to_string(&mut content).unwrap();
+        assert_eq!(content, "k3s.service active\n");
+        assert!(entries.next().is_none());
     }
 }

@@ -135,14 +135,9 @@ fn make_mutable(path: &PathBuf) -> io::Result<()> {
     }
 }
 
-/// Decodes UTF-16LE.
 fn decode_utf16(bytes: &[u8]) -> String {
-    let units = bytes
-        .chunks_exact(2)
-        .map(|pair| u16::from_le_bytes([pair[0], pair[1]]));
-    char::decode_utf16(units)
-        .map(|char| char.unwrap_or(char::REPLACEMENT_CHARACTER))
-        .collect()
+    let (text, _) = encoding_rs::UTF_16LE.decode_without_bom_handling(bytes);
+    text.into_owned()
 }
 
 #[cfg(test)]
