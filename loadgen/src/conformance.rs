@@ -13,9 +13,7 @@ use fleet_cli::Usage;
 use fleet_cli::options::{heading, yes_or_no};
 use fleet_cli::output::print_diagnostic;
 use fleet_cli::run::{SignalEffect, create_listener, interrupted, not_started, prepare};
-use fleet_conformance::{
-    Basis, Case, MAX_LAG, ModelOptions, NOT_COVERED, Session, Steps, aliases, cases,
-};
+use fleet_conformance::{Basis, Case, MAX_LAG, ModelOptions, NOT_COVERED, Session, Steps, cases};
 use results::Exit;
 
 use self::table::{OutputArgs, Row, Table};
@@ -126,7 +124,7 @@ fn read_time_limit(text: &str) -> Result<Duration, &'static str> {
 }
 
 fn case_ids() -> impl Iterator<Item = &'static str> {
-    cases().into_iter().chain(aliases()).map(|case| case.id)
+    cases().into_iter().map(|case| case.id)
 }
 
 pub(crate) fn check(options: Options) -> Result<Exit, Usage> {
@@ -156,12 +154,6 @@ fn check_portal(options: PortalOptions) -> Result<Exit, Usage> {
                 .map(str::to_owned),
         );
     }
-    cases.extend(
-        aliases()
-            .into_iter()
-            .filter(|case| ids.iter().any(|id| id == case.id)),
-    );
-    cases.sort_by_key(|case| case.basis == Basis::Project);
 
     let declarations = options.shared.declarations.load()?;
     if let Some(unknown) = declarations

@@ -274,13 +274,3 @@ def test_stopped_agent_alerts_and_keeps_its_other_alerts(agent: Agent) -> None:
     fleet.add_conditions("steady", {code: span(0, 2 * HOUR)})
     fleet.expect([fleet.alert("steady", code), *({"alertname": agent.down, "instance": host} for host in stops)])
     fleet.evaluate()
-
-
-@both_agents
-def test_rules_for_earlier_agents_ignore_one_with_conditions(agent: Agent) -> None:
-    fleet = Fleet(agent, HOUR)
-    worst = {"ready": 0, "document_applied": 0, "update_failed": 1, "problems": 1, "last_run_success": 0, "service_ok": 0}
-    for gauge, value in (worst | {"conditions": 0}).items():
-        fleet.add_series(f"{agent.prefix}_{gauge}{{}}", "host", [value] * HOUR)
-    fleet.expect([])
-    fleet.evaluate("4m")

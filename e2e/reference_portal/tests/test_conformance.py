@@ -109,33 +109,33 @@ DEFECTS = {
     "replay-race": ("RacesOnSignatures", "HTTP 200 for one of 6 simultaneous requests"),
     "rotate-race": ("SyncUndoesRotation", "HTTP 401 bad_signature"),
 }
-# The former cases that the model covers, with steps that show their defects. Replaying them is much quicker than searching.
+# The defects that the model finds, each with its case and the steps that show it. Replaying is much quicker than searching.
 STEPS = {
-    "document-cluster": "document.b1.0,document.a1.182340,sync.a1.229060",
-    "document-content": "document.a1.238340,sync.a1.613760",
-    "document-generation": "document.a1.238340,document.a1.292840",
-    "document-removal": "document.a1.182340,sync.a1.0,document.a1.436860,sync.a1.235740",
-    "document-update": "document.a1.238340,sync.a1.613760,document.a1.292840,sync.a1.539840",
-    "enroll-cluster": "document.b1.0,enroll.a1.681700",
-    "events-gap": "queue.a1.0,gap.a1.0",
-    "events-other-agent": "queue.a1.0,sync.a1.0,misdirect.a2.0",
-    "events-repeat": "queue.a1.0,finish.a1.0,resend.a1.0",
-    "events-stored": "queue.a1.0,progress.a1.20,inspect.a1.0",
-    "events-text": "queue.a1.0,finish.a1.4,inspect.a1.0",
-    "manifest-content": "manifest.a1.20",
-    "operation": "queue.a1.0,sync.a1.0",
-    "operation-added": "queue.a1.160,queue.a1.420,queue.a1.680,finish.a1.0,finish.a1.0,finish.a1.0",
-    "operation-cluster": "queue.b1.0,sync.a1.0",
-    "operation-content": "queue.a1.120,sync.a1.0",
-    "operation-repeat": "queue.a1.0,progress.a1.0,sync.a1.0",
-    "operation-sealed": "queue.a1.120,sync.a1.0",
-    "operation-serial": "queue.a1.0,sync.a1.0,queue.a1.20,sync.a1.0",
-    "operation-target": "queue.a2.0,sync.a1.0",
-    "result-stored": "queue.a1.0,finish.a1.0,inspect.a1.0",
-    "revoked-order": "revoke.b1.839380,rotate.b1.369980.471",
-    "revoked-token": "revoke.b1.839380,enroll.b1.588880",
+    "document-cluster": ("model-documents", "document.b1.0,document.a1.182340,sync.a1.229060"),
+    "document-content": ("model-documents", "document.a1.238340,sync.a1.613760"),
+    "document-generation": ("model-documents", "document.a1.238340,document.a1.292840"),
+    "document-removal": ("model-documents", "document.a1.182340,sync.a1.0,document.a1.436860,sync.a1.235740"),
+    "document-update": ("model-documents", "document.a1.238340,sync.a1.613760,document.a1.292840,sync.a1.539840"),
+    "enroll-cluster": ("model-enrollment", "document.b1.0,enroll.a1.681700"),
+    "events-gap": ("model-events", "queue.a1.0,gap.a1.0"),
+    "events-other-agent": ("model-events", "queue.a1.0,sync.a1.0,misdirect.a2.0"),
+    "events-repeat": ("model-storage", "queue.a1.0,finish.a1.0,resend.a1.0"),
+    "events-stored": ("model-storage", "queue.a1.0,progress.a1.20,inspect.a1.0"),
+    "events-text": ("model-storage", "queue.a1.0,finish.a1.4,inspect.a1.0"),
+    "manifest-content": ("model-releases", "manifest.a1.20"),
+    "operation": ("model-operations", "queue.a1.0,sync.a1.0"),
+    "operation-added": ("model-operations", "queue.a1.160,queue.a1.420,queue.a1.680,finish.a1.0,finish.a1.0,finish.a1.0"),
+    "operation-cluster": ("model-operations", "queue.b1.0,sync.a1.0"),
+    "operation-content": ("model-operations", "queue.a1.120,sync.a1.0"),
+    "operation-repeat": ("model-operations", "queue.a1.0,progress.a1.0,sync.a1.0"),
+    "operation-sealed": ("model-sealed", "queue.a1.120,sync.a1.0"),
+    "operation-serial": ("model-serial", "queue.a1.0,sync.a1.0,queue.a1.20,sync.a1.0"),
+    "operation-target": ("model-operations", "queue.a2.0,sync.a1.0"),
+    "result-stored": ("model-storage", "queue.a1.0,finish.a1.0,inspect.a1.0"),
+    "revoked-order": ("model-revocation", "revoke.b1.839380,rotate.b1.369980.471"),
+    "revoked-token": ("model-revocation", "revoke.b1.839380,enroll.b1.588880"),
 }
-CASES = [*EDITS, *DEFECTS]
+CASES = [name for name in [*EDITS, *DEFECTS] if name not in STEPS]
 # A sample of the search, for portals that other tests check in full.
 FEW_SEQUENCES = "--sequences=1"
 
@@ -146,8 +146,9 @@ def check(lab, *options, exits):
     return done
 
 
-def selection(case):
-    return ["--case", case, "--max-lag=1s", *(["--steps", STEPS[case]] if case in STEPS else [])]
+def selection(name):
+    case, steps = STEPS.get(name, (name, None))
+    return ["--case", case, "--max-lag=1s", *(["--steps", steps] if steps else [])]
 
 
 def edited_portal(lab, old, new, more=()):
@@ -228,14 +229,15 @@ def test_a_replica_may_lag(lab):
     assert all(float(it.get("time")) > 1 for it in ElementTree.fromstring(lab.read("junit.xml")).iter("testcase"))
 
 
-def test_the_steps_of_the_former_cases_pass_on_a_correct_portal(lab):
-    check(lab, *lab.reference().controlled, "--case", ",".join(STEPS), "--steps", ",".join(STEPS.values()), exits=0)
+def test_the_steps_for_the_defects_pass_on_a_correct_portal(lab):
+    cases, steps = zip(*STEPS.values(), strict=True)
+    check(lab, *lab.reference().controlled, "--case", ",".join(sorted(set(cases))), "--steps", ",".join(steps), exits=0)
 
 
 def test_a_forgotten_operation_fails(lab):
     target = lab.reference("--defect=ForgetsOperations").controlled
     steps = "--steps=queue.a2.159160,inspect.a2.126740,finish.a1.422720,inspect.a2.126740"
-    output = check(lab, *target, "--case=result-stored", "--max-lag=1s", steps, exits=1).stdout
+    output = check(lab, *target, "--case=model-storage", "--max-lag=1s", steps, exits=1).stdout
     assert "the portal forgot it" in output
 
 

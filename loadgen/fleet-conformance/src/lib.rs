@@ -90,11 +90,6 @@ pub enum Finding {
 /// The outcome of a case or of one of its steps.
 pub type Check<T = ()> = Result<T, Finding>;
 
-/// The former cases that the model covers. They are not in [`cases`].
-pub fn aliases() -> Vec<&'static Case> {
-    model::ALIASES.iter().collect()
-}
-
 /// All cases in the order in which they run.
 pub fn cases() -> Vec<&'static Case> {
     let mut cases: Vec<_> = [

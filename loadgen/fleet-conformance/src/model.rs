@@ -41,8 +41,8 @@ use self::findings::{Found, Repeats};
 use self::progress::Progress;
 pub(crate) use self::step::Steps;
 use self::step::{ACTIONS, Action};
+pub(super) use self::topic::CASES;
 use self::topic::Topic;
-pub(super) use self::topic::{ALIASES, CASES};
 use self::trial::{Context, Limits, Results};
 use super::{Case, Check, Session, untested};
 
@@ -115,20 +115,20 @@ impl ModelState {
     pub(super) fn new(options: ModelOptions, cases: &[&Case]) -> Self {
         Self {
             options,
-            selected: cases.iter().flat_map(|it| Topic::failing(it.id)).collect(),
+            selected: cases.iter().filter_map(|it| Topic::of(it.id)).collect(),
             outcomes: BTreeMap::new(),
             coverage: None,
         }
     }
 
     pub(super) fn decides(case: &Case) -> bool {
-        Topic::failing(case.id).next().is_some()
+        Topic::of(case.id).is_some()
     }
 }
 
 /// Runs the search if this is the first of its cases, and leaves the evidence of a failure in the
 /// session.
-fn check(portal: &mut Session, topic: Topic, case_id: &str) -> Check {
+fn check(portal: &mut Session, topic: Topic) -> Check {
     is_testable(portal, topic)?;
     if !portal.model.outcomes.contains_key(&topic) {
         portal.ensure_running()?;
@@ -137,14 +137,12 @@ fn check(portal: &mut Session, topic: Topic, case_id: &str) -> Check {
         }
         search(portal);
     }
-    let outcome = |topic| portal.model.outcomes.get(&topic).cloned();
-    let found = Topic::failing(case_id)
-        .filter_map(|it| outcome(it)?.ok())
-        .flatten();
+    let outcome = portal.model.outcomes.get(&topic).cloned();
+    let found = outcome.iter().flatten().flatten().cloned();
     portal.differences = found.map(Found::into_report).collect();
     match portal.differences.first() {
         Some(first) => Err(first.finding.clone()),
-        None => outcome(topic).transpose().map(drop),
+        None => outcome.transpose().map(drop),
     }
 }
 

@@ -42,21 +42,6 @@ impl Expected {
         }
     }
 
-    /// The description up to version 0.2.0, by which a declarations file may still name the
-    /// expectation.
-    pub(super) fn former_text(&self) -> String {
-        format!("{}{}", self.during(), self.general_text("end"))
-    }
-
-    /// The expectation as versions up to 0.4.0 read it.
-    pub(super) fn with_default_outcome(&self) -> Self {
-        let mut former = self.clone();
-        if let Expected::Latency { outcome, .. } = &mut former {
-            outcome.get_or_insert(Outcome::Ok.into());
-        }
-        former
-    }
-
     /// Counts the requests that a reader might not expect in the measured value.
     pub(super) fn explain_value(&self, evidence: &Evidence<'_>) -> Option<String> {
         if let Some(attempts) = self.attempts_without_success(evidence) {
@@ -203,7 +188,6 @@ impl Expected {
     }
 
     /// The description for any limit, with `end` as the verb before an outcome.
-    /// [`Self::former_text`] depends on its wording.
     fn general_text(&self, end: &str) -> String {
         match self {
             Expected::Latency {

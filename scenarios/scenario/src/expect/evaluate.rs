@@ -30,20 +30,9 @@ impl Expectation {
         }
     }
 
-    /// The description up to version 0.2.0.
-    pub fn former_text(&self) -> String {
-        self.qualify(self.expected.with_default_outcome().former_text())
-    }
-
-    /// The texts by which a declarations file may name the expectation, including those of earlier
-    /// versions.
+    /// The texts by which a declarations file may name the expectation.
     pub fn names(&self) -> Vec<String> {
-        let mut names = vec![
-            self.text(),
-            self.qualify(self.expected.text()),
-            self.qualify(self.expected.with_default_outcome().text()),
-            self.former_text(),
-        ];
+        let mut names = vec![self.text(), self.qualify(self.expected.text())];
         if let Some(shown) = self.expected.text_with_minimum() {
             let shown = self.qualify(shown);
             names.extend([self.with_title(shown.clone()), shown]);

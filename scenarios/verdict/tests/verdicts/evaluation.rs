@@ -1009,37 +1009,32 @@ fn own_list_of_invariants_stays_required_under_a_shipped_name() {
 
 #[test]
 fn limits_of_none_one_and_all_are_put_into_words() {
-    for (expectation, text, former) in [
+    for (expectation, text) in [
         (
             "agents = { state = 'idle', at_most = 0.0, from = '20s' }",
             "from 20 s on, no agent is `idle` at any time",
-            "from 20 s on at no time are more than 0 % of the agents `idle`",
         ),
         (
             "count = { outcome = 'reset', at_least = 1 }",
             "at least 1 request ends as `reset`",
-            "at least 1 requests end `reset`",
         ),
         (
             "share = { endpoint = 'sync', outcome = 'ok', at_least = 1.0 }",
             "all sync requests end as `ok`",
-            "at least 100 % of sync requests end `ok`",
         ),
     ] {
         let scenario = Scenario::parse("s", &format!("{TEXT}[[expect]]\n{expectation}")).unwrap();
         assert_eq!(scenario.expect[3].text(), text);
-        assert_eq!(scenario.expect[3].former_text(), former);
     }
 }
 
 #[test]
-fn expected_failure_can_be_declared_in_the_former_wording() {
+fn expected_failure_is_declared_by_its_text() {
     let text = format!("{TEXT}[[expect]]\ncount = {{ outcome = 'ok', exactly = 0 }}");
     let scenario = Scenario::parse("s", &text).unwrap();
     for (name, code) in [
         ("no requests end as `ok`", 0),
-        ("exactly 0 requests end `ok`", 0),
-        ("exactly 0 requests end `reset`", 1),
+        ("no requests end as `reset`", 1),
     ] {
         let file = format!("expected_failure = [{{ check = '{name}', reason = 'known' }}]");
         let mut result = run(on_time);
