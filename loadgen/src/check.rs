@@ -28,7 +28,7 @@ pub(crate) fn check(command: &CheckCommand) -> Result<Exit, Usage> {
         print_line(&Value::Array(objects).to_string());
     }
     match (errors.is_empty(), options.json) {
-        (true, _) => Ok(Exit::Held),
+        (true, _) => Ok(Exit::Passed),
         (false, true) => Ok(Exit::Usage),
         (false, false) => {
             let texts = errors.into_iter().map(|it| Usage::from(it.error).0);

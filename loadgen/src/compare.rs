@@ -116,7 +116,7 @@ pub(crate) fn compare(options: &Options) -> Result<Exit, Usage> {
         print_line(&output.to_string());
     } else {
         print(&compared);
-        if !unjudged.is_empty() && decision.as_ref().is_some_and(|it| it.exit == Exit::Held) {
+        if !unjudged.is_empty() && decision.as_ref().is_some_and(|it| it.exit == Exit::Passed) {
             let rows = unjudged.join(", ");
             print_line(&format!(
                 "not judged, because noise could hide a regression: {rows}"
@@ -130,7 +130,7 @@ pub(crate) fn compare(options: &Options) -> Result<Exit, Usage> {
         }
         print_last_line(decision.as_ref(), lost_pass);
     }
-    Ok(decision.map_or(Exit::Held, |it| it.exit))
+    Ok(decision.map_or(Exit::Passed, |it| it.exit))
 }
 
 /// Says that the candidate no longer passes its own expectations, which no statistic has to show.

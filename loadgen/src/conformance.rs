@@ -173,7 +173,7 @@ fn check_portal(options: PortalOptions) -> Result<Exit, Usage> {
         rule: case.rule,
         summary: case.summary,
     }) else {
-        return Ok(Exit::Held);
+        return Ok(Exit::Passed);
     };
     table.declarations.clone_from(&declarations);
 

@@ -14,7 +14,7 @@ use crate::cli::{self, Cli, CompletionsOptions, ManOptions, SchemaKind, SchemaOp
 
 pub(crate) fn reference() -> Exit {
     print_bytes(scenario::reference::scenario().as_bytes());
-    Exit::Held
+    Exit::Passed
 }
 
 pub(crate) fn schema(options: &SchemaOptions) -> Exit {
@@ -24,7 +24,7 @@ pub(crate) fn schema(options: &SchemaOptions) -> Exit {
         SchemaKind::Dialect => protocol::dialect::Dialect::schema(),
     };
     print_bytes(format!("{schema:#}\n").as_bytes());
-    Exit::Held
+    Exit::Passed
 }
 
 pub(crate) fn completions(options: &CompletionsOptions) -> Exit {
@@ -36,7 +36,7 @@ pub(crate) fn completions(options: &CompletionsOptions) -> Exit {
         _ => cli_command,
     };
     print_bytes(&command_line::completions(options.shell, cli_command));
-    Exit::Held
+    Exit::Passed
 }
 
 /// Declares the shipped scenarios as the possible values of every scenario argument.
@@ -69,5 +69,5 @@ pub(crate) fn man(options: &ManOptions) -> Result<Exit, Usage> {
             }
         }
     }
-    Ok(Exit::Held)
+    Ok(Exit::Passed)
 }

@@ -57,7 +57,7 @@ pub(crate) fn explain(options: &ExplainOptions) -> Result<Exit, Usage> {
             .iter()
             .for_each(|line| print_line(line));
     }
-    Ok(Exit::Held)
+    Ok(Exit::Passed)
 }
 
 fn to_json(scenario: &Scenario, forecast: &Forecast, resources: &ResourcePlan) -> Value {
@@ -272,13 +272,13 @@ fn exit_conditions(scenario: &Scenario) -> impl Iterator<Item = (Exit, String)> 
                 limits.dropped_share_at_most
             ),
         ),
-        (Exit::NotHeld, "an expectation fails".to_owned()),
+        (Exit::Failed, "an expectation fails".to_owned()),
         (
-            Exit::NothingToJudge,
+            Exit::NoData,
             "an expectation or a required invariant has no data, or a step has no effect"
                 .to_owned(),
         ),
-        (Exit::Held, "all expectations pass".to_owned()),
+        (Exit::Passed, "all expectations pass".to_owned()),
     ];
     rows.into_iter()
 }

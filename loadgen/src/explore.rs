@@ -177,7 +177,7 @@ pub(crate) fn explore(options: ExploreOptions) -> Result<Exit, Usage> {
     let without_failure = |schedules| {
         let schedules = pluralize(schedules, "schedule");
         (
-            Exit::Held,
+            Exit::Passed,
             format!("no failure in {schedules} with {agents}"),
         )
     };
@@ -209,7 +209,7 @@ pub(crate) fn shrink(options: &ShrinkOptions) -> Result<Exit, Usage> {
         let reason = format!(
             "nothing to shrink: no check fails in virtual time with seed {seed}; look for a failing seed with `loadgen sim --seeds`"
         );
-        (Exit::NothingToJudge, reason)
+        (Exit::NoData, reason)
     };
     execute(&options.common, &scenario.name, None, run, without_failure)
 }

@@ -38,7 +38,7 @@ pub(crate) fn report(options: &Options) -> Result<Exit, Usage> {
         }
     };
     fleet_cli::output::print_bytes(text.as_bytes());
-    Ok(Exit::Held)
+    Ok(Exit::Passed)
 }
 
 fn table_renderer(format: Format) -> Result<fn(&RunTable) -> String, Usage> {

@@ -146,7 +146,7 @@ pub(crate) fn list(options: &ListOptions) -> Exit {
             .map(|shipped| ScenarioSummary::of(shipped.name))
             .collect();
         print_line(&serde_json::json!(summaries).to_string());
-        return Exit::Held;
+        return Exit::Passed;
     }
     let layout = if io::stdout().is_terminal() {
         Layout::Headings
@@ -156,7 +156,7 @@ pub(crate) fn list(options: &ListOptions) -> Exit {
     for line in lines(layout) {
         print_line(&line);
     }
-    Exit::Held
+    Exit::Passed
 }
 
 fn lines(layout: Layout) -> Vec<String> {
@@ -193,7 +193,7 @@ pub(crate) fn show(options: &ShowOptions) -> Result<Exit, Usage> {
     // The schema path is relative to the repository. Point it to a file next to the user's copy.
     let text = shipped.text.replace("../docs/schema/", "./");
     print_bytes(text.as_bytes());
-    Ok(Exit::Held)
+    Ok(Exit::Passed)
 }
 
 #[cfg(test)]

@@ -162,7 +162,7 @@ impl Reader<'_> {
             Usage(format!("{}: {}: {problem}", file.display(), listed.label()))
         };
         match &listed.directory {
-            None if listed.exit == Exit::Held => Err(list_error("it passed, but has no result")),
+            None if listed.exit == Exit::Passed => Err(list_error("it passed, but has no result")),
             None => Ok(None),
             Some(name) if Path::new(name).file_name() != Some(OsStr::new(name)) => {
                 Err(list_error("its directory is not inside the suite's"))
@@ -172,7 +172,7 @@ impl Reader<'_> {
                     return Ok(Some(run.clone()));
                 }
                 let run = self.read_run(&directory.join(name), shown)?;
-                if listed.exit == Exit::Held && run.verdict() != Verdict::Pass {
+                if listed.exit == Exit::Passed && run.verdict() != Verdict::Pass {
                     return Err(list_error(
                         "it passed, but another run has replaced its result",
                     ));

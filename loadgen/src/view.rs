@@ -27,7 +27,7 @@ pub(crate) fn view(options: ViewOptions, terminal: &TerminalOptions) -> Result<E
     let Some(path) = table::single_result(&options.results) else {
         let lines = table::read(&options.results)?.lines();
         lines.iter().for_each(|line| print_line(line));
-        return Ok(Exit::Held);
+        return Ok(Exit::Passed);
     };
 
     let config = ScreenConfig::new(&options.screen, terminal);
@@ -41,7 +41,7 @@ pub(crate) fn view(options: ViewOptions, terminal: &TerminalOptions) -> Result<E
         print_line(&line);
     }
     verdict(&result).iter().for_each(|line| print_line(line));
-    Ok(Exit::Held)
+    Ok(Exit::Passed)
 }
 
 /// Shows the dashboard until the user quits. Returns `None` if the dashboard is disabled or
@@ -63,7 +63,7 @@ fn show_dashboard(config: ScreenConfig, result: &Arc<RunResult>) -> io::Result<O
     };
     let exit = runtime.block_on(async {
         let outcome = tokio::select! {
-            outcome = &mut screen => (outcome, Exit::Held),
+            outcome = &mut screen => (outcome, Exit::Passed),
             _ = interrupts.next() => {
                 stop.store(true, Ordering::Relaxed);
                 (screen.await, Exit::Interrupted)

@@ -27,7 +27,7 @@ impl Clock {
 
     /// Continues the monotonic clock from `monotonic_ms`, so that it never runs behind a restored
     /// portal's timestamps.
-    pub fn resume_from(self, monotonic_ms: u64) -> Self {
+    pub(crate) fn resume_from(self, monotonic_ms: u64) -> Self {
         Self {
             from_ms: monotonic_ms,
             ..self

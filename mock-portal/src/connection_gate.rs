@@ -41,7 +41,7 @@ impl ConnectionGate {
     }
 
     /// Recomputes when the port is closed. Call this after the fault rules may have changed.
-    pub fn refresh(&self) {
+    pub(crate) fn refresh(&self) {
         let now = Instant::now();
         let now_ms = self.clock.now().monotonic_ms;
         let instant = |ms: u64| match ms.checked_sub(now_ms) {

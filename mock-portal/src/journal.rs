@@ -124,13 +124,13 @@ pub struct Node {
 
 impl Node {
     /// Extracts the node from an enrollment body, if the body can be parsed.
-    pub fn from_enrollment(body: &[u8]) -> Option<Self> {
+    pub(crate) fn from_enrollment(body: &[u8]) -> Option<Self> {
         protocol::json::parse(body).ok()
     }
 
     /// Extracts the host from a check-in body, if the body can be parsed. Each site is treated as a
     /// cluster.
-    pub fn from_check_in(body: &[u8]) -> Option<Self> {
+    pub(crate) fn from_check_in(body: &[u8]) -> Option<Self> {
         let report: Value = serde_json::from_slice(body).ok()?;
         Some(Self {
             cluster: format!("site_{}", report["siteId"]).parse().ok()?,
@@ -313,7 +313,7 @@ impl Journal {
 
     /// Sets the time scale at which the agents run: 1 is real time, and smaller values are faster.
     #[must_use]
-    pub fn with_time_scale(self, time_scale: f64) -> Self {
+    pub(crate) fn with_time_scale(self, time_scale: f64) -> Self {
         Self {
             detector: Mutex::new(AnomalyDetector::with_time_scale(time_scale)),
             ..self

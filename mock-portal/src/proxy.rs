@@ -180,7 +180,7 @@ impl ProxiedConnection {
                     path,
                     headers,
                     body: body.clone(),
-                    patience: TimeoutMode::Stall,
+                    timeout_mode: TimeoutMode::Stall,
                 };
                 let mut upstream = upstream.lock().await;
                 let result = flight

@@ -77,7 +77,7 @@ pub enum Phase {
 /// The configuration of one listener.
 pub struct ListenerConfig {
     pub tls: Option<Arc<ServerConfig>>,
-    pub patience: ConnectionTimeouts,
+    pub timeouts: ConnectionTimeouts,
     pub connections: Arc<Connections>,
     pub faults: ConnectionFaults,
 }
@@ -149,7 +149,7 @@ pub async fn serve<M, S, B>(
             service: service(Arc::clone(&progress)),
             progress,
             http: http.clone(),
-            timeouts: listener_config.patience,
+            timeouts: listener_config.timeouts,
             connections: Arc::clone(&listener_config.connections),
             phase: phase.clone(),
             tls_faults: tls_faults.clone().zip(peer.map(|it| it.ip())),

@@ -69,7 +69,7 @@ pub struct Config {
     /// thresholds for timing anomalies.
     pub tempo: f64,
     /// Connection timeouts.
-    pub patience: ConnectionTimeouts,
+    pub timeouts: ConnectionTimeouts,
     /// The data file. Without one, the portal's state is lost when it stops.
     pub data: Option<Data>,
 }
@@ -89,7 +89,7 @@ impl Config {
             settings,
             journal: Capacity::default(),
             tempo: 1.0,
-            patience: ConnectionTimeouts::default(),
+            timeouts: ConnectionTimeouts::default(),
             data: None,
         }
     }
@@ -158,7 +158,7 @@ impl Server {
         config.settings.faults = config.profile.initial_rules(config.chance);
         config.settings.takes_nul = !config.profile.is_strict();
         if config.profile == Profile::Faithful {
-            config.patience.idle = NODEJS_IDLE_TIMEOUT;
+            config.timeouts.idle = NODEJS_IDLE_TIMEOUT;
         }
 
         let dialect = config.settings.dialect.clone();
@@ -196,7 +196,7 @@ impl Server {
             tls.is_some(),
         ));
         let control = Arc::new(ControlApi {
-            doors: Arc::clone(&gate),
+            connection_gates: Arc::clone(&gate),
             portal: Arc::clone(&portal),
             manager: Arc::clone(&manager),
             clock,
@@ -233,7 +233,7 @@ impl Server {
                 closed: Some(gate.closed_times()),
                 tls: certificate.map(|certificate| Arc::new(gate.tls(certificate))),
             },
-            timeouts: config.patience,
+            timeouts: config.timeouts,
             connections,
         };
 
@@ -250,7 +250,7 @@ impl Server {
             agents: agent_service.start(agents, None),
             taps: Vec::new(),
             routers: Vec::new(),
-            lab: start_router(lab, router, None, config.patience),
+            lab: start_router(lab, router, None, config.timeouts),
             agents_address,
             agent_service,
             portal,
@@ -563,7 +563,7 @@ impl AgentService {
         }
         let listener_config = ListenerConfig {
             tls: self.tls.clone(),
-            patience: self.timeouts,
+            timeouts: self.timeouts,
             connections: Arc::clone(&self.connections),
             faults,
         };
@@ -591,7 +591,7 @@ impl AgentService {
                         Some(proxied) => Box::pin(proxied.forward(request)).await,
                     };
                     match &mut response {
-                        Ok(response) => progress.request_answered(response),
+                        Ok(response) => progress.response_sent(response),
                         Err(_) => progress.request_ended(),
                     }
                     response
@@ -620,7 +620,7 @@ pub(crate) fn start_router(
     let (phase, phase_receiver) = watch::channel(Phase::Serving);
     let listener_config = ListenerConfig {
         tls,
-        patience: timeouts,
+        timeouts,
         connections: Arc::default(),
         faults: ConnectionFaults::default(),
     };

@@ -98,7 +98,7 @@ impl Progress {
 
     /// Like [`Self::request_ended`], but plays the [`Script`] in the response's extensions, if any.
     /// The response body must not be streamed.
-    pub fn request_answered<B>(&self, response: &mut Response<B>) {
+    pub fn response_sent<B>(&self, response: &mut Response<B>) {
         let Some(script) = response.extensions_mut().remove::<Script>() else {
             return self.request_ended();
         };

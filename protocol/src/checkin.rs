@@ -22,7 +22,6 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 pub use reply::{CheckInErrorResponse, Reply, read_reply};
-use snapshot::Snapshot;
 
 use crate::hash::Sha256Hex;
 use crate::pbx::sync::UnitState;
@@ -330,7 +329,7 @@ mod tests {
     // rule MGR-2: the original Manager's tag for a site that does not exist yet.
     #[test]
     fn mgr_2_tag_is_hash_of_snapshot_bytes() {
-        let empty_snapshot = Snapshot::default().to_json();
+        let empty_snapshot = snapshot::Snapshot::default().to_json();
         assert_eq!(
             String::from_utf8(empty_snapshot.clone()).unwrap(),
             r#"{"site":null,"nginx":{"httpServices":[],"streamServices":[],"externalDomains":[]}}"#

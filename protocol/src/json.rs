@@ -18,8 +18,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
+use scan::Syntax;
 pub use scan::{Json, scan};
-use scan::{Syntax, SyntaxFault};
 
 /// A JSON syntax or shape error.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, thiserror::Error)]
@@ -202,6 +202,7 @@ pub(crate) fn push_index(path: &mut String, index: usize) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::json::scan::SyntaxFault;
     use proptest::prelude::*;
     use serde::Deserialize;
     use serde_json::Value;

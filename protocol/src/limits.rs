@@ -16,9 +16,6 @@ pub const REQUEST_SECONDS_MAX: u64 = 30;
 pub const CLOCK_SKEW_SECONDS_MAX: u64 = 60;
 /// How long the portal remembers a signature to detect replays (SIGN-5).
 pub const REPLAY_SECONDS: u64 = 120;
-/// The time after which even a timestamp with maximum skew has expired: 2 · 60 + 1 seconds
-/// (SIGN-5).
-pub const REPLAY_WHOLE_SECONDS: u64 = 2 * CLOCK_SKEW_SECONDS_MAX + 1;
 
 /// Maximum JSON nesting depth. The top-level value has depth 1 (KEY-2).
 pub const JSON_DEPTH_MAX: usize = 32;
@@ -37,7 +34,7 @@ pub const DIAGNOSTICS_BYTES_MAX: usize = 128 * 1024;
 /// Longer retry delays are capped at this value (ANS-7).
 pub const RETRY_AFTER_SECONDS_MAX: u64 = 24 * 60 * 60;
 /// Shorter retry delays are raised to this value (ANS-7).
-pub const RETRY_AFTER_SECONDS_MIN: u64 = 1;
+pub(crate) const RETRY_AFTER_SECONDS_MIN: u64 = 1;
 /// Maximum number of attempts for a request that is rejected with 400 (ANS-2).
 pub const SAME_REQUEST_SENT_MAX: u32 = 3;
 
@@ -51,7 +48,7 @@ pub const LEASE_MARGIN_MS: u64 = 30_000;
 pub const LEASE_TIME_SCALE_MIN: f64 = 0.01;
 
 /// Maximum number of release keys compiled into an agent (UPD-4).
-pub const RELEASE_KEYS_MAX: usize = 2;
+pub(crate) const RELEASE_KEYS_MAX: usize = 2;
 /// Maximum number of signatures in a manifest's envelope. Larger envelopes are rejected, to bound
 /// the CPU time for verification.
 pub const MANIFEST_SIGNATURES_MAX: usize = 16;

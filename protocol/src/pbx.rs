@@ -39,7 +39,7 @@ crate::string_enum::schema!(
 
 impl ProtocolVersion {
     /// The lowest supported version.
-    pub const LOWEST: Self = Self(1);
+    pub(crate) const LOWEST: Self = Self(1);
     /// The version that this crate sends.
     pub const CURRENT: Self = Self(1);
 

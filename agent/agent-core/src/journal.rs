@@ -64,7 +64,7 @@ pub enum Resume {
 
 /// The first half of the resume table: decides how to resume a step that a crash interrupted
 /// (OPS-2, OPS-4).
-pub fn resume_action(work: &Work) -> Resume {
+pub(crate) fn resume_action(work: &Work) -> Resume {
     if work.is_destructive() && !mutant!("repeats-what-destroys") {
         Resume::Probe
     } else {
@@ -86,7 +86,7 @@ pub enum AfterProbe<D> {
 
 /// The second half of the resume table: decides how to continue a destructive step after a probe
 /// (OPS-4).
-pub fn after_probe<D>(evidence: Evidence<D>) -> AfterProbe<D> {
+pub(crate) fn after_probe<D>(evidence: Evidence<D>) -> AfterProbe<D> {
     match evidence {
         Evidence::NotStarted => AfterProbe::Run,
         Evidence::Completed(output) => AfterProbe::GoOn(output),

@@ -68,33 +68,33 @@ pub const SIGN_AGAIN_MS: u64 = 1_000;
 pub const RESTART_TURN_MS: u64 = 900_000;
 
 /// Consecutive clock corrections after which the agent backs off (ANS-5).
-pub const CLOCK_CORRECTIONS_MAX: u32 = 2;
+pub(crate) const CLOCK_CORRECTIONS_MAX: u32 = 2;
 /// Token rejections after which the agent becomes idle. The count is persisted (ENR-7).
-pub const TOKEN_REFUSALS_MAX: u32 = 3;
+pub(crate) const TOKEN_REFUSALS_MAX: u32 = 3;
 /// Process restarts during an operation after which the operation fails with `resume_limit`.
 pub const RESUMES_MAX: u32 = 10;
 /// Consecutive failed binary swaps after which the agent waits for the rollback timer (UPD-1).
-pub const SWAPS_MAX: u32 = 3;
+pub(crate) const SWAPS_MAX: u32 = 3;
 /// The maximum number of banned versions. The oldest is evicted first.
-pub const BANS_MAX: usize = 8;
+pub(crate) const BANS_MAX: usize = 8;
 /// How long a finished operation is remembered, counted in days on which the agent was running
 /// (OPS-7).
-pub const FINISHED_DAYS_MAX: u32 = 30;
+pub(crate) const FINISHED_DAYS_MAX: u32 = 30;
 /// The maximum number of finished operations that are remembered, regardless of age.
-pub const FINISHED_MAX: usize = 10_000;
+pub(crate) const FINISHED_MAX: usize = 10_000;
 /// The maximum total size of the stored results of finished operations. Beyond it, the oldest
 /// operations lose their results.
 pub const FINISHED_RESULT_BYTES_MAX: usize = 1024 * 1024;
 /// The maximum number of users whose access revocation is stored individually.
-pub const REVOCATIONS_MAX: usize = 1_000;
+pub(crate) const REVOCATIONS_MAX: usize = 1_000;
 /// The maximum duration of an access grant.
-pub const ACCESS_SECONDS_MAX: u64 = 24 * 60 * 60;
+pub(crate) const ACCESS_SECONDS_MAX: u64 = 24 * 60 * 60;
 /// The minimum duration of an access grant, which is the least that the Kubernetes API allows.
-pub const ACCESS_SECONDS_MIN: u64 = 10 * 60;
+pub(crate) const ACCESS_SECONDS_MIN: u64 = 10 * 60;
 /// Consecutive health checks that must pass before an upgrade is committed (OP-6).
-pub const HEALTH_PASSES: u32 = 3;
+pub(crate) const HEALTH_PASSES: u32 = 3;
 /// Failed preflight checks after which an upgrade fails, equivalent to five minutes (OP-5).
-pub const PREFLIGHT_LOOKS_MAX: u32 = 30;
+pub(crate) const PREFLIGHT_LOOKS_MAX: u32 = 30;
 /// The maximum size of one operation's log on the node. The oldest lines are dropped first.
 pub const OPERATION_LOG_BYTES_MAX: usize = 1024 * 1024;
 /// The maximum total size of the operation logs on the node. The oldest logs are dropped first.

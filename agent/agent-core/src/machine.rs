@@ -153,7 +153,7 @@ pub struct Wake {
 
 impl Wake {
     /// Returns the earliest wake. On a tie, the first in the array wins.
-    pub fn first_of<const N: usize>(wakes: [Option<Wake>; N]) -> Option<Wake> {
+    pub(crate) fn first_of<const N: usize>(wakes: [Option<Wake>; N]) -> Option<Wake> {
         let mut first: Option<Wake> = None;
         for wake in wakes {
             if let Some(wake) = wake

@@ -32,7 +32,7 @@ pub enum Work {
 
 impl Work {
     /// Whether the step stops or starts k3s, which interrupts this node's view of the cluster.
-    pub fn interrupts_k3s(&self) -> bool {
+    pub(crate) fn interrupts_k3s(&self) -> bool {
         match self {
             Self::Enrollment { step } => *step == EnrollStep::StartK3s,
             Self::Document { step, .. } => *step == DocumentStep::RestartK3s,

@@ -197,7 +197,7 @@ impl Client {
         }
         let settings = Settings {
             proxy,
-            answer_bytes_max: response_bytes_max,
+            response_bytes_max,
             ..Settings::default()
         };
         let reserved: Vec<_> = self

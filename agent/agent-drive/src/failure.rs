@@ -33,8 +33,11 @@ pub enum Failure {
     #[error("timed out while connecting")]
     TimedOutConnect,
     /// The connection broke after the request had begun.
-    #[error("{prefix}{0}", prefix = reset_prefix(.0))]
+    #[error("the connection broke: {0}")]
     Reset(io::Error),
+    /// A failure that only the Go client has. Most of them leave the connection open.
+    #[error("{0}")]
+    GoClient(ResponseError),
     /// The connection closed during the response, or a new connection closed before it.
     #[error("the connection closed before the response was complete")]
     ClosedEarly,
@@ -63,9 +66,8 @@ impl Failure {
             Failure::ClientFiles => Outcome::ClientFiles,
             Failure::Tls(_) => Outcome::Tls,
             Failure::TimedOutConnect => Outcome::TimedOutConnect,
-            Failure::Reset(error) => {
-                ResponseError::within(error).map_or(Outcome::Reset, ResponseError::outcome)
-            }
+            Failure::Reset(_) => Outcome::Reset,
+            Failure::GoClient(error) => error.outcome(),
             Failure::ClosedEarly => Outcome::ClosedEarly,
             Failure::StaleConnection => Outcome::StaleConnection,
             Failure::AnswerTooLarge => Outcome::AnswerTooLarge,
@@ -100,14 +102,6 @@ impl Failure {
             io::ErrorKind::UnexpectedEof => Failure::ClosedEarly,
             _ => Failure::Reset(cause),
         }
-    }
-}
-
-/// A [`ResponseError`] is a complete message, and most of them leave the connection open.
-fn reset_prefix(error: &io::Error) -> &'static str {
-    match ResponseError::within(error) {
-        Some(_) => "",
-        None => "the connection broke: ",
     }
 }
 

@@ -82,7 +82,7 @@ impl<M: Meter> HttpManager<M> {
             path: &checkin::last_access_path(service_id),
             headers,
             body: Bytes::new(),
-            patience: TimeoutMode::Whole,
+            timeout_mode: TimeoutMode::Whole,
         };
         match self.connection.exchange(exchange, &mut ()).await {
             Ok(response) => Ok(response.status),
@@ -123,7 +123,7 @@ where
             path: checkin::PATH,
             headers: self.headers(&request),
             body: Bytes::from(request.report.to_json(&self.other_daemons)),
-            patience: TimeoutMode::Whole,
+            timeout_mode: TimeoutMode::Whole,
         };
 
         let mut in_flight = InFlightCall::start(&mut self.meter, Endpoint::CheckIn, intended);

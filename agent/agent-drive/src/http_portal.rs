@@ -267,7 +267,7 @@ where
             path: &path,
             headers: headers(&request),
             body: Bytes::from(body),
-            patience: timeout_mode(endpoint),
+            timeout_mode: timeout_mode(endpoint),
         };
         if let Some(stamp) = &stamp
             && let Err(error) = self

@@ -27,7 +27,7 @@
 //!     path: "/",
 //!     headers: Default::default(),
 //!     body: Default::default(),
-//!     patience: TimeoutMode::Whole,
+//!     timeout_mode: TimeoutMode::Whole,
 //! };
 //! // This server is unavailable. The agent, not the transport, decides when to retry.
 //! let response = transport.connection().exchange(request, &mut ()).await?;

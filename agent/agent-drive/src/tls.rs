@@ -57,7 +57,7 @@ impl Trust {
     }
 
     /// Trusts the platform's authorities and those in a PEM text.
-    pub fn also_pem(text: &[u8]) -> Result<Self, TlsConfigError> {
+    pub(crate) fn also_pem(text: &[u8]) -> Result<Self, TlsConfigError> {
         parse_certificates(text).map(Trust::Also)
     }
 }
@@ -68,11 +68,6 @@ pub fn parse_certificates(text: &[u8]) -> Result<Vec<CertificateDer<'static>>, T
         Ok(certificates) => Ok(certificates),
         Err(error) => Err(TlsConfigError::Pem(error)),
     }
-}
-
-/// Checks a server's PEM certificate and key. Returns the reason if they are certainly unusable.
-pub fn key_pair_problem(certificate: &[u8], key: &[u8]) -> Option<&'static str> {
-    check_key_pair(certificate, key).map(KeyPairProblem::message)
 }
 
 /// Why a certificate and its key are unusable.
@@ -94,7 +89,7 @@ impl KeyPairProblem {
     }
 }
 
-/// Like [`key_pair_problem`], for a caller that decides on the problem.
+/// Checks a server's PEM certificate and key. Returns the problem if they are certainly unusable.
 pub fn check_key_pair(certificate: &[u8], key: &[u8]) -> Option<KeyPairProblem> {
     let Ok(chain) = parse_certificates(certificate) else {
         return Some(KeyPairProblem::NoCertificate);

@@ -53,7 +53,7 @@ use crate::{dns, tcp, tls};
 
 /// Ends the message of a [`Failure::StaleConnection`] whose likely cause is an idle timeout that
 /// the server did not announce.
-pub const NO_KEEP_ALIVE: &str = "the server announces no Keep-Alive timeout";
+pub(crate) const NO_KEEP_ALIVE: &str = "the server announces no Keep-Alive timeout";
 
 /// A request without `Accept-Encoding` accepts any coding, and the default client decodes none.
 const IDENTITY: HeaderValue = HeaderValue::from_static("identity");
@@ -76,11 +76,6 @@ impl Default for Timeouts {
             request: Duration::from_secs(limits::REQUEST_SECONDS_MAX),
         }
     }
-}
-
-/// Checks that a TCP connection can be opened within the connect timeout (WIRE-7). Sends no data.
-pub async fn check_reachable(host: &str, port: u16) -> io::Result<()> {
-    reachable_address(host, port).await.map(drop)
 }
 
 /// The first address of `host` that accepts a connection, for a client that can use only one.
@@ -107,7 +102,7 @@ pub struct Settings {
     /// An HTTP `CONNECT` proxy, such as `http://proxy:3128`. Used only for `https`.
     pub proxy: Option<Uri>,
     /// The size limit of a response body. A larger response is a failure (WIRE-2, CHK-10).
-    pub answer_bytes_max: usize,
+    pub response_bytes_max: usize,
 }
 
 impl Default for Settings {
@@ -115,7 +110,7 @@ impl Default for Settings {
         Self {
             time_outs: Timeouts::default(),
             proxy: None,
-            answer_bytes_max: limits::BODY_BYTES_MAX,
+            response_bytes_max: limits::BODY_BYTES_MAX,
         }
     }
 }
@@ -141,7 +136,7 @@ pub struct Exchange<'a> {
     /// The body, empty for a `GET`.
     pub body: Bytes,
     /// How the request timeout is applied.
-    pub patience: TimeoutMode,
+    pub timeout_mode: TimeoutMode,
 }
 
 /// An unparsed HTTP response with any status.
@@ -258,7 +253,7 @@ impl Transport {
             timeouts: settings.time_outs,
             proxy: settings.proxy,
             addresses: dns::Cache::default(),
-            response_bytes_max: settings.answer_bytes_max,
+            response_bytes_max: settings.response_bytes_max,
             idle_closes: IdleCloses::default(),
         };
         Ok(Self {
@@ -508,7 +503,7 @@ impl Connection {
     ) -> Result<RawResponse, Failure> {
         let limit = self.shared.timeouts.request;
         let timeout = RequestTimeout {
-            mode: exchange.patience,
+            mode: exchange.timeout_mode,
             deadline: Instant::now() + limit,
             limit,
         };
@@ -606,7 +601,7 @@ impl Connection {
 
     /// Simulates an exchange during a network partition: closes the connection and waits for the
     /// connect timeout.
-    pub async fn simulate_connect_timeout(&mut self) -> Failure {
+    pub(crate) async fn simulate_connect_timeout(&mut self) -> Failure {
         self.close();
         self.reset_usage();
         let timeouts = self.shared.timeouts;

@@ -227,7 +227,7 @@ impl<'a> Records<'a> {
     }
 
     /// Deletes the keys that are newer than `last`. On error, no keys are deleted.
-    pub fn forget_keys_after(&mut self, last: &KeyHandle) -> Result<(), StateError> {
+    pub(crate) fn forget_keys_after(&mut self, last: &KeyHandle) -> Result<(), StateError> {
         let mut identity_record = self.identity_record.clone();
         if let Some(at) = identity_record
             .keys
@@ -241,7 +241,7 @@ impl<'a> Records<'a> {
 
     /// Deletes all keys other than `handle`, except that keys needed to decrypt `still_needed` are
     /// only retired. On error, the backup may still have the deleted keys.
-    pub fn forget_keys_before(
+    pub(crate) fn forget_keys_before(
         &mut self,
         handle: &KeyHandle,
         still_needed: &[&Sealed],
@@ -299,7 +299,7 @@ impl<'a> Records<'a> {
 
     /// Whether an incoming value can be decrypted with the current keys or, during a rotation, the
     /// previous ones (SEAL-3).
-    pub fn can_decrypt(&self, sealed: &Sealed) -> bool {
+    pub(crate) fn can_decrypt(&self, sealed: &Sealed) -> bool {
         let mut keys = self
             .identity_record
             .keys
@@ -309,7 +309,7 @@ impl<'a> Records<'a> {
     }
 
     /// Decrypts a value with any stored key, including retired ones.
-    pub fn open_sealed(&self, sealed: &Sealed) -> Option<Secret> {
+    pub(crate) fn open_sealed(&self, sealed: &Sealed) -> Option<Secret> {
         let mut keys = self.identity_record.keys.iter();
         keys.find_map(|keys| keys.sealing().open(sealed).ok())
     }

@@ -129,7 +129,7 @@ impl StateDir {
 
     /// Whether an agent holds the lock, or `None` if `/proc/locks` is unavailable. This does not
     /// try to take the lock, which could make a starting agent fail.
-    pub fn is_locked(root: &Root) -> Option<bool> {
+    pub(crate) fn is_locked(root: &Root) -> Option<bool> {
         let Ok(state_dir) = fs::metadata(root.path(PATH)) else {
             return Some(false);
         };
@@ -152,7 +152,7 @@ impl StateDir {
     }
 
     /// Reserves space for one more record on a full disk. Returns whether the space is reserved.
-    pub fn reserve_space(&self) -> bool {
+    pub(crate) fn reserve_space(&self) -> bool {
         let file = self.path.join(RESERVE);
         if fs::metadata(&file).is_ok_and(|it| it.len() == RESERVE_BYTES) {
             return true;
@@ -181,7 +181,7 @@ impl StateDir {
 
     /// Like [`StateDir::record`], but parses the record. A record that `parse` rejects, for example
     /// one from another version, counts as corrupt.
-    pub fn parsed_record<T>(
+    pub(crate) fn parsed_record<T>(
         &self,
         name: &str,
         parse: impl Fn(&RawValue) -> serde_json::Result<T>,

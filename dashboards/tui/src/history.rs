@@ -14,10 +14,6 @@ pub(crate) const POINTS_MAX: usize = 600;
 #[derive(Debug, Clone)]
 pub(crate) struct Point {
     pub at: Micros,
-    /// Syncs that were due.
-    pub offered: u64,
-    /// Syncs that succeeded, if known.
-    pub done: Option<u64>,
     /// Latencies by endpoint.
     pub times: ByLabel<Endpoint, Times>,
     /// The generator's lateness.
@@ -33,15 +29,6 @@ pub(crate) struct Times {
     pub response: Option<Percentiles>,
     /// Measured from the first byte sent.
     pub service: Option<Percentiles>,
-}
-
-/// The kind of latency.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Time {
-    /// Measured from the scheduled start.
-    Response,
-    /// Measured from the first byte sent.
-    Service,
 }
 
 /// A charted percentile.
@@ -74,15 +61,6 @@ impl Quantile {
     }
 }
 
-impl Times {
-    pub(crate) const fn get(&self, time: Time) -> Option<Percentiles> {
-        match time {
-            Time::Response => self.response,
-            Time::Service => self.service,
-        }
-    }
-}
-
 /// The numbers of due and of successful syncs in the last second, for both protocols.
 pub(crate) fn syncs(snapshot: &Snapshot) -> (u64, Option<u64>) {
     let rates: [&Rate; 2] =
@@ -103,7 +81,6 @@ impl History {
         if self.0.len() == POINTS_MAX {
             self.0.pop_front();
         }
-        let (offered, succeeded) = syncs(snapshot);
         let times = snapshot.last_second.iter().map(|(endpoint, rate)| {
             let times = Times {
                 response: rate.response,
@@ -113,8 +90,6 @@ impl History {
         });
         self.0.push_back(Point {
             at: snapshot.at,
-            offered,
-            done: succeeded,
             times: times.collect(),
             lateness: snapshot.lateness,
             generator: snapshot.generator,

@@ -186,7 +186,7 @@ pub(crate) fn check_stdout(exit: Exit) -> Exit {
         Some(error) => {
             print_diagnostic(&StdoutError(error).to_string());
             match exit {
-                Exit::Held => Exit::Preflight,
+                Exit::Passed => Exit::Preflight,
                 worse => worse,
             }
         }

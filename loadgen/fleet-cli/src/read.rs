@@ -150,11 +150,6 @@ impl<'a> ScenarioLoader<'a> {
         read_source(&self.scenario.name)
     }
 
-    /// The parameters that the scenario declares.
-    pub fn parameter_names(&self) -> Result<BTreeSet<String>, LoadError> {
-        Parameters::declared(&self.scenario.name, &self.read_source()?).map_err(LoadError::Mistakes)
-    }
-
     /// Like [`Self::load`], with the text from [`Self::read_source`].
     pub fn load_source(&self, source: &str) -> Result<LoadedScenario, LoadError> {
         let (loaded, notes) = self.load_with_notes(source)?;

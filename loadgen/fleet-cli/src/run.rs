@@ -622,7 +622,7 @@ pub fn report_write_failure(
     let message = format!("{}: the {kind} was not written: {error}", file.display());
     print_diagnostic(&message);
     match decision.exit {
-        Exit::Held => Ending::PassNotStored {
+        Exit::Passed => Ending::PassNotStored {
             error: &message,
             reason: &decision.reason,
         }

@@ -3,7 +3,7 @@
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use fleet::live::shard::Shard;
+use fleet::live::serve_as_shard;
 use fleet::targets::embedded::EmbeddedPortal;
 use fleet::worker::Program;
 use results::Exit;
@@ -44,10 +44,10 @@ fn own_binary() -> PathBuf {
 /// If the process was not started by a run.
 pub fn work(options: WorkerOptions) -> Result<Exit, Usage> {
     let result = match options.part {
-        WorkerPart::Agents => Shard::serve_process(),
+        WorkerPart::Agents => serve_as_shard(),
         WorkerPart::Portal => EmbeddedPortal::serve_process(),
     };
-    result.map(|()| Exit::Held).map_err(|error| {
+    result.map(|()| Exit::Passed).map_err(|error| {
         Usage(format!(
             "{error}; `worker` is an internal command that `--shards` starts"
         ))

@@ -121,9 +121,9 @@ pub fn decide(outcomes: &[Check]) -> Decision {
         .count();
     let untested = outcomes.len() - passed - failed;
     let exit = match (passed, failed, untested) {
-        (_, 1.., _) => Exit::NotHeld,
-        (1.., _, 0) => Exit::Held,
-        _ => Exit::NothingToJudge,
+        (_, 1.., _) => Exit::Failed,
+        (1.., _, 0) => Exit::Passed,
+        _ => Exit::NoData,
     };
     Decision {
         exit,

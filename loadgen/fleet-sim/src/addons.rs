@@ -240,7 +240,7 @@ impl AddonsApi<'_> {
 
     /// Applies a first-start manifest as k3s does: resets the add-on's HelmChart to its initial
     /// content and keeps labels set by others.
-    pub fn apply_first_manifest(
+    pub(crate) fn apply_first_manifest(
         &mut self,
         addon: &AddonName,
         content: Fingerprint,
@@ -363,11 +363,6 @@ impl AddonsApi<'_> {
 
     pub fn objects(&self) -> impl Iterator<Item = &ObjectId> {
         self.addons.objects.keys()
-    }
-
-    /// The releases whose data, volumes and CRDs exist.
-    pub fn left_behind(&self) -> impl Iterator<Item = &Release> {
-        self.addons.releases.keys()
     }
 }
 

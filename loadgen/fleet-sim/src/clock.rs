@@ -101,7 +101,7 @@ impl<T> VirtualClock<T> {
 
     /// Pops the next event that is due by `until` and advances to its time. If there is none,
     /// advances to `until`.
-    pub fn next_by(&mut self, until: Monotonic) -> Option<T> {
+    pub(crate) fn next_by(&mut self, until: Monotonic) -> Option<T> {
         let queue = if self.near.peek() > self.far.peek() {
             &mut self.near
         } else {

@@ -226,7 +226,7 @@ impl SimCluster {
 
     /// Deletes the Nodes, other than `own`, that have sent no heartbeat since the API came up
     /// (OP-4).
-    pub fn forget_stale(&mut self, own: &NodeName) -> Result<Vec<NodeName>, ApiDown> {
+    pub(crate) fn forget_stale(&mut self, own: &NodeName) -> Result<Vec<NodeName>, ApiDown> {
         let up_since = self.up_since.ok_or(ApiDown)?;
         let stale: Vec<_> = self
             .data
@@ -344,7 +344,7 @@ impl SimCluster {
     }
 
     /// Registers a token that the caller generated. Returns `false` if the account does not exist.
-    pub fn issue_token(
+    pub(crate) fn issue_token(
         &mut self,
         account: &AccountName,
         token: Sha256Hex,
@@ -388,7 +388,7 @@ impl SimCluster {
     }
 
     /// Deletes a ServiceAccount if it exists.
-    pub fn delete_account(&mut self, name: &AccountName) -> Result<(), ApiDown> {
+    pub(crate) fn delete_account(&mut self, name: &AccountName) -> Result<(), ApiDown> {
         self.api()?.accounts.remove(name);
         Ok(())
     }
@@ -415,7 +415,8 @@ impl SimCluster {
     }
 
     /// Puts a pod under a disruption budget that allows no eviction.
-    pub fn guard_pod(&mut self, node: &NodeName, name: &str) {
+    #[cfg(test)]
+    pub(crate) fn guard_pod(&mut self, node: &NodeName, name: &str) {
         for pod in self.data.pods_of(node) {
             pod.guarded |= pod.name == name;
         }
@@ -444,7 +445,7 @@ impl SimCluster {
     }
 
     /// The next pod on a node that may be evicted.
-    pub fn next_to_evict(&mut self, node: &NodeName) -> Result<Option<String>, ApiDown> {
+    pub(crate) fn next_to_evict(&mut self, node: &NodeName) -> Result<Option<String>, ApiDown> {
         Ok(self
             .api()?
             .pods_of(node)
@@ -476,7 +477,7 @@ impl SimCluster {
     ///
     /// # Errors
     /// If the API is down or the node still sends heartbeats.
-    pub fn silent_node_uid(
+    pub(crate) fn silent_node_uid(
         &self,
         node: &NodeName,
         since: Monotonic,
@@ -517,7 +518,7 @@ impl SimCluster {
     }
 
     /// Whether a server other than `node` serves the API.
-    pub fn is_served_by_other(&self, node: &NodeName) -> bool {
+    pub(crate) fn is_served_by_other(&self, node: &NodeName) -> bool {
         self.serving.iter().any(|serving| serving != node)
     }
 }
@@ -560,13 +561,6 @@ impl SimCluster {
             return Err("the bucket returned 403 AccessDenied".to_owned());
         }
         Ok(self.bucket.objects.len() as u64)
-    }
-
-    /// Revokes an access key.
-    pub fn revoke_access_key(&mut self, access_key: &str) {
-        self.bucket
-            .revoked_keys
-            .insert(Sha256Hex::of(access_key.as_bytes()));
     }
 }
 

@@ -430,7 +430,7 @@ impl SimHost {
     }
 
     /// The number of durable effects of the last finished task. A crash can occur between any two.
-    pub fn last_effects(&self) -> u32 {
+    pub(crate) fn last_effects(&self) -> u32 {
         self.last_effects
     }
 

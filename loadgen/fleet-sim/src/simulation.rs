@@ -128,7 +128,7 @@ impl<O> Simulation<O> {
     /// Like [`Simulation::new`], with the given observer.
     pub fn with_observer(observer: O, settings: Settings, portal: Portal) -> Self {
         Self {
-            fault_table: FaultTable::new(&settings.troubles),
+            fault_table: FaultTable::new(&settings.random_faults),
             settings,
             clock: VirtualClock::default(),
             pools: pool::Pools::default(),

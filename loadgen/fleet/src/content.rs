@@ -70,7 +70,7 @@ use results::invariant::Invariant;
 use results::traffic::ContentKind;
 
 /// The agents' invariant that a secret in clear from the portal would violate too.
-pub const NO_SECRET_LEAK: u8 = Invariant::NoSecretLeak.number();
+pub(crate) const NO_SECRET_LEAK: u8 = Invariant::NoSecretLeak.number();
 
 const RELEASES_MAX: usize = 1_000;
 
@@ -177,7 +177,7 @@ impl Checker {
     }
 
     /// Prepares for an external portal. All checkers of a process share the `owners` of the first.
-    pub fn use_external(&mut self, owners: &mut Option<Owners>) {
+    pub(crate) fn use_external(&mut self, owners: &mut Option<Owners>) {
         self.owners = owners.get_or_insert_with(|| self.owners.clone()).clone();
         self.owners.search_opened();
         self.is_external = true;
@@ -188,7 +188,7 @@ impl Checker {
     }
 
     /// Sets the dialect in which the agents send their requests.
-    pub fn use_dialect(&mut self, dialect: &Dialect) {
+    pub(crate) fn use_dialect(&mut self, dialect: &Dialect) {
         self.dialect = dialect.clone();
     }
 
@@ -284,7 +284,7 @@ impl Checker {
     }
 
     /// Records that the run gave `template` to the portal. Must precede [`Self::document_set`].
-    pub fn add_template(&mut self, template: &Arc<Template>) {
+    pub(crate) fn add_template(&mut self, template: &Arc<Template>) {
         self.templates.push(Arc::clone(template));
         if self.has_several_clusters && !template.is_per_cluster() {
             self.findings.unchecked(Unchecked::SharedDocument);
@@ -292,7 +292,7 @@ impl Checker {
     }
 
     /// Records the generation that the portal gave the latest template in this agent's cluster.
-    pub fn document_set(&mut self, agent: usize, generation: Generation) {
+    pub(crate) fn document_set(&mut self, agent: usize, generation: Generation) {
         let history = &mut self.agents[agent];
         let context = documents::Context {
             name: &history.name,
@@ -474,7 +474,7 @@ impl Checker {
 }
 
 /// The parts of a release that a scenario sets.
-pub fn release_summary(manifest: &Manifest) -> Value {
+pub(crate) fn release_summary(manifest: &Manifest) -> Value {
     let addons: Value = manifest
         .addons
         .iter()
@@ -485,7 +485,7 @@ pub fn release_summary(manifest: &Manifest) -> Value {
 
 /// The invariants that the embedded portal violates on purpose in this scenario. Its responses do
 /// not show whether a fault changed them.
-pub fn violated_by_faults(scenario: &Scenario) -> Vec<Invariant> {
+pub(crate) fn violated_by_faults(scenario: &Scenario) -> Vec<Invariant> {
     let affected = |fault: &Fault| match fault.response_change() {
         ResponseChange::Document => &[
             Invariant::DocumentContent,

@@ -1,7 +1,7 @@
 //! Load tests over real connections.
 //!
 //! [`run`] checks and prepares a run. The coordinator then drives the timeline over one or more
-//! [`shard`]s, in which each agent runs on a simulated [`node`].
+//! shards, in which each agent runs on a simulated node.
 
 mod agent;
 mod assembly;
@@ -17,7 +17,7 @@ mod observer;
 #[cfg(feature = "portal")]
 mod processes;
 pub mod run;
-pub mod shard;
+pub(crate) mod shard;
 mod shard_handle;
 mod shared_worker;
 mod user_requests;
@@ -26,4 +26,5 @@ pub use crate::live::calibration::measure_resources;
 pub use crate::live::observer::{ObserveOptions, Observer};
 #[cfg(feature = "portal")]
 pub use crate::live::processes::prepare_with_build;
+pub use crate::live::shard::serve_as_shard;
 pub use crate::live::user_requests::FaultControl;

@@ -82,7 +82,7 @@ pub fn reset_rss_peak() {
 }
 
 /// The CPU time of this process in microseconds, including threads that have exited.
-pub fn process_cpu_us() -> u64 {
+pub(crate) fn process_cpu_us() -> u64 {
     cpu_us_of(ClockId::ProcessCPUTime)
 }
 
@@ -151,7 +151,7 @@ pub fn rss_bytes() -> u64 {
 
 /// The resident memory of this process that files back, mostly its code. All processes of a run
 /// share it, and the kernel can reclaim it.
-pub fn file_backed_bytes() -> u64 {
+pub(crate) fn file_backed_bytes() -> u64 {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     kilobytes(&status, "RssFile:") * 1024
 }
@@ -174,7 +174,7 @@ pub fn open_files() -> u64 {
 
 /// The memory that is available without swapping and within the limits of this process's cgroups,
 /// if the kernel reports it.
-pub fn memory_bytes_available() -> Option<u64> {
+pub(crate) fn memory_bytes_available() -> Option<u64> {
     let text = fs::read_to_string("/proc/meminfo").ok()?;
     let on_machine = Some(kilobytes(&text, "MemAvailable:") * 1024).filter(|bytes| *bytes > 0);
     let read = |path: &str| fs::read_to_string(path).ok();
@@ -200,7 +200,7 @@ pub(crate) fn has_huge_pages() -> bool {
 
 /// The cores that this process can use. Unlike the number of CPUs, this does not round the quota of
 /// a cgroup.
-pub fn cores_available() -> f64 {
+pub(crate) fn cores_available() -> f64 {
     let machine = contention::Contention::read();
     match machine.throttling {
         Some(limit) => limit.cores.min(machine.cores.max(1).into()),
@@ -245,7 +245,7 @@ fn reserve_descriptors(count: u64) {
 }
 
 /// Whether all of 127.0.0.0/8 can be a source address. macOS has only 127.0.0.1.
-pub fn has_loopback_range() -> bool {
+pub(crate) fn has_loopback_range() -> bool {
     static HAS_RANGE: LazyLock<bool> = LazyLock::new(|| {
         !UdpSocket::bind("127.1.2.3:0")
             .is_err_and(|it| it.kind() == io::ErrorKind::AddrNotAvailable)
@@ -260,7 +260,7 @@ pub fn files_limit() -> u64 {
 }
 
 /// Describes the machine for the result.
-pub fn host_info() -> HostInfo {
+pub(crate) fn host_info() -> HostInfo {
     let system = rustix::system::uname();
     let text = |bytes: &std::ffi::CStr| bytes.to_string_lossy().into_owned();
 

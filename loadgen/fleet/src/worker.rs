@@ -71,7 +71,6 @@ pub trait Command<W>: Send {
 }
 
 /// Defines a worker's command enum, with one variant for each [`Command`].
-#[macro_export]
 macro_rules! worker_commands {
     ($(#[$doc:meta])* $visibility:vis enum $Commands:ident of $Worker:ty { $($Command:ident),+ $(,)? }) => {
         $(#[$doc])*
@@ -97,7 +96,7 @@ macro_rules! worker_commands {
         }
     };
 }
-pub use worker_commands;
+pub(crate) use worker_commands;
 
 /// A worker's process did not start.
 #[derive(Debug, thiserror::Error)]
@@ -121,7 +120,7 @@ pub struct WorkerLost {
 
 impl WorkerLost {
     /// The error for an unresponsive worker of `shard`.
-    pub fn in_shard(shard: usize, reason: &str) -> Self {
+    pub(crate) fn in_shard(shard: usize, reason: &str) -> Self {
         Self {
             worker: format!("shard {shard}"),
             reason: reason.to_owned(),

@@ -99,9 +99,9 @@ impl Outcome {
     /// ```
     pub fn verdict(&self) -> Verdict {
         match self.decision.exit {
-            Exit::Held => Verdict::Pass,
-            Exit::NotHeld | Exit::Broken => Verdict::Fail,
-            Exit::NothingToJudge => Verdict::NoData,
+            Exit::Passed => Verdict::Pass,
+            Exit::Failed | Exit::Broken => Verdict::Fail,
+            Exit::NoData => Verdict::NoData,
             Exit::Overloaded => Verdict::Overloaded,
             Exit::Usage | Exit::Preflight | Exit::Interrupted => Verdict::Aborted,
         }

@@ -113,7 +113,7 @@ pub(super) fn check(options: Options) -> Result<Exit, Usage> {
         rule: case.rule,
         summary: case.summary,
     }) else {
-        return Ok(Exit::Held);
+        return Ok(Exit::Passed);
     };
     table.declarations = declarations;
 

@@ -169,13 +169,13 @@ impl Table {
 
         let mut decision = decide(&counted);
         if counted.is_empty() && !self.entries.is_empty() {
-            decision.exit = Exit::Held;
+            decision.exit = Exit::Passed;
         }
         let cannot_enroll = self
             .results()
             .any(|(case, entry)| case.id == "enroll" && entry.verdict() == Verdict::Fail);
-        if decision.exit == Exit::Held && cannot_enroll {
-            decision.exit = Exit::NothingToJudge;
+        if decision.exit == Exit::Passed && cannot_enroll {
+            decision.exit = Exit::NoData;
             decision.reason += ", no agent enrolled";
         }
 
@@ -278,8 +278,8 @@ impl Table {
                 .map(|_| (har_name(case, 1), &entry.outcome.exchanges[..])),
         });
         let verdict = match decision.exit {
-            Exit::Held => Verdict::Pass,
-            Exit::NotHeld => Verdict::Fail,
+            Exit::Passed => Verdict::Pass,
+            Exit::Failed => Verdict::Fail,
             _ => Verdict::NoData,
         };
         let about = format!("Not covered: {not_covered}.");

@@ -172,17 +172,17 @@ impl Sweep<'_> {
         };
         // Store the result of the first failing seed only.
         let file = result
-            .filter(|_| decision.exit != Exit::Held && !self.has_result)
+            .filter(|_| decision.exit != Exit::Passed && !self.has_result)
             .and_then(|result| self.store_result(seed, &result));
         if self.options.output.json {
             let output = decision_json(&decision, file.as_deref());
             print_seed_json(output, self.options, seed);
-        } else if decision.exit != Exit::Held {
+        } else if decision.exit != Exit::Passed {
             let line = decision.line().unwrap_or_default();
             let repeat = repeat_command(self.options, seed);
             print_line(&format!("seed {seed}: {line}; again: {repeat}"));
         }
-        if decision.exit == Exit::Held && !caveats.is_empty() {
+        if decision.exit == Exit::Passed && !caveats.is_empty() {
             self.qualified += 1;
             self.first_qualified
                 .get_or_insert_with(|| format!("seed {seed}: {}", caveats.join("; ")));
@@ -214,7 +214,7 @@ impl Sweep<'_> {
             self.decisions.interrupt(&progress);
         }
         let mut decision = self.decisions.decide();
-        if decision.exit == Exit::Held {
+        if decision.exit == Exit::Passed {
             if !self.options.faults.fault.is_empty() {
                 decision.reason += " (changed by hand, with --fault)";
             }

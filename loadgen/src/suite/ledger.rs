@@ -92,7 +92,7 @@ impl<'a> Ledger<'a> {
 
     pub(super) fn progress(&self) -> String {
         let ended = self.outcomes.iter().flatten();
-        let failed = ended.clone().filter(|it| it.decision.exit != Exit::Held);
+        let failed = ended.clone().filter(|it| it.decision.exit != Exit::Passed);
         format!(
             "runs finished: {} of {}, {} did not pass",
             ended.count(),
@@ -164,7 +164,7 @@ impl<'a> Ledger<'a> {
         for (index, outcome) in self.outcomes.iter().flatten().enumerate() {
             self.print_notes(index, &outcome.notes);
             self.print_notes(index, &outcome.conclusion.remarks);
-            if !matches!(outcome.decision.exit, Exit::Held | Exit::Interrupted) {
+            if !matches!(outcome.decision.exit, Exit::Passed | Exit::Interrupted) {
                 self.print_notes(index, &[format!("to repeat: {}", self.commands[index])]);
             }
         }

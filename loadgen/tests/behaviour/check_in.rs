@@ -43,8 +43,8 @@ fn variants() -> impl Iterator<Item = (&'static str, String, Exit)> {
         let text = scenario::shipped::find(name).unwrap().text;
         let (before, after) = text.rsplit_once(correct).unwrap();
         [
-            (name, text.to_owned(), Exit::Held),
-            (name, [before, faulty, after].concat(), Exit::NotHeld),
+            (name, text.to_owned(), Exit::Passed),
+            (name, [before, faulty, after].concat(), Exit::Failed),
         ]
     })
 }
@@ -104,7 +104,7 @@ fn accelerated(text: &str) -> String {
 #[test]
 fn shipped_scenarios_and_faulty_variants_match_live_runs() {
     // One half at a time, because a starved live run misses check-ins.
-    for half in [Exit::Held, Exit::NotHeld] {
+    for half in [Exit::Passed, Exit::Failed] {
         std::thread::scope(|scope| {
             for (name, text, exit) in variants().filter(|(_, _, exit)| *exit == half) {
                 scope.spawn(move || {
@@ -170,7 +170,7 @@ profile = "faithful"
 [[expect]]
 share = { endpoint = "check-in", outcome = "too_many_requests", at_least = 1.0, from = "2m" }
 "#;
-    let result = simulate(scenario, &[], Exit::Held);
+    let result = simulate(scenario, &[], Exit::Passed);
     assert_eq!(check_ins(&result, Outcome::Status4xx), 10);
 }
 
@@ -196,7 +196,7 @@ do = "clear_faults"
 [[expect]]
 enrolled = { exactly = "all" }
 "#;
-    let result = simulate(scenario, &[], Exit::Held);
+    let result = simulate(scenario, &[], Exit::Passed);
     assert_eq!(check_ins(&result, Outcome::ClosedEarly), 5);
     assert_eq!(check_ins(&result, Outcome::TimedOutAnswer), 0);
 }
@@ -249,7 +249,8 @@ count = { endpoint = "sync", outcome = "ok", at_least = 50 }
 
 #[test]
 fn mixed_fleet_matches_live_run() {
-    let (live, simulated) = run_live_and_simulated(&format!("{MIXED}{DOCUMENT}"), &[], Exit::Held);
+    let (live, simulated) =
+        run_live_and_simulated(&format!("{MIXED}{DOCUMENT}"), &[], Exit::Passed);
     assert_same_verdicts("mixed", &live, &simulated);
     for result in [live, simulated] {
         assert_eq!(result.fleet.crashes, 20);
@@ -263,7 +264,11 @@ fn digest_depends_on_seed_but_not_on_wire_or_trace() {
     let hosts_only = scenario::shipped::find("manager-outage").unwrap().text;
     for scenario in [hosts_only, &format!("{MIXED}{DOCUMENT}")] {
         let digest = |extra: &[&str]| {
-            let result = simulate(scenario, &[&["--agents", "20"], extra].concat(), Exit::Held);
+            let result = simulate(
+                scenario,
+                &[&["--agents", "20"], extra].concat(),
+                Exit::Passed,
+            );
             result
                 .notes
                 .iter()
@@ -302,7 +307,7 @@ expect = [{ convergence = { share = 1.0, within = "4s" } }]
 #[test]
 fn documents_and_sites_reach_one_population_and_hosts_crash() {
     let (live, simulated) =
-        run_live_and_simulated(&format!("{CANARIES}{DOCUMENT}"), &[], Exit::Held);
+        run_live_and_simulated(&format!("{CANARIES}{DOCUMENT}"), &[], Exit::Passed);
     for result in [live, simulated] {
         let targets: Vec<u64> = result
             .timeline

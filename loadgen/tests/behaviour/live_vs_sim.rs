@@ -25,7 +25,7 @@ convergence = { share = 1.0, within = "3s" }
 [[expect]]
 count = { endpoint = "sync", outcome = "ok", at_least = 100 }
 "#,
-        Exit::Held,
+        Exit::Passed,
     ),
     (
         "operations",
@@ -41,7 +41,7 @@ operations = { kind = "snapshot.save", state = "succeeded", exactly = "all" }
 [[expect]]
 results = { once = "all" }
 "#,
-        Exit::Held,
+        Exit::Passed,
     ),
     (
         "outage",
@@ -54,7 +54,7 @@ count = { endpoint = "sync", outcome = "connect_refused", at_least = 10 }
 [[expect]]
 recovery = { after = "2s", share = 1.0, within = "1900ms" }
 "#,
-        Exit::Held,
+        Exit::Passed,
     ),
     (
         "refusals",
@@ -67,7 +67,7 @@ share = { endpoint = "sync", outcome = "ok", at_least = 0.99 }
 [[expect]]
 retries = { endpoint = "sync", at_most = 2 }
 "#,
-        Exit::NotHeld,
+        Exit::Failed,
     ),
     (
         "wires",
@@ -90,7 +90,7 @@ count = { endpoint = "sync", outcome = "closed_early", at_least = 5 }
 count = { endpoint = "sync", outcome = "broken_answer", at_least = 5 }
 "#,
         // One of the rules never triggers.
-        Exit::NothingToJudge,
+        Exit::NoData,
     ),
     (
         "nobody",
@@ -100,7 +100,7 @@ count = { endpoint = "manifest", outcome = "not_found", exactly = 0 }
 [[expect]]
 staleness = { at_most = "1ms" }
 "#,
-        Exit::NotHeld,
+        Exit::Failed,
     ),
 ];
 

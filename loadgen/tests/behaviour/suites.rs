@@ -271,7 +271,7 @@ fn earlier_results_never_count_and_other_files_stay() {
     call(&dir, "sim tests --out out").assert_verdict(0, "PASS");
     assert_eq!(files_named(&dir, ".xml"), ["out/junit.xml"]);
     assert_eq!(files_named(&dir, "/result.json"), ["out/a/result.json"]);
-    assert_eq!(exits(&dir), [Exit::Held]);
+    assert_eq!(exits(&dir), [Exit::Passed]);
     assert_eq!(read(&dir, "out/b/notes.txt"), "mine");
 
     call(&dir, "sim tests/a.toml --out out").assert_verdict(0, "PASS");
@@ -404,7 +404,7 @@ fn signal_keeps_the_finished_live_runs_and_starts_no_more() {
         let mut suite = RunningProcess::start(&mut dir.loadgen(&["run", "tests", "--out", "out"]));
         suite.wait_for_line("run 2 of 3");
         // A suite that is killed now must not leave a PASS either.
-        let unfinished = [Exit::Held, Exit::Interrupted, Exit::Interrupted];
+        let unfinished = [Exit::Passed, Exit::Interrupted, Exit::Interrupted];
         assert_eq!(exits(&dir), unfinished);
         suite.signal(signal);
 
@@ -479,7 +479,7 @@ fn running_suite_keeps_its_directory_and_a_kill_keeps_its_failures() {
     suite.signal("-KILL");
     suite.wait();
 
-    assert_eq!(exits(&dir), [Exit::NotHeld, Exit::Interrupted]);
+    assert_eq!(exits(&dir), [Exit::Failed, Exit::Interrupted]);
     assert!(read(&dir, "out/junit.xml").contains("<failure"));
     assert!(read(&dir, "out/report.html").contains("href=\"a/report.html\""));
     // The lock ends with its process.

@@ -461,14 +461,14 @@ impl RequestFaults {
     }
 
     /// Whether a fault will tamper with the Manager's snapshot.
-    pub fn has_snapshot_fault(&self) -> bool {
+    pub(crate) fn has_snapshot_fault(&self) -> bool {
         self.applied_faults()
             .any(|fault| matches!(fault, Fault::Snapshot(_)))
     }
 
     /// Calls `tamper` for each snapshot fault. The callback returns whether it changed the
     /// response.
-    pub fn tamper_with_snapshot(
+    pub(crate) fn tamper_with_snapshot(
         &mut self,
         portal: &Portal,
         mut tamper: impl FnMut(Snapshot) -> bool,

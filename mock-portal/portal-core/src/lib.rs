@@ -53,8 +53,9 @@ mod sender_checks;
 mod shard;
 
 pub use crate::base_path::{CONTROL_BASE_PATH, lacks_base_path, unknown_call_detail};
+pub use crate::portal::settings::{RateLimit, RateLimits, Settings};
 pub use known_secrets::KnownSecrets;
-pub use portal::{Portal, RateLimit, RateLimits, Settings};
+pub use portal::Portal;
 pub use releases::first_release;
 pub use request::{Body, PortalNow, RawRequest, TypedCall};
 pub use response::{Content, EncodedResponse, Explanation, NearMiss, PortalResponse, Rejection};

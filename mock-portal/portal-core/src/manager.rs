@@ -50,7 +50,7 @@ const REJECTIONS_MAX: u32 = 10;
 pub struct ManagerSettings {
     /// Trust `X-Forwarded-For` and `X-Real-IP` for the client address. Any client can then claim to
     /// be local.
-    pub believes_forwarded: bool,
+    pub trusts_forwarded: bool,
     /// Compare `If-None-Match` byte for byte. Otherwise it is parsed as in RFC 9110, with lists,
     /// weak tags and `*`.
     pub compares_bytes: bool,
@@ -71,7 +71,7 @@ impl ManagerSettings {
     pub fn of(profile: Profile) -> Self {
         let is_faithful = profile == Profile::Faithful;
         Self {
-            believes_forwarded: is_faithful,
+            trusts_forwarded: is_faithful,
             compares_bytes: is_faithful,
             refusals_max: (profile != Profile::Friendly).then_some(REJECTIONS_MAX),
             locks_out_addresses: is_faithful,
@@ -83,7 +83,7 @@ impl ManagerSettings {
     /// Describes the enabled behaviours that another Manager might not share, one per line.
     pub fn describe(&self) -> Vec<String> {
         let mut lines = Vec::new();
-        if self.believes_forwarded {
+        if self.trusts_forwarded {
             lines.push(
                 "the Manager trusts X-Forwarded-For and X-Real-IP from any client".to_owned(),
             );

@@ -6,7 +6,7 @@
 //! on the agent's state is decided in a single critical section, in the order of SIGN-6.
 
 mod access;
-mod settings;
+pub(crate) mod settings;
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -28,7 +28,7 @@ use protocol::time::Timestamp;
 use protocol::verified::{SignedManifest, sign_manifest};
 use scenario::fault::FaultRules;
 
-pub(crate) use self::settings::{RateLimit, RateLimits, Seal, Settings};
+pub(crate) use self::settings::{RateLimit, Seal, Settings};
 use crate::checks::{self, BodyError, RoutedRequest, SignatureHeaders, VerifiedRequest};
 use crate::clock::{ClockSetting, PortalInstant};
 use crate::control::Control;

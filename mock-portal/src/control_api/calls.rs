@@ -599,7 +599,7 @@ pub const CALLS: &[Call] = &[
 
 impl Call {
     /// Returns whether the call checks an assertion, and responds with 409 if it fails.
-    pub fn is_assertion(&self) -> bool {
+    pub(crate) fn is_assertion(&self) -> bool {
         matches!(self.path, "/journal/verify" | "/journal/wait")
     }
 

@@ -58,7 +58,7 @@ pub struct ControlApi {
     pub manager: Arc<Manager>,
     pub clock: Clock,
     /// Must be refreshed when fault rules change, because they can close the agent port.
-    pub doors: Arc<ConnectionGate>,
+    pub connection_gates: Arc<ConnectionGate>,
     /// The token that every call must present. May be `None` only on a loopback address.
     pub token: Option<LabToken>,
     pub journal: Arc<Journal>,
@@ -301,7 +301,7 @@ impl ControlApi {
             proxied.reset();
         }
         if call.verb != Verb::Get {
-            self.doors.refresh();
+            self.connection_gates.refresh();
         }
         drop(closed);
         self.persist_and_respond(output).await

@@ -199,7 +199,7 @@ mod tests {
         response
             .extensions_mut()
             .insert(Script::from_faults(faults).expect("the faults are wire faults"));
-        progress.request_answered(&mut response);
+        progress.response_sent(&mut response);
 
         let started_at = Instant::now();
         let server_task = async move {

@@ -22,7 +22,7 @@ fn lab(token: Option<LabToken>) -> Router {
     let portal = Arc::new(Portal::new(Settings::of_seed(7)));
     let clock = Clock::start();
     router(Arc::new(ControlApi {
-        doors: Arc::new(ConnectionGate::new(Arc::clone(&portal), clock, false)),
+        connection_gates: Arc::new(ConnectionGate::new(Arc::clone(&portal), clock, false)),
         manager: manager(&portal),
         portal,
         clock,

@@ -24,7 +24,7 @@ use super::client::{Agent, address, exchange, post, read_response, server, token
 pub(crate) fn lab(harness: &Harness) -> Router {
     let clock = Clock::start();
     router(Arc::new(ControlApi {
-        doors: Arc::new(ConnectionGate::new(
+        connection_gates: Arc::new(ConnectionGate::new(
             Arc::clone(&harness.portal),
             clock,
             false,

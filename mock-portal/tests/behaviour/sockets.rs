@@ -437,7 +437,7 @@ async fn stalled_head_times_out_but_idle_connection_stays_open() {
         head: Duration::from_millis(100),
         idle: TEST_TIMEOUT,
     };
-    let running = server(|config| config.patience = timeouts).await;
+    let running = server(|config| config.timeouts = timeouts).await;
     let mut quiet = TcpStream::connect(address(&running.agents_url))
         .await
         .unwrap();
@@ -460,7 +460,7 @@ async fn stalled_head_times_out_but_idle_connection_stays_open() {
 
     let with_tls = server(|config| {
         with_tls(config);
-        config.patience = timeouts;
+        config.timeouts = timeouts;
     })
     .await;
     let mut silent = TcpStream::connect(address(&with_tls.agents_url))
@@ -517,7 +517,7 @@ async fn shutdown_finishes_only_in_flight_requests() {
 #[tokio::test]
 async fn idle_connection_is_closed_gracefully() {
     let idle = Duration::from_millis(100);
-    let running = server(|config| config.patience.idle = idle).await;
+    let running = server(|config| config.timeouts.idle = idle).await;
     let mut stream = TcpStream::connect(address(&running.agents_url))
         .await
         .unwrap();

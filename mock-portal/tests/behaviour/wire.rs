@@ -58,7 +58,7 @@ impl FaultServer {
         let connections = Arc::new(Connections::default());
         let listener_config = ListenerConfig {
             tls: certificate.map(|certificate| certificate.server_config().unwrap()),
-            patience: ConnectionTimeouts::default(),
+            timeouts: ConnectionTimeouts::default(),
             connections: Arc::clone(&connections),
             faults: connection_faults,
         };
@@ -79,7 +79,7 @@ impl FaultServer {
                     {
                         response.extensions_mut().insert(script);
                     }
-                    progress.request_answered(&mut response);
+                    progress.response_sent(&mut response);
                     Ok::<_, Infallible>(response)
                 }
             })

@@ -180,17 +180,7 @@ pub enum ParamsError {
     Shape { why: JsonError },
 }
 
-impl OperationOffer {
-    /// The optional parameters of a `node.drain`.
-    pub fn drain_options(&self) -> Result<DrainOptions, JsonError> {
-        json::parse(self.params.get().as_bytes())
-    }
-
-    /// The optional parameters of a `node.drain` that control its evictions.
-    pub fn eviction_options(&self) -> Result<EvictionOptions, JsonError> {
-        json::parse(self.params.get().as_bytes())
-    }
-}
+impl OperationOffer {}
 
 /// The parameters of a kind that has none: `{}`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]

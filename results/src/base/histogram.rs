@@ -205,7 +205,7 @@ impl Histogram {
     }
 
     /// The number of samples below `limit`, to three significant digits.
-    pub fn count_below(&self, limit: Micros) -> u64 {
+    pub(crate) fn count_below(&self, limit: Micros) -> u64 {
         self.sum_below(counter_index(limit))
     }
 

@@ -116,7 +116,7 @@ impl Conclusion {
     /// its sentence.
     pub fn add_note(&mut self, exit: Exit, note: &str) {
         let longer = format!("{}; {note}", self.sentence);
-        if exit == Exit::Held && Self::fits(exit, &longer) {
+        if exit == Exit::Passed && Self::fits(exit, &longer) {
             self.sentence = longer;
         } else {
             self.remarks.insert(0, format!("note: {note}"));

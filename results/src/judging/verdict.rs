@@ -30,11 +30,9 @@ string_enum! {
     /// The exit status of a command that runs a scenario.
     pub enum Exit ("exit") {
         /// 0: all expectations were met.
-        // An expectation "holds" if it passes, so this is the status of a PASS.
-        Held = "held",
+        Passed = "held",
         /// 1: an expectation failed.
-        // "Not held" means failed.
-        NotHeld = "not_held",
+        Failed = "not_held",
         /// 2: invalid arguments or an invalid scenario. Nothing ran.
         Usage = "usage",
         /// 3: the generator could not keep up.
@@ -42,11 +40,10 @@ string_enum! {
         /// 4: the preflight check failed, or the portal never responded.
         Preflight = "preflight",
         /// 5: there was no data to evaluate.
-        // To "judge" is to evaluate. This is the status of NO_DATA.
-        NothingToJudge = "nothing_to_judge",
+        NoData = "nothing_to_judge",
         /// 6: inconsistent request counters, a violated invariant, or two agents with the same
         /// identity.
-        // A "broken" invariant is a violated one. The verdict is FAIL, as for `NotHeld`.
+        // A "broken" invariant is a violated one. The verdict is FAIL, as for `Failed`.
         Broken = "broken",
         /// 130: the run was interrupted, and the report is partial.
         Interrupted = "interrupted",
@@ -57,12 +54,12 @@ impl Exit {
     /// The process exit code.
     pub const fn code(self) -> u8 {
         match self {
-            Exit::Held => 0,
-            Exit::NotHeld => 1,
+            Exit::Passed => 0,
+            Exit::Failed => 1,
             Exit::Usage => 2,
             Exit::Overloaded => 3,
             Exit::Preflight => 4,
-            Exit::NothingToJudge => 5,
+            Exit::NoData => 5,
             Exit::Broken => 6,
             Exit::Interrupted => 130,
         }
@@ -72,16 +69,16 @@ impl Exit {
     pub fn worst(exits: impl IntoIterator<Item = Self>) -> Self {
         let exits: Vec<_> = exits.into_iter().collect();
         let worst = PRECEDENCE.into_iter().find(|exit| exits.contains(exit));
-        worst.unwrap_or(Self::Held)
+        worst.unwrap_or(Self::Passed)
     }
 
     /// The corresponding verdict, or `None` if nothing ran.
     pub const fn verdict(self) -> Option<Verdict> {
         match self {
-            Exit::Held => Some(Verdict::Pass),
-            Exit::NotHeld | Exit::Broken => Some(Verdict::Fail),
+            Exit::Passed => Some(Verdict::Pass),
+            Exit::Failed | Exit::Broken => Some(Verdict::Fail),
             Exit::Overloaded => Some(Verdict::Overloaded),
-            Exit::NothingToJudge => Some(Verdict::NoData),
+            Exit::NoData => Some(Verdict::NoData),
             Exit::Preflight | Exit::Interrupted => Some(Verdict::Aborted),
             Exit::Usage => None,
         }
@@ -118,8 +115,8 @@ pub(crate) const PRECEDENCE: [Exit; 7] = [
     Exit::Preflight,
     Exit::Broken,
     Exit::Overloaded,
-    Exit::NotHeld,
-    Exit::NothingToJudge,
+    Exit::Failed,
+    Exit::NoData,
 ];
 
 impl Decision {
@@ -150,8 +147,8 @@ mod tests {
             (Exit::Preflight, 4, Some("ABORTED why")),
             (Exit::Broken, 6, Some("FAIL why")),
             (Exit::Overloaded, 3, Some("OVERLOADED why")),
-            (Exit::NotHeld, 1, Some("FAIL why")),
-            (Exit::NothingToJudge, 5, Some("NO_DATA why")),
+            (Exit::Failed, 1, Some("FAIL why")),
+            (Exit::NoData, 5, Some("NO_DATA why")),
         ];
         for bits in 0..128_u8 {
             let present = (0..7).filter(|index| bits & (1 << index) != 0);
@@ -160,7 +157,7 @@ mod tests {
                 exit: Exit::worst(rows.iter().rev().map(|(exit, ..)| *exit)),
                 reason: "why".to_owned(),
             };
-            let passed = (Exit::Held, 0, Some("PASS why"));
+            let passed = (Exit::Passed, 0, Some("PASS why"));
             let (_, code, line) = *rows.first().unwrap_or(&passed);
             assert_eq!(decision.exit.code(), code, "{rows:?}");
             assert_eq!(decision.line().as_deref(), line, "{rows:?}");

@@ -326,19 +326,6 @@ fn format_outcomes(snapshot: &Snapshot, statuses: &ErrorStatuses) -> String {
     text
 }
 
-/// Counts the expectations by verdict: `1 FAILED, 3 passed, 1 pending`, or
-/// `none failed, 5 pending`.
-pub fn format_verdict_counts(evaluations: &[Evaluation]) -> String {
-    let mut parts = verdict_counts(evaluations);
-    if !evaluations
-        .iter()
-        .any(|it| matches!(it.verdict, Verdict::Fail | Verdict::Pass))
-    {
-        parts.insert(0, "none failed".to_owned());
-    }
-    parts.join(", ")
-}
-
 fn verdict_counts(evaluations: &[Evaluation]) -> Vec<String> {
     let count = |verdict: Verdict| evaluations.iter().filter(|j| j.verdict == verdict).count();
     let mut parts = Vec::new();

@@ -330,17 +330,17 @@ fn findings(result: &RunResult) -> Vec<(Exit, String)> {
         "no request was answered",
     );
     add_finding(
-        Exit::NotHeld,
+        Exit::Failed,
         has_verdict(result, Verdict::Fail),
         "an expectation failed",
     );
     add_finding(
-        Exit::NothingToJudge,
+        Exit::NoData,
         has_unchecked_invariant(result),
         "a required invariant was never checked",
     );
     add_finding(
-        Exit::NothingToJudge,
+        Exit::NoData,
         result.stopped.is_some(),
         "it was stopped early",
     );
@@ -360,8 +360,8 @@ fn missing_cause(exit: Exit, result: &RunResult) -> Option<&'static str> {
             find_violation(result, false).is_some(),
             "no invariant was violated",
         ),
-        Exit::NotHeld => (has_verdict(result, Verdict::Fail), "no expectation failed"),
-        Exit::NothingToJudge => (
+        Exit::Failed => (has_verdict(result, Verdict::Fail), "no expectation failed"),
+        Exit::NoData => (
             has_unchecked_invariant(result)
                 || result.stopped.is_some()
                 || has_verdict(result, Verdict::NoData)
@@ -377,7 +377,7 @@ fn missing_cause(exit: Exit, result: &RunResult) -> Option<&'static str> {
             "the portal responded",
         ),
         // The limit on the generator's lateness is defined only in the scenario.
-        Exit::Held | Exit::Overloaded | Exit::Usage => (true, ""),
+        Exit::Passed | Exit::Overloaded | Exit::Usage => (true, ""),
     };
     (!has_cause).then_some(missing)
 }

@@ -52,9 +52,7 @@ use crate::result_file::details::Details;
 use crate::result_file::shard::ShardInfo;
 
 pub(crate) use crate::judging::invariant::report::InvariantReport;
-pub(crate) use crate::recording::population::population_part::{
-    IndexRange, PopulationPart, Protocol,
-};
+pub(crate) use crate::recording::population::population_part::{IndexRange, PopulationPart};
 
 /// The version of the file format. Adding a field does not change it.
 pub(crate) const SCHEMA: u32 = 1;
@@ -267,7 +265,7 @@ impl RunResult {
         RunResult {
             schema: SCHEMA,
             verdict: Verdict::NoData,
-            exit_code: Exit::NothingToJudge.code(),
+            exit_code: Exit::NoData.code(),
             reason: NOT_EVALUATED.to_owned(),
             interrupted: false,
             run,
@@ -383,7 +381,7 @@ impl RunResult {
             (Some(_), None) => {}
         }
         self.verdict = Verdict::NoData;
-        self.exit_code = Exit::NothingToJudge.code();
+        self.exit_code = Exit::NoData.code();
         self.reason = NOT_EVALUATED.to_owned();
         self.expectations.clear();
         self.update_statistics();
@@ -603,6 +601,7 @@ pub(crate) mod tests {
     use crate::base::micros::Micros;
     use crate::judging::evaluation::{Bound, Quantity};
     use crate::recording::population::fleet::tests::some_fleet;
+    use crate::recording::population::population_part::Protocol;
     use crate::recording::traffic::samples::Sample;
     use crate::recording::traffic::samples::tests::any_sample;
     use protocol::outcome::Outcome;
@@ -699,7 +698,7 @@ pub(crate) mod tests {
         result.expectations[0].figure = Some(Quantity::Count(10));
         result.expectations[0].bound = Bound::Exactly(Quantity::Count(10));
         result.set_decision(&Decision {
-            exit: Exit::Held,
+            exit: Exit::Passed,
             reason: "1 expectation passed".to_owned(),
         });
         result

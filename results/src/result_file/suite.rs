@@ -88,11 +88,11 @@ impl Suite {
 /// The predicate for the runs with this status, which fits one run and several.
 fn describe(exit: Exit) -> &'static str {
     match exit {
-        Exit::Held => "passed",
-        Exit::NotHeld | Exit::Broken => "failed",
+        Exit::Passed => "passed",
+        Exit::Failed | Exit::Broken => "failed",
         Exit::Usage | Exit::Preflight => "aborted",
         Exit::Overloaded => "overloaded the generator",
-        Exit::NothingToJudge => "had no data",
+        Exit::NoData => "had no data",
         Exit::Interrupted => "did not finish",
     }
 }
@@ -127,15 +127,15 @@ mod tests {
 
     #[test]
     fn reason_counts_each_outcome_worst_first() {
-        use Exit::{Broken, Held, Interrupted, NotHeld, NothingToJudge};
+        use Exit::{Broken, Failed, Held, Interrupted, NoData};
         assert_eq!(line(&[Held, Held]), "PASS 2 runs passed");
-        assert_eq!(line(&[Held, Held, NotHeld]), "FAIL 1 of 3 runs failed: c");
+        assert_eq!(line(&[Held, Held, Failed]), "FAIL 1 of 3 runs failed: c");
         assert_eq!(
-            line(&[NothingToJudge, NotHeld, Broken, Interrupted]),
+            line(&[NoData, Failed, Broken, Interrupted]),
             "ABORTED 1 of 4 runs did not finish: d; 2 failed: c, b; 1 had no data: a"
         );
         assert_eq!(
-            line(&[NotHeld; 5]),
+            line(&[Failed; 5]),
             "FAIL 5 of 5 runs failed: a, b, c and 2 more"
         );
     }

@@ -54,7 +54,7 @@ impl Ending<'_> {
                     reasons.push(Exit::Interrupted, message.to_owned());
                 }
                 let message = "this is one shard; evaluate all of them with `loadgen merge`";
-                reasons.push(Exit::NothingToJudge, message.to_owned());
+                reasons.push(Exit::NoData, message.to_owned());
             }
         }
 

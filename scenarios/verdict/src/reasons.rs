@@ -19,11 +19,11 @@ impl Reasons {
     /// number of expectations that a run without problems names.
     pub(crate) fn decide(&self, passed: u64) -> Decision {
         let noun = |exit| match exit {
-            Exit::NotHeld => "failed expectation",
+            Exit::Failed => "failed expectation",
             _ => "problem",
         };
         self.worst(noun).unwrap_or_else(|| Decision {
-            exit: Exit::Held,
+            exit: Exit::Passed,
             reason: format!("{} passed", pluralize(passed, "expectation")),
         })
     }
@@ -52,9 +52,9 @@ mod tests {
         let line = |reasons: &Reasons| reasons.decide(1).line().unwrap();
         assert_eq!(line(&reasons), "PASS 1 expectation passed");
 
-        reasons.push(Exit::NothingToJudge, "no syncs".to_owned());
+        reasons.push(Exit::NoData, "no syncs".to_owned());
         for message in ["p99", "share", "count"] {
-            reasons.push(Exit::NotHeld, message.to_owned());
+            reasons.push(Exit::Failed, message.to_owned());
         }
         assert_eq!(line(&reasons), "FAIL p99 (and 2 more failed expectations)");
     }

@@ -13,7 +13,7 @@ pub struct SeedDecisions {
 
 impl SeedDecisions {
     pub fn add(&mut self, seed: u64, decision: &Decision) {
-        if decision.exit == Exit::Held {
+        if decision.exit == Exit::Passed {
             self.passed += 1;
         } else {
             let message = format!("seed {seed}: {}", decision.reason);
@@ -36,7 +36,7 @@ impl SeedDecisions {
         self.reasons
             .worst(|_| "such run")
             .unwrap_or_else(|| Decision {
-                exit: Exit::Held,
+                exit: Exit::Passed,
                 reason: format!("{} passed", pluralize(self.passed, "seed")),
             })
     }
@@ -50,11 +50,11 @@ mod tests {
     fn worst_seed_decides() {
         let mut seeds = SeedDecisions::default();
         let exits = [
-            Exit::Held,
-            Exit::NothingToJudge,
-            Exit::NotHeld,
-            Exit::NotHeld,
-            Exit::Held,
+            Exit::Passed,
+            Exit::NoData,
+            Exit::Failed,
+            Exit::Failed,
+            Exit::Passed,
         ];
         for (seed, exit) in (1..).zip(exits) {
             let reason = "why".to_owned();

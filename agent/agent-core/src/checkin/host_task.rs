@@ -63,7 +63,7 @@ pub enum Task {
 
 impl Task {
     /// The task's timeout in milliseconds.
-    pub fn ms_max(&self) -> u64 {
+    pub(crate) fn ms_max(&self) -> u64 {
         match self {
             Self::MakeFolders(_)
             | Self::Stage(_)

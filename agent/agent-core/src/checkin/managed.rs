@@ -204,7 +204,7 @@ impl ManagedService {
 
     /// The command that tests the staged main file; `None` if that file is unchanged or the service
     /// has no such test.
-    pub fn test_command(&self, changed: &[File]) -> Option<Vec<String>> {
+    pub(crate) fn test_command(&self, changed: &[File]) -> Option<Vec<String>> {
         let test = self.test?;
         changed.iter().find(|file| file.path == test.path)?;
         let args = test.command.iter().map(|arg| (*arg).to_owned());

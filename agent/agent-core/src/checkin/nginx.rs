@@ -50,7 +50,7 @@ const SOCKETS_WITHOUT_LIMITS_MAX: u64 = 500;
 /// The main file's mode if it has a copy of text that other users cannot read.
 const PRIVATE_MODE: u32 = 0o600;
 /// The directory of the static pages and the landing page that ship with the agent.
-pub const SHARE: &str = "/usr/share/opensource-agent";
+pub(crate) const SHARE: &str = "/usr/share/opensource-agent";
 /// The upstream documentation site. If it is installed, it replaces the landing page.
 const DOCUMENTATION: &str = "/opt/opensource-server/mie-opensource-landing/site";
 /// nginx creates only the last component of its cache path, so the agent creates this parent.

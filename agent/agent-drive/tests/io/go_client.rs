@@ -45,7 +45,7 @@ fn post() -> Exchange<'static> {
         path: "/agent/v1/sync",
         headers: HeaderMap::new(),
         body: Bytes::from_static(b"{}"),
-        patience: TimeoutMode::Whole,
+        timeout_mode: TimeoutMode::Whole,
     }
 }
 
@@ -480,7 +480,7 @@ async fn only_its_own_bytes_keep_a_download_alive() {
     for sends_data in [true, false] {
         let (_server, mut connection, mut peer) = connected().await;
         let download = Exchange {
-            patience: TimeoutMode::Stall,
+            timeout_mode: TimeoutMode::Stall,
             ..post()
         };
         let mut observer = ();

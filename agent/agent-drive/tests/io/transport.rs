@@ -31,7 +31,7 @@ fn post(body: &'static str) -> Exchange<'static> {
         path: "/agent/v1/sync",
         headers,
         body: Bytes::from_static(body.as_bytes()),
-        patience: TimeoutMode::Whole,
+        timeout_mode: TimeoutMode::Whole,
     }
 }
 
@@ -450,7 +450,7 @@ async fn slow_download_succeeds_and_stalled_download_times_out() {
         let head = format!("HTTP/1.1 200 OK\r\nContent-Length: {length}\r\n\r\n");
         ServerAction::Drip(head.into_bytes(), bytes.into(), Duration::from_millis(250))
     };
-    for (patience, action, expected) in [
+    for (timeout_mode, action, expected) in [
         (TimeoutMode::Stall, drip("1234567", 7), Ok(7)),
         (
             TimeoutMode::Whole,
@@ -465,7 +465,7 @@ async fn slow_download_succeeds_and_stalled_download_times_out() {
     ] {
         let server = Server::plain([action, ServerAction::Hang]).await;
         let request = Exchange {
-            patience,
+            timeout_mode,
             ..post("{}")
         };
         let result = server
@@ -476,7 +476,7 @@ async fn slow_download_succeeds_and_stalled_download_times_out() {
         let actual = result
             .map(|raw| raw.body.len())
             .map_err(|failure| failure.outcome());
-        assert_eq!(actual, expected, "{patience:?}");
+        assert_eq!(actual, expected, "{timeout_mode:?}");
     }
 }
 

@@ -44,7 +44,7 @@ pub fn client(settings: &Settings, user_agent: &str) -> Result<HttpManager, Clie
         Trust::Only(Vec::new())
     };
     let transport_settings = TransportSettings {
-        answer_bytes_max: RESPONSE_BYTES_MAX,
+        response_bytes_max: RESPONSE_BYTES_MAX,
         ..TransportSettings::default()
     };
     let headers = [(USER_AGENT, user_agent.parse().map_err(failed)?)];

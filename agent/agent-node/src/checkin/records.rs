@@ -147,7 +147,7 @@ impl<'a> Records<'a> {
     }
 
     /// Caches the output of `nginx -V`.
-    pub fn cache_nginx_build(&self, program: &Metadata, build_info: &str) {
+    pub(crate) fn cache_nginx_build(&self, program: &Metadata, build_info: &str) {
         let text = file_identity(program) + build_info;
         // If this fails, the next run queries nginx again.
         let _ = replace(

@@ -170,29 +170,7 @@ impl Status {
         consolidate(&mut self.conditions, kinds::KINDS);
     }
 
-    /// Adds the results of the services and volumes.
-    pub async fn add_results(&mut self, root: &Root, facts: &BootFacts, durable: &Durable) {
-        self.add_findings(root, facts, durable, &RunFindings::default())
-            .await;
-    }
-
-    /// Like [`Status::add_results`]. A daemon whose health check is among `failed_probes` counts as
-    /// down.
-    pub async fn add_results_and_probes(
-        &mut self,
-        root: &Root,
-        facts: &BootFacts,
-        durable: &Durable,
-        failed_probes: &BTreeSet<Probe>,
-    ) {
-        let run = RunFindings {
-            failed_probes: failed_probes.clone(),
-            ..RunFindings::default()
-        };
-        self.add_findings(root, facts, durable, &run).await;
-    }
-
-    /// Like [`Status::add_results`], with the conditions that only the run itself knows.
+    /// Adds the results of the services and volumes, and the conditions that only `run` knows.
     pub async fn add_findings(
         &mut self,
         root: &Root,

@@ -122,7 +122,7 @@ impl Downloads {
     }
 
     /// Downloads a file into memory and verifies its size and hash.
-    pub async fn fetch_verified(
+    pub(crate) async fn fetch_verified(
         &self,
         url: &str,
         size: u64,
@@ -142,7 +142,7 @@ impl Downloads {
     }
 
     /// Reads a short UTF-8 value from the metadata service.
-    pub async fn fetch_metadata(&self, url: &str) -> Result<String, DownloadError> {
+    pub(crate) async fn fetch_metadata(&self, url: &str) -> Result<String, DownloadError> {
         let bytes = get_once(&self.metadata, url, METADATA_BYTES_MAX).await?;
         let text =
             String::from_utf8(bytes).map_err(|_| failed(url, "the response is not UTF-8"))?;

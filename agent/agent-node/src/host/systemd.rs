@@ -146,11 +146,6 @@ impl Units {
         self.job(JobKind::Restart, unit).await
     }
 
-    /// Reloads a unit's configuration, or starts the unit if it is not running.
-    pub async fn reload_or_start(&self, unit: &str) -> Result<(), UnitError> {
-        self.job(JobKind::Reload, unit).await
-    }
-
     /// Sends SIGHUP to a unit's main process. Fails if there is none.
     pub async fn hang_up(&self, unit: &str) -> Result<(), UnitError> {
         match self {
@@ -184,7 +179,7 @@ impl Units {
     }
 
     /// Enables a unit at boot. Fails if it does not exist.
-    pub async fn enable(&self, unit: &str) -> Result<(), UnitError> {
+    pub(crate) async fn enable(&self, unit: &str) -> Result<(), UnitError> {
         if let Self::Systemd(bus) = self {
             with_reconnect(bus, |bus| async move {
                 manager(&bus)
@@ -199,7 +194,7 @@ impl Units {
     }
 
     /// Disables a unit at boot. A missing unit is not an error.
-    pub async fn disable(&self, unit: &str) -> Result<(), UnitError> {
+    pub(crate) async fn disable(&self, unit: &str) -> Result<(), UnitError> {
         self.remove_links(unit).await?;
         self.reload().await
     }
@@ -242,7 +237,7 @@ impl Units {
     }
 
     /// Reloads all unit files, like `systemctl daemon-reload`.
-    pub async fn reload(&self) -> Result<(), UnitError> {
+    pub(crate) async fn reload(&self) -> Result<(), UnitError> {
         if let Self::Systemd(bus) = self {
             with_reconnect(
                 bus,
@@ -299,7 +294,7 @@ impl Units {
     }
 
     /// A unit's invocation ID, which changes at each start. `None` if it has none.
-    pub async fn invocation_id(&self, unit: &str) -> Result<Option<String>, UnitError> {
+    pub(crate) async fn invocation_id(&self, unit: &str) -> Result<Option<String>, UnitError> {
         match self {
             Self::Systemd(bus) => {
                 let read = |bus| async move {

@@ -116,7 +116,7 @@ fn verdicts(load: &[(Endpoint, u64)], before: Portal, after: Portal) -> (f64, f6
     };
 
     let exits: Vec<Exit> = (0..PAIRS).map(|_| compare()).collect();
-    let [passed, failed] = [Exit::Held, Exit::NotHeld].map(|exit| {
+    let [passed, failed] = [Exit::Passed, Exit::Failed].map(|exit| {
         let count = exits.iter().filter(|it| **it == exit).count();
         100.0 * count as f64 / f64::from(PAIRS)
     });

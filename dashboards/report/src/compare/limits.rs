@@ -91,18 +91,18 @@ impl Limits {
 
         let (exit, reason) = if let Some(reason) = comparison.incomparable.first() {
             (
-                Exit::NothingToJudge,
+                Exit::NoData,
                 format!("the runs are not comparable: {reason}"),
             )
         } else if !regressions.is_empty() {
             let mut clauses = vec![format!("regression in {}", regressions.join(", "))];
             clauses.extend(steps.describe());
-            (Exit::NotHeld, clauses.join("; "))
+            (Exit::Failed, clauses.join("; "))
         } else if let Some(difference) = steps.describe() {
             match steps {
-                Steps::Unfinished(_) => (Exit::NotHeld, format!("regression: {difference}")),
+                Steps::Unfinished(_) => (Exit::Failed, format!("regression: {difference}")),
                 Steps::Completed | Steps::Failed(_) => (
-                    Exit::NothingToJudge,
+                    Exit::NoData,
                     format!("the runs are not comparable: {difference}"),
                 ),
             }
@@ -113,12 +113,12 @@ impl Limits {
                 row.baseline,
                 row.candidate
             );
-            (Exit::NothingToJudge, reason)
+            (Exit::NoData, reason)
         } else if has_samples(&Statistic::P50) && self.fail_on.iter().all(has_samples) {
-            (Exit::Held, self.describe_pass(baselines))
+            (Exit::Passed, self.describe_pass(baselines))
         } else {
             (
-                Exit::NothingToJudge,
+                Exit::NoData,
                 "too few successful requests; run longer".to_owned(),
             )
         };

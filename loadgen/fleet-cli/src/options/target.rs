@@ -73,7 +73,7 @@ impl TargetArgs {
     }
 
     /// Returns `None` if the run starts its own mock portal.
-    pub fn into_portal(self, token_command: TokenCommand) -> Option<ExternalPortal> {
+    pub(crate) fn into_portal(self, token_command: TokenCommand) -> Option<ExternalPortal> {
         let is_manager = self.manager.is_some();
         self.portal.or(self.manager).map(|url| ExternalPortal {
             url,

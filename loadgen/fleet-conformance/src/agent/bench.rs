@@ -112,7 +112,7 @@ impl Bench {
         config.chance = false;
         config.check_in_keys = true;
         // Otherwise the portal would end a stalled response for an agent without a timeout.
-        config.patience.idle = Duration::from_hours(1);
+        config.timeouts.idle = Duration::from_hours(1);
         let mut portal = Server::start(config).await.map_err(preflight_failed)?;
 
         let input =

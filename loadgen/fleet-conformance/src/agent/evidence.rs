@@ -43,7 +43,7 @@ impl Evidence {
             path: &entry.target,
             headers: messages.headers.clone(),
             body: messages.body.clone(),
-            patience: TimeoutMode::Whole,
+            timeout_mode: TimeoutMode::Whole,
         };
         let response = messages
             .response

@@ -70,11 +70,11 @@ impl Report {
         let failed = names(Status::Fail);
         let untested = names(Status::Untested);
         let exit = if self.proposal.is_some() || !failed.is_empty() {
-            Exit::NotHeld
+            Exit::Failed
         } else if untested.is_empty() {
-            Exit::Held
+            Exit::Passed
         } else {
-            Exit::NothingToJudge
+            Exit::NoData
         };
         let groups = [
             (names(Status::Pass), "passed"),

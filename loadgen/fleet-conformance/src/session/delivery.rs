@@ -449,7 +449,7 @@ impl Session {
             path: &path,
             headers,
             body: wire::body(&self.dialect, &dated).into(),
-            patience: TimeoutMode::Whole,
+            timeout_mode: TimeoutMode::Whole,
         };
         let started = Instant::now();
         let result = self
@@ -464,6 +464,7 @@ impl Session {
         result.map_err(|failure| match failure {
             Failure::ConnectRefused
             | Failure::Reset(_)
+            | Failure::GoClient(_)
             | Failure::ClosedEarly
             | Failure::StaleConnection => NoResponse::Transient(format!("no response ({failure})")),
             _ => invalid(&format!("{}: {failure}", self.describe(request))),

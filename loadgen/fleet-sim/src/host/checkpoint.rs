@@ -200,12 +200,6 @@ impl SimHost {
         undone.map(|it| TaskOutput::Undone(Box::new(it)))
     }
 
-    /// Undoes an operation whose engine will not ask for it.
-    pub(crate) fn undo_at_once(&mut self, record: &StepRecord, cause: &str, now: Monotonic) {
-        let _ = self.undo(record, cause, now, &mut EffectCounter::all());
-        self.checkpoint = None;
-    }
-
     fn return_to(
         &mut self,
         checkpoint: &mut Checkpoint,

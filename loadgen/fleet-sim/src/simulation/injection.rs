@@ -76,7 +76,7 @@ impl<O: Observer> Simulation<O> {
     /// Replaces the random faults from now on.
     pub fn set_random_faults(&mut self, faults: RandomFaults) {
         self.fault_table = FaultTable::new(&faults);
-        self.settings.troubles = faults;
+        self.settings.random_faults = faults;
     }
 
     /// Replaces an agent's clock.

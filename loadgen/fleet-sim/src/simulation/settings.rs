@@ -29,7 +29,7 @@ pub struct Settings {
     /// How long a durable write takes, in milliseconds.
     pub write_ms: u64,
     /// Faults that are drawn at random at each injection site.
-    pub troubles: RandomFaults,
+    pub random_faults: RandomFaults,
     /// Node faults that are defined by rules.
     pub node_faults: NodeFaults,
 }
@@ -44,7 +44,7 @@ impl Settings {
             one_way_ms: UniformRange::new(5, 40),
             boot_ms: UniformRange::new(3_000, 8_000),
             write_ms: 2,
-            troubles: RandomFaults::default(),
+            random_faults: RandomFaults::default(),
             node_faults: NodeFaults::new(seed),
         }
     }

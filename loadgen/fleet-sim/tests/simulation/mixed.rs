@@ -41,7 +41,7 @@ fn populations(seed: u64) -> [Nodes; 3] {
 fn run_seed(seed: u64) -> Lab {
     let settings = Settings {
         wire: Wire::Typed,
-        troubles: RandomFaults::from_seed(seed, Monotonic::from_ms(FAULT_MINUTES * MINUTE_MS)),
+        random_faults: RandomFaults::from_seed(seed, Monotonic::from_ms(FAULT_MINUTES * MINUTE_MS)),
         ..Settings::new(seed)
     };
     let mut lab = Lab::new(settings, &populations(seed));

@@ -27,7 +27,7 @@ fn settings(seed: u64, wire: Wire) -> Settings {
     let end = Monotonic::from_ms(FAULT_MINUTES * MINUTE_MS);
     Settings {
         wire,
-        troubles: RandomFaults::from_seed(seed, end),
+        random_faults: RandomFaults::from_seed(seed, end),
         ..Settings::new(seed)
     }
 }

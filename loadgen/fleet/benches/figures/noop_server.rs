@@ -129,7 +129,7 @@ pub(crate) fn run_server(directory: &Path) -> Result<()> {
     let (_serving, phase) = watch::channel(Phase::Serving);
     let listener_config = ListenerConfig {
         tls: Some(certificate.server_config()?),
-        patience: ConnectionTimeouts::default(),
+        timeouts: ConnectionTimeouts::default(),
         connections: Arc::clone(&connections),
         faults: ConnectionFaults::default(),
     };

@@ -110,7 +110,7 @@ impl Findings {
     }
 
     /// Like [`Self::check`], for an earlier exchange.
-    pub fn check_at(
+    pub(crate) fn check_at(
         &mut self,
         invariant: Invariant,
         violation: Option<Violation>,
@@ -196,7 +196,7 @@ impl Findings {
             })
     }
 
-    pub fn has_unchecked(&self) -> bool {
+    pub(crate) fn has_unchecked(&self) -> bool {
         !self.unchecked.is_empty()
     }
 

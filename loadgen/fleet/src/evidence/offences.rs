@@ -12,7 +12,7 @@ use super::store::StoredCapture;
 
 /// Identifies an exchange of an agent, also in another process.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct Source {
+pub(crate) struct Source {
     pub(super) agent: AgentName,
     /// `None` if no single exchange is at fault.
     pub(super) number: Option<u64>,
@@ -25,7 +25,7 @@ pub struct Source {
 
 impl Source {
     /// Stands for the agent's last exchanges.
-    pub fn of_agent(agent: AgentName) -> Self {
+    pub(crate) fn of_agent(agent: AgentName) -> Self {
         Self {
             agent,
             number: None,

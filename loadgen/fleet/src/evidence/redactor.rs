@@ -320,7 +320,7 @@ mod tests {
             path,
             headers: headers(&[("pbx-signature", "hunter2"), ("pbx-agent-id", "agt_1")]),
             body: sent.to_owned().into(),
-            patience: TimeoutMode::Whole,
+            timeout_mode: TimeoutMode::Whole,
         };
         let response = RawResponse {
             status: received.0,
@@ -438,7 +438,7 @@ mod tests {
             path: "/agent/v1/sync",
             headers: HeaderMap::new(),
             body: Default::default(),
-            patience: TimeoutMode::Whole,
+            timeout_mode: TimeoutMode::Whole,
         };
         let response = RawResponse {
             status: 200,

@@ -134,12 +134,12 @@ pub(super) struct PopulationContext {
     pub kind: PopulationConfig,
     pub transport: Transport,
     /// The dialect in which the agents send requests, with its parsed header names.
-    pub spoken: DialectHeaders,
+    pub dialect_headers: DialectHeaders,
     /// The API key for a Manager.
     pub api_key: Option<String>,
     pub clock: SystemClock,
     /// The cache that deduplicates the agents' manifests.
-    pub shelf: ManifestCache,
+    pub manifest_cache: ManifestCache,
     pub stage: watch::Receiver<Stage>,
     pub arrivals: watch::Receiver<Arrivals>,
     /// The population's most recent power cut.
@@ -204,7 +204,7 @@ impl PopulationContext {
         let transport = self.transport_for(spec);
         let portal = HttpPortal::new(
             &transport,
-            self.spoken.clone(),
+            self.dialect_headers.clone(),
             node.clone(),
             recorder.clone(),
         )
@@ -214,7 +214,7 @@ impl PopulationContext {
         CachingPortal {
             portal,
             node: node.clone(),
-            shelf: self.shelf.clone(),
+            manifest_cache: self.manifest_cache.clone(),
         }
     }
 
@@ -269,42 +269,6 @@ impl PopulationContext {
     fn since_start(&self) -> Duration {
         Duration::from_millis(self.clock.now().monotonic.as_ms())
     }
-}
-
-/// Runs an agent that checks in, from its arrival to the end of the run.
-pub(super) fn run_check_in_agent(
-    context: Arc<PopulationContext>,
-    spec: Arc<AgentSpec>,
-    site: SiteId,
-    recorder: AgentRecorder,
-) -> impl Future<Output = ()> {
-    run_agent(
-        context,
-        spec,
-        Role::Host(site),
-        recorder,
-        None,
-        None,
-        Draining::default(),
-    )
-}
-
-/// Runs a pbx agent from its arrival to the end of the run.
-pub(super) fn run_pbx_agent(
-    context: Arc<PopulationContext>,
-    spec: Arc<AgentSpec>,
-    cluster: Arc<Mutex<SimCluster>>,
-    recorder: AgentRecorder,
-) -> impl Future<Output = ()> {
-    run_agent(
-        context,
-        spec,
-        Role::Server(cluster),
-        recorder,
-        None,
-        None,
-        Draining::default(),
-    )
 }
 
 /// The machine that an agent runs on.

@@ -39,7 +39,7 @@ pub struct CachingPortal {
     /// The node that sends the requests.
     pub node: Node,
     /// The manifest cache.
-    pub shelf: ManifestCache,
+    pub manifest_cache: ManifestCache,
 }
 
 impl Portal<Agent> for CachingPortal {
@@ -53,7 +53,7 @@ impl Portal<Agent> for CachingPortal {
         let reply = Portal::<Agent>::call(&mut self.portal, call).await?;
         Ok(match reply {
             Reply::Done(ResponseBody::Manifest(fetched)) => {
-                Reply::Done(ResponseBody::Manifest(self.shelf.intern(fetched)))
+                Reply::Done(ResponseBody::Manifest(self.manifest_cache.intern(fetched)))
             }
             reply => reply,
         })

@@ -83,7 +83,7 @@ impl Node {
 
     /// Waits until the rollback timer has restored the previous binary. The caller must then drop
     /// the running agent (UPD-2).
-    pub async fn wait_for_rollback(&self) {
+    pub(crate) async fn wait_for_rollback(&self) {
         loop {
             let armed = self.0.armed.notified();
             let fires_at = self.host().rolls_back_at();
@@ -108,7 +108,7 @@ impl Node {
     }
 
     /// Whether the agent binary exits immediately after it starts.
-    pub fn dies_at_start(&self) -> bool {
+    pub(crate) fn dies_at_start(&self) -> bool {
         self.host().defect() == Some(Defect::DiesAtStart)
     }
 
@@ -119,7 +119,7 @@ impl Node {
 
     /// The delay that faults add to a boot. Call it once, when the boot would otherwise be
     /// complete.
-    pub fn boot_delay(&self) -> Duration {
+    pub(crate) fn boot_delay(&self) -> Duration {
         Duration::from_millis(self.host().boot_delay_ms(self.now()))
     }
 
@@ -134,7 +134,7 @@ impl Node {
     }
 
     /// Whether the enrollment token is gone from the node's configuration.
-    pub fn has_dropped_token(&self) -> bool {
+    pub(crate) fn has_dropped_token(&self) -> bool {
         self.host().token_dropped()
     }
 
@@ -170,7 +170,7 @@ impl Node {
     /// Waits until the node reboots, either because a task requested it or to roll back an
     /// uncommitted upgrade (OP-6). The power is back on return, and the caller must drop the
     /// running agent.
-    pub async fn wait_for_reboot(&self) {
+    pub(crate) async fn wait_for_reboot(&self) {
         let image_rollback = async {
             let at = self.host().image_rollback_at();
             match at {

@@ -401,7 +401,7 @@ impl Reader {
         let proxy = proxy.filter(|_| !origin.is_loopback());
         let mut settings = Settings {
             proxy: proxy.and_then(|url| url.to_string().parse().ok()),
-            answer_bytes_max: RESPONSE_MIB_MAX << 20,
+            response_bytes_max: RESPONSE_MIB_MAX << 20,
             ..Settings::default()
         };
         settings.time_outs.connect = TIMEOUT;
@@ -467,7 +467,7 @@ impl Reader {
             path: &self.url.path_and_query,
             headers: HeaderMap::new(),
             body: Default::default(),
-            patience: TimeoutMode::Whole,
+            timeout_mode: TimeoutMode::Whole,
         };
         let response = transport.connection().exchange(request, &mut ()).await;
         response.map_err(|failure| match failure {

@@ -71,7 +71,7 @@ use crate::plan::roster::{ClusterServers, Roster};
 use crate::targets::address::TargetAddress;
 
 /// The agents of a shard.
-pub struct Shard {
+pub(crate) struct Shard {
     scenario: Arc<Scenario>,
     rosters: Vec<IndexRange>,
     transport: Transport,
@@ -147,12 +147,12 @@ impl Service for Shard {
     }
 }
 
-impl Shard {
-    /// Runs this process as a shard until its input closes.
-    pub fn serve_process() -> std::io::Result<()> {
-        serve_process::<Self>()
-    }
+/// Runs this process as a shard until its input closes.
+pub fn serve_as_shard() -> std::io::Result<()> {
+    serve_process::<Shard>()
+}
 
+impl Shard {
     fn new(setup: Setup) -> Result<(Self, Vec<Vec<ClusterServers>>), SetupError> {
         usage::raise_files_limit();
         let release_keys = Arc::new(setup.portal.release_keys()?);
@@ -323,10 +323,10 @@ impl Shard {
                         _ => self.transport.clone(),
                     }
                     .with_client(self.scenario.client_of(population)),
-                    spoken: self.dialect_headers_for(population),
+                    dialect_headers: self.dialect_headers_for(population),
                     api_key: self.address.api_key.clone(),
                     clock: self.clock,
-                    shelf: manifest_cache.clone(),
+                    manifest_cache: manifest_cache.clone(),
                     stage: self.stage.subscribe(),
                     arrivals: self.arrivals.subscribe(),
                     outages: outages.subscribe(),
@@ -370,7 +370,7 @@ fn agent_spec(
 
 worker_commands! {
     /// A command for a shard.
-    pub enum ShardCommand of Shard {
+    pub(crate) enum ShardCommand of Shard {
         Begin,
         DocumentsSet,
         SitesDescribed,

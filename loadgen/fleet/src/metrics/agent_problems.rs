@@ -128,12 +128,12 @@ impl AgentProblems {
     }
 
     /// Records an agent that requested the manifest of an unpublished release.
-    pub fn no_manifest(&mut self) {
+    pub(crate) fn no_manifest(&mut self) {
         self.count(ProblemKind::NoManifest, None);
     }
 
     /// Records an agent that has stopped sending requests, with the outcome of its last request.
-    pub fn given_up(&mut self, reason: IdleWhy, last: Option<Outcome>) {
+    pub(crate) fn given_up(&mut self, reason: IdleWhy, last: Option<Outcome>) {
         let code = match (reason, last) {
             (IdleWhy::Revoked, Some(Outcome::Problem(code))) => Some(code),
             _ => None,

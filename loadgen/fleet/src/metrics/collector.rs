@@ -125,7 +125,7 @@ pub struct MetricsCollector {
 /// Empty memory for a copy of the agents' records. Agents wait for the copy, and new pages would be
 /// most of its time.
 #[derive(Debug, Default)]
-pub struct CopyBuffer(Vec<AgentState>);
+pub(crate) struct CopyBuffer(Vec<AgentState>);
 
 /// An operation that an agent has accepted.
 #[derive(Debug, Clone)]
@@ -235,21 +235,21 @@ impl MetricsCollector {
     }
 
     /// Takes account of the fault rules that were added to a running scenario.
-    pub fn expect_faults(&mut self, scenario: &Scenario) {
+    pub(crate) fn expect_faults(&mut self, scenario: &Scenario) {
         self.intent = Intent::from_scenario(scenario);
     }
-    pub fn use_external(&mut self) {
+    pub(crate) fn use_external(&mut self) {
         self.is_external = true;
     }
 
     /// Records that the scenario intends this agent to be rejected.
-    pub fn expect_rejection(&mut self, index: usize) {
+    pub(crate) fn expect_rejection(&mut self, index: usize) {
         self.agents[index].rejection_expected = true;
     }
 
     /// Returns the agent's identity, if it has one, and records that the scenario is about to
     /// revoke it.
-    pub fn expect_revocation(&mut self, index: usize) -> Option<AgentId> {
+    pub(crate) fn expect_revocation(&mut self, index: usize) -> Option<AgentId> {
         let identity = self.identity(index)?;
         // An agent that is already lost stays lost.
         if !self.agents[index].is_lost() {
@@ -260,12 +260,12 @@ impl MetricsCollector {
 
     /// A copy without the invariant checkers, which are larger than all other state together, and
     /// without histories.
-    pub fn without_checkers(&self) -> Self {
+    pub(crate) fn without_checkers(&self) -> Self {
         self.copy_in(CopyBuffer::default())
     }
 
     /// Like [`Self::without_checkers`], in the memory of an earlier copy.
-    pub fn copy_in(&self, CopyBuffer(mut agents): CopyBuffer) -> Self {
+    pub(crate) fn copy_in(&self, CopyBuffer(mut agents): CopyBuffer) -> Self {
         agents.extend_from_slice(&self.agents);
         Self {
             recorder: self.recorder.clone(),
@@ -291,7 +291,7 @@ impl MetricsCollector {
     }
 
     /// A copy for the final report. It omits the per-agent state of the checkers, to save memory.
-    pub fn for_report(&self) -> Self {
+    pub(crate) fn for_report(&self) -> Self {
         Self {
             referees: self.referees.summary(),
             histories: Arc::clone(&self.histories),
@@ -386,7 +386,7 @@ impl MetricsCollector {
     }
 
     /// The ID and index of each agent that has enrolled.
-    pub fn indexed_identities(&self) -> impl Iterator<Item = (&AgentId, usize)> {
+    pub(crate) fn indexed_identities(&self) -> impl Iterator<Item = (&AgentId, usize)> {
         self.agents
             .iter()
             .enumerate()

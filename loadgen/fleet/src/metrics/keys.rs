@@ -10,7 +10,7 @@ use super::sites::{CONFIRMATION_TIME, lowest};
 
 /// What the Manager's own responses to some hosts show about their key.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
-pub struct KeyCounts {
+pub(crate) struct KeyCounts {
     /// The hosts that have got a success. A later rejection is a failure of the Manager, which the
     /// run must go on to measure.
     accepted: u64,
@@ -58,7 +58,12 @@ impl KeyCounts {
 
     /// Describes the rejection of `key`, once it has lasted and has reached all `hosts`.
     /// `wrong_keys` of them have another key on purpose, and can have caused the others' lockout.
-    pub fn describe_rejection(&self, key: &str, hosts: u64, wrong_keys: u64) -> Option<String> {
+    pub(crate) fn describe_rejection(
+        &self,
+        key: &str,
+        hosts: u64,
+        wrong_keys: u64,
+    ) -> Option<String> {
         let has_lasted = self.latest.since(self.first_rejection?) >= CONFIRMATION_TIME;
         let is_intended = wrong_keys > 0 && (wrong_keys == hosts || self.limited > 0);
         if !has_lasted || is_intended || self.rejected + self.limited < hosts {

@@ -40,10 +40,10 @@ pub struct PartReport {
 }
 
 /// How often to check whether all agents have stopped.
-pub const STOP_POLL_INTERVAL_MS: u64 = 20;
+pub(crate) const STOP_POLL_INTERVAL_MS: u64 = 20;
 
 /// The note about agents whose last request did not finish within the grace period.
-pub fn no_response_note(agents: u64) -> String {
+pub(crate) fn no_response_note(agents: u64) -> String {
     format!(
         "no response {} s after the end for {}; their requests count as `timed_out_answer`",
         GRACE.as_secs(),
@@ -68,7 +68,7 @@ pub fn timeline(scenario: &Scenario, unavailable: &Unavailable) -> Vec<Step> {
 }
 
 /// The metadata of a run on this machine against the embedded portal.
-pub fn run_info(
+pub(crate) fn run_info(
     scenario: &Scenario,
     window: Window,
     started_at: Timestamp,

@@ -48,7 +48,7 @@ impl SiteStatus {
 
 /// Counts of hosts by the status of their site.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
-pub struct SiteCounts {
+pub(crate) struct SiteCounts {
     /// The hosts that have finished a request.
     pub active: u64,
     pub found: u64,
@@ -76,7 +76,7 @@ impl SiteCounts {
         }
     }
 
-    pub fn add(&mut self, other: &Self) {
+    pub(crate) fn add(&mut self, other: &Self) {
         self.active += other.active;
         self.found += other.found;
         self.keys.add(&other.keys);
@@ -85,7 +85,7 @@ impl SiteCounts {
         self.first_missing = lowest(self.first_missing, other.first_missing);
     }
 
-    pub fn total(populations: &[Self]) -> Self {
+    pub(crate) fn total(populations: &[Self]) -> Self {
         let mut total = Self::default();
         for counts in populations {
             total.add(counts);
@@ -93,12 +93,12 @@ impl SiteCounts {
         total
     }
 
-    pub fn has_confirmed_missing(&self) -> bool {
+    pub(crate) fn has_confirmed_missing(&self) -> bool {
         self.confirmed_missing > 0
     }
 
     /// Describes the missing sites, if there are any, with the remedy for a fleet of `hosts`.
-    pub fn describe_missing(&self, hosts: u64) -> Option<String> {
+    pub(crate) fn describe_missing(&self, hosts: u64) -> Option<String> {
         let first = self.first_missing?;
         let remedy = match (hosts, self.found) {
             (1, _) => "create site 1".to_owned(),

@@ -36,7 +36,7 @@ impl PopulationConfig {
     }
 
     /// The time from the start of a run to the start of the next. systemd adds up to a second.
-    pub fn run_interval(&self, agent_seed: &AgentSeed, run: u32) -> Duration {
+    pub(crate) fn run_interval(&self, agent_seed: &AgentSeed, run: u32) -> Duration {
         let jitter = agent_seed.derive(Purpose::Timer(run)).fraction();
         Duration::from_millis(self.limits.sync_interval_ms)
             + ACCURACY.mul_f64(jitter * self.population.tempo)

@@ -334,7 +334,7 @@ fn fetch_text(url: &str, bytes_max: usize, client: &Client) -> Result<String, Cr
 /// The file has one base64 public key per line, and `#` starts a comment line. The mock portal's
 /// ready line and the `release.json` of `keys make` are also accepted, and so is either half of a
 /// key in PEM or DER.
-pub fn read_release_keys(path: &Path) -> Result<Vec<SigningPublicKey>, CredentialError> {
+pub(crate) fn read_release_keys(path: &Path) -> Result<Vec<SigningPublicKey>, CredentialError> {
     let to_error = |reason: String| CredentialError {
         origin: path.display().to_string(),
         reason,

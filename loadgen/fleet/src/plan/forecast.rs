@@ -138,13 +138,13 @@ pub fn sync_interval(population: &Population) -> Duration {
 pub fn syncs_per_second(populations: &[Population]) -> f64 {
     populations.iter().map(|it| sync_rate(it, it.count)).sum()
 }
-pub fn sync_rate(population: &Population, agents: u64) -> f64 {
+pub(crate) fn sync_rate(population: &Population, agents: u64) -> f64 {
     let interval = sync_interval(population).max(Duration::from_millis(1));
     agents as f64 / interval.as_secs_f64()
 }
 
 /// The time until all agents have started.
-pub fn arrival_duration(scenario: &Scenario) -> Duration {
+pub(crate) fn arrival_duration(scenario: &Scenario) -> Duration {
     let lengths = scenario.populations.iter().map(|p| p.arrival.length());
     lengths.max().unwrap_or_default()
 }

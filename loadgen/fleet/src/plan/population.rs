@@ -70,7 +70,7 @@ impl AgentSpec {
     ///
     /// # Errors
     /// If its names would be too long.
-    pub fn on_site(
+    pub(crate) fn on_site(
         seed: u64,
         population: &Population,
         index: u64,
@@ -94,7 +94,7 @@ impl AgentSpec {
 
     /// Derives a new agent's keys from its token. An external portal remembers keys, so a fresh
     /// token needs fresh keys, and a reused token needs the same ones (ENR-10).
-    pub fn bind_keys_to_token(&mut self) {
+    pub(crate) fn bind_keys_to_token(&mut self) {
         if let Some(token) = &self.token
             && self.kept.as_ref().is_none_or(|stored| stored.is_new())
         {
@@ -157,7 +157,7 @@ pub struct PopulationConfig {
 impl PopulationConfig {
     /// Creates the settings for one population of `scenario`, whose portal signs releases with
     /// `release_keys`.
-    pub fn for_population(
+    pub(crate) fn for_population(
         scenario: &Scenario,
         population: &Population,
         release_keys: &Arc<ReleaseKeys>,
@@ -189,7 +189,7 @@ impl PopulationConfig {
     }
 
     /// The settings for a shard that has only these agents.
-    pub fn for_range(self, range: IndexRange) -> Self {
+    pub(crate) fn for_range(self, range: IndexRange) -> Self {
         Self { range, ..self }
     }
 
@@ -200,7 +200,7 @@ impl PopulationConfig {
     }
 
     /// The simulated host of a check-in agent.
-    pub fn site_host(&self, spec: &AgentSpec) -> SimSite {
+    pub(crate) fn site_host(&self, spec: &AgentSpec) -> SimSite {
         SimSite::with_faults(spec.node.clone(), spec.cluster.clone(), self.faults.clone())
     }
 
@@ -263,7 +263,7 @@ impl PopulationConfig {
 
     /// The time of the agent's crash, if it has one. It is uniformly distributed between the
     /// agent's start and the end of the run.
-    pub fn crash_time(&self, spec: &AgentSpec) -> Option<Duration> {
+    pub(crate) fn crash_time(&self, spec: &AgentSpec) -> Option<Duration> {
         let crashes = self.population.node.crash_share.selects(spec.index);
         let starts_at = self.start_of(spec.index);
         crashes.then(|| {
@@ -283,12 +283,12 @@ pub struct CrashRemnants {
 }
 
 /// Whether the scenario gives this agent credentials or an image that the target must reject.
-pub fn expects_rejection(population: &Population, index: u64) -> bool {
+pub(crate) fn expects_rejection(population: &Population, index: u64) -> bool {
     population.wrong_images.selects(index) || population.wrong_keys.selects(index)
 }
 
 /// Derives the effects that survive a crash of this agent.
-pub fn crash_remnants(spec: &AgentSpec) -> CrashRemnants {
+pub(crate) fn crash_remnants(spec: &AgentSpec) -> CrashRemnants {
     let draw = spec.lineage.derive(Purpose::CrashLeaves).number();
     CrashRemnants {
         task: Interruption {
@@ -387,7 +387,7 @@ pub fn first_release() -> ReleaseVersion {
 }
 
 /// The site of a check-in agent. Each agent has its own, regardless of how the fleet is split.
-pub fn site_of(populations: &[Population], population: usize, index: u64) -> SiteId {
+pub(crate) fn site_of(populations: &[Population], population: usize, index: u64) -> SiteId {
     let before = populations[..population].iter().map(|it| it.count);
     SiteId(before.sum::<u64>() + index + 1)
 }

@@ -26,7 +26,7 @@ const WINDOW_BYTES_PER_AGENT: u64 = 16;
 /// source port becomes expensive.
 const PORTS_PER_SOURCE: u64 = 14_000;
 /// The maximum number of agents per process if the fleet is split.
-pub const AGENTS_PER_SHARD: u64 = 15_000;
+pub(crate) const AGENTS_PER_SHARD: u64 = 15_000;
 /// The maximum number of shards.
 pub const SHARDS_MAX: u64 = 64;
 
@@ -86,7 +86,7 @@ impl ResourcePlan {
 }
 
 /// Raises this process's open file limit as far as allowed, and returns the available resources.
-pub fn available_resources() -> HostResources {
+pub(crate) fn available_resources() -> HostResources {
     HostResources {
         files: usage::raise_files_limit(),
         memory_bytes: usage::memory_bytes_available(),
@@ -100,7 +100,7 @@ pub fn fit(requirements: Requirements, available: HostResources) -> ResourcePlan
 }
 
 /// Like [`fit`], including the memory for a scenario's steps and expectations.
-pub fn fit_scenario(
+pub(crate) fn fit_scenario(
     scenario: &Scenario,
     requirements: Requirements,
     available: HostResources,
@@ -147,7 +147,7 @@ fn fit_with(
 
 impl Requirements {
     /// The needs of the agents in `ranges`, in one process and against a portal on another machine.
-    pub fn for_ranges(populations: &[Population], ranges: &[IndexRange]) -> Self {
+    pub(crate) fn for_ranges(populations: &[Population], ranges: &[IndexRange]) -> Self {
         let parts = || populations.iter().zip(ranges.iter().map(|it| it.count));
         Self {
             agents: parts().map(|(_, count)| count).sum(),
@@ -254,7 +254,7 @@ impl ResourcePlan {
 }
 
 /// `1 core`, `2 cores` or `0.25 cores`.
-pub fn describe_cores(cores: f64) -> String {
+pub(crate) fn describe_cores(cores: f64) -> String {
     let rounded = (cores * 1e3).round() / 1e3;
     format!(
         "{rounded} {}",

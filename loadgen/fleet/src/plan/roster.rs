@@ -40,7 +40,7 @@ impl Roster {
 
 impl ClusterServers {
     /// Adds an agent to `clusters`. The agents of a cluster must be added consecutively.
-    pub fn add_agent(clusters: &mut Vec<Self>, spec: &AgentSpec) {
+    pub(crate) fn add_agent(clusters: &mut Vec<Self>, spec: &AgentSpec) {
         match clusters.last_mut() {
             Some(servers) if servers.cluster == spec.cluster => {
                 servers.last = spec.node.clone();

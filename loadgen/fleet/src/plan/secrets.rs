@@ -40,7 +40,7 @@ pub(crate) fn register(secrets: &[String]) {
 }
 
 /// Has the credentials of a dialect and those in the populations' labels removed from all output.
-pub fn register_credentials(dialect: &Dialect, scenario: &Scenario) {
+pub(crate) fn register_credentials(dialect: &Dialect, scenario: &Scenario) {
     agent_drive::secrets::add_dialect(dialect);
     for population in &scenario.populations {
         agent_drive::secrets::add_labels(&population.labels);

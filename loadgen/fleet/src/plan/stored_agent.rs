@@ -117,7 +117,7 @@ impl StoredAgent {
     }
 
     /// Records that the node has stored the enrollment response.
-    pub fn set_bootstrap(&self, response: &Arc<EnrollResponse>) {
+    pub(crate) fn set_bootstrap(&self, response: &Arc<EnrollResponse>) {
         *lock(&self.bootstrap) = Some(Arc::clone(response));
     }
 }

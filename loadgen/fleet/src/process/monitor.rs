@@ -126,7 +126,7 @@ impl Monitor {
         self.pacing.download_failed();
     }
 
-    pub fn clock_jumped(&mut self) {
+    pub(crate) fn clock_jumped(&mut self) {
         self.pacing.clock_jumped();
     }
 
@@ -232,12 +232,12 @@ impl Monitor {
     }
 
     /// Whether the agent has shown that it installed this version.
-    pub fn has_tried(&self, version: &AgentVersion) -> bool {
+    pub(crate) fn has_tried(&self, version: &AgentVersion) -> bool {
         self.trials.has_tried(version)
     }
 
     /// The version in the latest valid manifest, if the agent runs another.
-    pub fn pending_update(&self) -> Option<&AgentVersion> {
+    pub(crate) fn pending_update(&self) -> Option<&AgentVersion> {
         self.documents.pending_update()
     }
 }

@@ -106,7 +106,7 @@ impl Stalls {
     }
 
     /// Like [`Self::longest_since`], without the usual error of a timer.
-    pub fn noticeable_since(&self, since: Instant) -> Duration {
+    pub(crate) fn noticeable_since(&self, since: Instant) -> Duration {
         Some(self.longest_since(since))
             .filter(|stall| *stall > PERIOD)
             .unwrap_or_default()

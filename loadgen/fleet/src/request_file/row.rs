@@ -30,7 +30,7 @@ const WHOLE_SECONDS_BYTES: usize = "2027-01-15T10:00:00".len();
 
 /// A request that has ended.
 #[derive(Debug, Clone)]
-pub struct Row {
+pub(crate) struct Row {
     pub(crate) agent: Arc<Agent>,
     pub(crate) endpoint: Endpoint,
     pub(crate) outcome: Outcome,

@@ -100,7 +100,7 @@ impl PortableTarget {
 
 impl ValidatedTarget {
     /// Validates the external target, if the options name one.
-    pub fn from_options(
+    pub(crate) fn from_options(
         options: &Options,
         external: &ExternalOptions,
         scenario: &Scenario,
@@ -477,7 +477,7 @@ pub(super) async fn get_root(transport: &Transport) -> Result<(), Failure> {
         path: "/",
         headers: http::HeaderMap::new(),
         body: Default::default(),
-        patience: TimeoutMode::Whole,
+        timeout_mode: TimeoutMode::Whole,
     };
     transport.connection().exchange(request, &mut ()).await?;
     Ok(())

@@ -48,12 +48,15 @@ impl TargetAddress {
     pub fn transport(&self) -> Result<Transport, String> {
         self.default_transport().map_err(|error| error.to_string())
     }
-    pub fn default_transport(&self) -> Result<Transport, AddressError> {
+    pub(crate) fn default_transport(&self) -> Result<Transport, AddressError> {
         self.transport_up_to(self.response_bytes_max())
     }
 
     /// Like [`Self::transport`], with this limit on the size of a response.
-    pub fn transport_up_to(&self, response_bytes_max: usize) -> Result<Transport, AddressError> {
+    pub(crate) fn transport_up_to(
+        &self,
+        response_bytes_max: usize,
+    ) -> Result<Transport, AddressError> {
         let trust = match &self.ca_pem {
             Some(pem) => Trust::only_pem(pem.as_bytes())?,
             None => Trust::Platform,
@@ -63,7 +66,7 @@ impl TargetAddress {
         let settings = Settings {
             proxy: None,
             time_outs: Timeouts::default(),
-            answer_bytes_max: response_bytes_max,
+            response_bytes_max,
         };
         Ok(Transport::new(base, &tls, settings)?)
     }
@@ -81,7 +84,7 @@ impl TargetAddress {
         if self.is_manager {
             checkin::RESPONSE_BYTES_MAX
         } else {
-            Settings::default().answer_bytes_max
+            Settings::default().response_bytes_max
         }
     }
     pub fn release_keys(&self) -> Result<ReleaseKeys, AddressError> {

@@ -31,10 +31,6 @@ use crate::worker::WorkerLost;
 
 /// Controls the agents and nodes of one part of a fleet. Nested lists are indexed by population
 /// first.
-#[expect(
-    async_fn_in_trait,
-    reason = "only this workspace uses it, with concrete types"
-)]
 pub(crate) trait FleetControl {
     /// The time since the start of the run, and the wall time.
     fn now(&self) -> (Micros, Timestamp);

@@ -51,7 +51,7 @@ impl StepNotice {
 
 /// When a step is announced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum StepPhase {
+pub(crate) enum StepPhase {
     Beginning,
     End,
 }
@@ -69,7 +69,7 @@ impl StepPhase {
 
 /// The fault rules that a step removes.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub enum FaultRemoval {
+pub(crate) enum FaultRemoval {
     Named(String),
     All,
     AtPortal,

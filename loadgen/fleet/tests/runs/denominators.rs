@@ -91,7 +91,7 @@ fn a_failed_addon_qualifies_the_pass_even_after_its_removal() {
     let repaired = document("4m", "2026.11.1", "");
     for steps in [&[&*broken][..], &[&broken, &repaired]] {
         let outcome = run(steps, CONVERGES);
-        assert_eq!(outcome.decision.exit, Exit::Held);
+        assert_eq!(outcome.decision.exit, Exit::Passed);
         assert_eq!(
             outcome.caveats,
             ["10 agents reported add-on `no-such` as failed"]
@@ -104,7 +104,7 @@ fn a_failed_addon_qualifies_the_pass_even_after_its_removal() {
 fn a_failed_service_qualifies_the_pass() {
     let text = scenario::shipped::find("bad-config").unwrap().text;
     let outcome = simulate(&Scenario::parse("s", text).unwrap());
-    assert_eq!(outcome.decision.exit, Exit::Held);
+    assert_eq!(outcome.decision.exit, Exit::Passed);
     assert_eq!(outcome.caveats, ["200 hosts reported a service as failed"]);
 }
 

@@ -36,7 +36,7 @@ fn portal(phase: watch::Receiver<Phase>) -> (Transport, FaultSlot) {
     let url = format!("http://{}/agent/v1", listener.local_addr().unwrap());
     let listener_config = ListenerConfig {
         tls: None,
-        patience: mock_portal::wire::ConnectionTimeouts::default(),
+        timeouts: mock_portal::wire::ConnectionTimeouts::default(),
         connections: Arc::new(Connections::default()),
         faults: ConnectionFaults::default(),
     };
@@ -54,7 +54,7 @@ fn portal(phase: watch::Receiver<Phase>) -> (Transport, FaultSlot) {
                 if let Some(script) = Script::from_faults(&*slot.lock().unwrap()) {
                     response.extensions_mut().insert(script);
                 }
-                progress.request_answered(&mut response);
+                progress.response_sent(&mut response);
                 Ok::<_, Infallible>(response)
             }
         })
@@ -79,7 +79,7 @@ async fn send_sync(connection: &mut Connection) -> Outcome {
         path: "/agent/v1/sync",
         headers: HeaderMap::new(),
         body: Bytes::from("{}"),
-        patience: TimeoutMode::Whole,
+        timeout_mode: TimeoutMode::Whole,
     };
     match connection.exchange(exchange, &mut ()).await {
         Ok(raw) => Outcome::of_status(raw.status),

@@ -91,7 +91,7 @@ fn agents_spread_their_retries_after_outage() {
         println!("{evaluations:#?}");
         assert_eq!(
             decision.exit,
-            Exit::Held,
+            Exit::Passed,
             "{}: {evaluations:#?}",
             scenario.name
         );

@@ -118,7 +118,12 @@ fn a_setting_changes_the_run_or_prevents_a_pass() {
     let mut problems = Vec::new();
     for (population, steps) in FLEETS {
         let plain = simulate(&Scenario::parse("s", &text(population, steps, "")).unwrap());
-        assert_eq!(plain.decision.exit, Exit::Held, "{}", plain.decision.reason);
+        assert_eq!(
+            plain.decision.exit,
+            Exit::Passed,
+            "{}",
+            plain.decision.reason
+        );
         let with_population = in_population
             .iter()
             // A ramp starts its first agent at once.
@@ -139,7 +144,7 @@ fn a_setting_changes_the_run_or_prevents_a_pass() {
                 }
             };
             let outcome = simulate(&scenario);
-            let passes = outcome.decision.exit == Exit::Held;
+            let passes = outcome.decision.exit == Exit::Passed;
             if passes && outcome.digest == plain.digest {
                 problems.push(format!("passes although nothing changed:\n{text}"));
             }
@@ -226,7 +231,7 @@ fn a_setting_that_takes_effect_or_is_zero_passes() {
         let text = text(&format!("{three}, {setting}"), operations, "");
         let scenario = Scenario::parse_strictly("s", &text, RunSpec::default()).unwrap();
         let decision = simulate(&scenario).decision;
-        assert_eq!(decision.exit, Exit::Held, "{}", decision.reason);
+        assert_eq!(decision.exit, Exit::Passed, "{}", decision.reason);
     }
 }
 

@@ -220,7 +220,7 @@ impl Manager {
     fn peer(&self, request: &ManagerRequest<'_>) -> IpAddr {
         let forwarded = request.header("x-forwarded-for");
         let last = forwarded.and_then(|hops| hops.rsplit(',').next()?.trim().parse().ok());
-        last.filter(|_| self.settings.believes_forwarded)
+        last.filter(|_| self.settings.trusts_forwarded)
             .unwrap_or(request.peer.to_canonical())
     }
 
@@ -235,7 +235,7 @@ impl Manager {
         };
         let forwarded = ["x-real-ip", "x-forwarded-for"];
         let is_forwarded = forwarded.iter().any(|name| request.header(name).is_some());
-        let has_local_headers = if self.settings.believes_forwarded {
+        let has_local_headers = if self.settings.trusts_forwarded {
             forwarded.into_iter().all(claims_local)
         } else {
             !is_forwarded

@@ -51,7 +51,7 @@ pub(super) fn fault_name(_: &mut SchemaGenerator) -> Schema {
 
 pub(super) fn add_fault(api: &ControlApi, request: &ControlRequest) -> CallResult {
     let rule_json = parse::any_object(&request.body)?;
-    if !api.doors.uses_tls() && !rule_json["fault"]["tls"].is_null() {
+    if !api.connection_gates.uses_tls() && !rule_json["fault"]["tls"].is_null() {
         return Err(ControlApiError::invalid(
             "fault: `tls` needs a portal that serves TLS",
             "start it with --tls",

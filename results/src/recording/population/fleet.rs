@@ -519,7 +519,7 @@ impl Convergence {
 
     /// The time until the share `quantile` (0 to 1) of the expected applications was complete.
     /// Returns `None` if that never happened.
-    pub fn time_to(&self, quantile: f64) -> Option<Micros> {
+    pub(crate) fn time_to(&self, quantile: f64) -> Option<Micros> {
         let rank = (quantile.clamp(0.0, 1.0) * self.owed as f64).ceil() as u64;
         self.reached.at_rank(rank.max(1))
     }

@@ -195,15 +195,10 @@ impl AgentHistory {
         }
     }
 
-    /// A copy with at most `limit` entries. It counts a repeated problem on one line. It then
-    /// prefers changes of version, clock and keys, the last two entries, problems and timeline
-    /// steps from both ends, the latest changes of state, and the latest of the rest.
-    #[must_use]
-    pub fn abridged(&self, limit: usize) -> Self {
-        self.condensed(limit).selection(limit)
-    }
-
-    /// Like [`Self::abridged`], but longer if milestones would take more than half of the entries.
+    /// A copy with `limit` entries, or more if milestones would take over half of them. It counts a
+    /// repeated problem on one line. It then prefers changes of version, clock and keys, the last
+    /// two entries, problems and timeline steps from both ends, the latest changes of state, and the
+    /// latest of the rest.
     pub(crate) fn brief(&self, limit: usize) -> Self {
         let condensed = self.condensed(limit);
         condensed.selection(limit.max(condensed.milestones() + limit / 2))
@@ -350,16 +345,13 @@ mod tests {
             AgentHistory::new(agent, (0..20).map(event).collect(), 1)
         };
         let times = |it: AgentHistory| it.events.iter().map(|event| event.at.0).collect::<Vec<_>>();
-        assert_eq!(times(history(&[3]).abridged(5)), [3, 16, 17, 18, 19]);
-        assert_eq!(
-            times(history(&[3, 4, 5, 6, 7]).abridged(5)),
-            [3, 4, 7, 18, 19]
-        );
-        assert_eq!(history(&[3]).abridged(5).omitted, 16);
+        assert_eq!(times(history(&[3]).brief(5)), [3, 16, 17, 18, 19]);
+        assert_eq!(times(history(&[3, 4, 5, 6, 7]).brief(5)), [3, 4, 7, 18, 19]);
+        assert_eq!(history(&[3]).brief(5).omitted, 16);
         let mut updated = history(&[3]);
         updated.events[5].kind = HistoryEventKind::State;
-        assert_eq!(times(updated.abridged(5)), [3, 5, 17, 18, 19]);
-        assert_eq!(history(&[3]).abridged(20), history(&[3]));
+        assert_eq!(times(updated.brief(5)), [3, 5, 17, 18, 19]);
+        assert_eq!(history(&[3]).brief(20), history(&[3]));
     }
 
     #[test]

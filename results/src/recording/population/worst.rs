@@ -202,7 +202,7 @@ impl WorstAgents {
     }
 
     /// The names of the worst agents whose duration exceeds `limit`.
-    pub fn exceeding(&self, limit: Micros) -> Vec<AgentName> {
+    pub(crate) fn exceeding(&self, limit: Micros) -> Vec<AgentName> {
         let exceeding = self.named.iter().filter(|entry| entry.span > limit);
         exceeding.map(|entry| entry.agent.clone()).collect()
     }

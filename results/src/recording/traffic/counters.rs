@@ -218,7 +218,7 @@ impl RequestCounters {
     ///
     /// The portal must also have received at least as many requests as it responded to, and at most
     /// as many as got a response or may have lost one.
-    pub fn check_against(&self, portal: &PortalCounters) -> Vec<CounterMismatch> {
+    pub(crate) fn check_against(&self, portal: &PortalCounters) -> Vec<CounterMismatch> {
         let mut errors = Vec::new();
         for (endpoint, counters) in self.lines.iter() {
             let sent = &portal.answered[endpoint];

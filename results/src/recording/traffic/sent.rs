@@ -17,7 +17,6 @@ use protocol::string_enum;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::recorder::{Occurrence, Sender, SentRecorder};
 pub(crate) use self::symptom::{ABORTED_WAIT_MIN, SLOW_LEVELS};
 pub(crate) use self::symptom::{Symptom, WrongResponses};
 pub(crate) use self::track::{AgentCount, Ranking, Spell, SpellNames, Track};
@@ -434,6 +433,7 @@ fn update(column: &mut Vec<u64>, buckets: Range<usize>, value: u64, merge: Merge
 mod tests {
     use super::*;
     use crate::recording::population::agents::AgentName;
+    use crate::recording::traffic::sent::recorder::{Sender, SentRecorder};
 
     const AGENTS: u64 = 40;
 

@@ -168,12 +168,12 @@ impl Series {
     }
 
     /// The start time of a bucket.
-    pub fn bucket_start(&self, bucket: usize) -> Micros {
+    pub(crate) fn bucket_start(&self, bucket: usize) -> Micros {
         Micros::from_seconds((bucket as u64).saturating_mul(self.width_seconds.0))
     }
 
     /// Requests that were scheduled in a bucket.
-    pub fn planned_in(&self, bucket: usize, endpoint: Endpoint) -> u64 {
+    pub(crate) fn planned_in(&self, bucket: usize, endpoint: Endpoint) -> u64 {
         self.planned[endpoint].get(bucket)
     }
 
@@ -221,7 +221,7 @@ impl Series {
 
     /// The request counters of one bucket. `dropped` is always 0, because the time of a drop is not
     /// stored.
-    pub fn counters_in(&self, bucket: usize) -> RequestCounters {
+    pub(crate) fn counters_in(&self, bucket: usize) -> RequestCounters {
         let endpoint_counters = |endpoint: Endpoint| EndpointCounters {
             planned: self.planned_in(bucket, endpoint),
             started: self.started_in(bucket, endpoint),
@@ -236,7 +236,7 @@ impl Series {
 
     /// Whether the series records when requests finished, which older files do not. Every started
     /// request finishes by the end of the run.
-    pub fn has_end_times(&self) -> bool {
+    pub(crate) fn has_end_times(&self) -> bool {
         let is_used = |column: &Column| !column.0.is_empty();
         let mut ended = self.ended.values().flat_map(ByLabel::values);
         ended.any(is_used) || !self.started.values().any(is_used)
@@ -282,7 +282,7 @@ impl Series {
     }
 
     /// Requests of all endpoints that were started in a bucket.
-    pub fn all_started_in(&self, bucket: usize) -> u64 {
+    pub(crate) fn all_started_in(&self, bucket: usize) -> u64 {
         self.started.values().map(|column| column.get(bucket)).sum()
     }
 

@@ -87,7 +87,7 @@ impl InvariantId {
 
     /// The defaults for a scenario that names none: sync pacing, secret leaks and unique
     /// signatures.
-    pub const BY_DEFAULT: [InvariantId; 3] = [
+    pub(crate) const BY_DEFAULT: [InvariantId; 3] = [
         InvariantId(Invariant::Pacing),
         InvariantId(Invariant::NoSecretLeak),
         InvariantId(Invariant::UniqueSignatures),

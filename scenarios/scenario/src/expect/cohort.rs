@@ -93,7 +93,7 @@ impl Expectation {
 
     /// Whether it is about the states of versions that no agent had reported by the end of its time
     /// range.
-    pub fn selected_nobody(&self, evidence: &Evidence<'_>) -> bool {
+    pub fn selected_no_agent(&self, evidence: &Evidence<'_>) -> bool {
         let so_far = from_start(self.expected.window(evidence.window).until);
         // A cohort counts the agents with other versions as waiting.
         self.agent_version.is_some()

@@ -2,7 +2,6 @@
 
 use protocol::endpoint::Endpoint;
 use protocol::label::Label as _;
-use protocol::outcome::Outcome;
 use results::{Micros, Quantity, grouped};
 
 use super::expectation::{Coverage, Expected, Outcomes};
@@ -13,9 +12,7 @@ use crate::setup::share::Share;
 impl Expected {
     /// A human-readable description.
     pub fn text(&self) -> String {
-        let sentence = self
-            .special_text()
-            .unwrap_or_else(|| self.general_text("end as"));
+        let sentence = self.special_text().unwrap_or_else(|| self.general_text());
         match self.during().to_string().trim_end() {
             "" => sentence,
             range => format!("{range}, {sentence}"),
@@ -187,8 +184,8 @@ impl Expected {
         })
     }
 
-    /// The description for any limit, with `end` as the verb before an outcome.
-    fn general_text(&self, end: &str) -> String {
+    /// The description for any limit.
+    fn general_text(&self) -> String {
         match self {
             Expected::Latency {
                 of,
@@ -215,7 +212,7 @@ impl Expected {
                     }
                     (Time::Service, Some(outcome)) => {
                         format!(
-                            "{percentile} % of {requests} {end} `{outcome}` within {at_most} of being sent"
+                            "{percentile} % of {requests} end as `{outcome}` within {at_most} of being sent"
                         )
                     }
                     (Time::Response, Some(outcome)) => {
@@ -232,7 +229,7 @@ impl Expected {
                 ..
             } => {
                 let amount = limit.describe(|count| grouped(*count));
-                format!("{amount} {} {end} `{outcome}`", requests(*endpoint))
+                format!("{amount} {} end as `{outcome}`", requests(*endpoint))
             }
             Expected::Share {
                 endpoint,
@@ -242,7 +239,7 @@ impl Expected {
             } => {
                 let amount = limit.describe(ToString::to_string);
                 format!(
-                    "{amount} of {} {end} `{outcome}`",
+                    "{amount} of {} end as `{outcome}`",
                     requests(Some(*endpoint))
                 )
             }

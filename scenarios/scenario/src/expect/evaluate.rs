@@ -148,14 +148,14 @@ impl Expectation {
         let syncs = [Endpoint::Sync, Endpoint::CheckIn].into_iter();
         let mut syncs = syncs.map(|endpoint| evidence.account.endpoint(endpoint).successes());
         if matches!(self.expected, Expected::Staleness { .. })
-            && !self.selected_nobody(evidence)
+            && !self.selected_no_agent(evidence)
             && syncs.all(|count| count == 0)
         {
             return Some(
                 "no sync succeeded, so there is no gap between syncs; let the agents sync, or remove this",
             );
         }
-        (self.selected_nobody(evidence) && !self.expects_absence())
+        (self.selected_no_agent(evidence) && !self.expects_absence())
             .then_some("no agent reported such a version; make agents update to it earlier, or change `agent_version`")
     }
 

@@ -91,7 +91,7 @@ impl Outcomes {
     }
 
     /// Whether the outcome of a request is not enough to select it.
-    pub fn needs_status(self) -> bool {
+    pub(crate) fn needs_status(self) -> bool {
         matches!(self, Self::Status(_) | Self::StatusClass(_))
     }
 

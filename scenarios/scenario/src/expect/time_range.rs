@@ -22,7 +22,7 @@ pub struct TimeRange {
 
 impl TimeRange {
     /// Whether neither `from` nor `to` is set.
-    pub fn is_unbounded(&self) -> bool {
+    pub(crate) fn is_unbounded(&self) -> bool {
         *self == TimeRange::default()
     }
 

@@ -215,7 +215,7 @@ impl FaultRule {
     }
 
     /// Whether the rule uses randomness.
-    pub fn is_random(&self) -> bool {
+    pub(crate) fn is_random(&self) -> bool {
         let has_random_delay = self
             .fault
             .delay()

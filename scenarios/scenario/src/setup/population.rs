@@ -90,7 +90,7 @@ impl Population {
     }
 
     /// Whether the population has all of these labels.
-    pub fn has_labels(&self, labels: &BTreeMap<String, String>) -> bool {
+    pub(crate) fn has_labels(&self, labels: &BTreeMap<String, String>) -> bool {
         labels
             .iter()
             .all(|(label, value)| self.labels.get(label) == Some(value))

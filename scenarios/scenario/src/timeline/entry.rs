@@ -347,26 +347,6 @@ impl Action {
         }
     }
 
-    /// The keys of the `change_document` step that this action comes from, if it does.
-    pub(crate) fn changed_keys(&self) -> &[&'static str] {
-        match self {
-            Self::SetDocument { changed_keys, .. } => changed_keys,
-            _ => &[],
-        }
-    }
-
-    /// Whether the action targets the embedded portal. Other actions target nodes, and work with
-    /// any portal.
-    pub fn is_at_portal(&self) -> bool {
-        match self {
-            Action::Crash { .. } => false,
-            Action::Inject(injection) => !injection.rule.fault.site().is_at_node(),
-            // The rules to clear may be on either side.
-            Action::Clear(_) => false,
-            _ => true,
-        }
-    }
-
     /// A human-readable description.
     pub fn text(&self) -> String {
         self.text_in(&[])

@@ -44,17 +44,17 @@ impl<'a> Assessment<'a> {
         let exit = Exit::worst(problems.iter().map(Problem::exit));
 
         let mut qualifications = match exit {
-            Exit::Held => Qualification::of_pass(run, measurements),
+            Exit::Passed => Qualification::of_pass(run, measurements),
             _ => Qualification::of_failure(run, exit, &problems),
         };
-        if exit == Exit::Held && !waived.is_empty() {
+        if exit == Exit::Passed && !waived.is_empty() {
             qualifications.push(Qualification::UncheckedAfterRejection(waived.clone()));
         }
         qualifications.extend(Qualification::of_declarations(
             &measurements.failed_checks,
             run.details,
         ));
-        if exit == Exit::Held {
+        if exit == Exit::Passed {
             qualifications.extend(Qualification::of_trend(run.details));
         }
 
@@ -84,7 +84,7 @@ impl<'a> Assessment<'a> {
         }
         // The failures of an overloaded run may be the generator's own.
         if matches!(self.exit, Exit::Broken | Exit::Interrupted) && !self.is_overloaded() {
-            ranked.extend(self.with_exit(Exit::NotHeld));
+            ranked.extend(self.with_exit(Exit::Failed));
         }
         ranked.sort_by_key(|problem| match problem {
             Problem::Failed(failure) => Some(Rank::of(*failure, run)),

@@ -182,8 +182,8 @@ impl<'a> Rejection<'a> {
         let skips = run.scenario.skips(&run.result.unavailable);
         let forecasts = forecasts(&run.scenario, skips);
         let is_cause = match exit {
-            Exit::NotHeld => forecasts.iter().any(|it| *it != Forecast::MayPass),
-            Exit::NothingToJudge => true,
+            Exit::Failed => forecasts.iter().any(|it| *it != Forecast::MayPass),
+            Exit::NoData => true,
             _ => false,
         };
         (is_cause && !is_intended).then_some(rejection)

@@ -63,7 +63,7 @@ impl Texts {
             conclusion.sentence += &clause;
         }
         if clock == Clock::Real
-            && matches!(exit, Exit::Held | Exit::NotHeld)
+            && matches!(exit, Exit::Passed | Exit::Failed)
             && let Some(clause) = run.scenario.pace_clause()
         {
             reason += &format!("; {clause}");
@@ -120,14 +120,14 @@ fn verdict(
     let reasons = reasons(run, &assessment.problems);
     let mut reason = reasons.decide(assessment.passed).reason;
 
-    let conclusion = if assessment.exit == Exit::Held {
+    let conclusion = if assessment.exit == Exit::Passed {
         let mut conclusion = Conclusion::of_pass(&reason, shown);
         let mut qualifications = assessment.qualifications.iter();
         if let Some(omission) = qualifications.find_map(|qualification| match qualification {
             Qualification::Omission(_, omission) => Some(omission),
             _ => None,
         }) {
-            conclusion.add_note(Exit::Held, &omission.brief());
+            conclusion.add_note(Exit::Passed, &omission.brief());
         }
         conclusion
     } else {

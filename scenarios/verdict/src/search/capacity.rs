@@ -266,9 +266,9 @@ pub fn evaluate_search(
     clauses.extend(left_out.map(|part| format!("not tested in a search: {part}")));
     let failed = whole_search.iter().filter(|it| it.verdict == Verdict::Fail);
     for evaluation in failed {
-        reasons.push(Exit::NotHeld, evaluation.message());
+        reasons.push(Exit::Failed, evaluation.message());
     }
-    let has_failed_check = reasons.contains(Exit::NotHeld);
+    let has_failed_check = reasons.contains(Exit::Failed);
 
     let history = History::new(&capacity.steps);
     let mut summary = explanation::summary(&capacity, &history);
@@ -314,19 +314,19 @@ pub fn evaluate_search(
         (_, None, _) | (.., Some(Verdict::Overloaded)) => {
             reasons.push(Exit::Overloaded, summary.clone());
         }
-        (.., Some(Verdict::Fail)) => reasons.push(Exit::NotHeld, summary.clone()),
-        _ => reasons.push(Exit::NothingToJudge, summary.clone()),
+        (.., Some(Verdict::Fail)) => reasons.push(Exit::Failed, summary.clone()),
+        _ => reasons.push(Exit::NoData, summary.clone()),
     }
 
     let mut decision = reasons.decide(0);
     match decision.exit {
-        Exit::Held | Exit::Interrupted => decision.reason = summary,
+        Exit::Passed | Exit::Interrupted => decision.reason = summary,
         Exit::Broken => decision.reason.push_str(&format!("; {summary}")),
-        Exit::NotHeld if has_failed_check => decision.reason.push_str(&format!("; {summary}")),
+        Exit::Failed if has_failed_check => decision.reason.push_str(&format!("; {summary}")),
         _ => {}
     }
     let mut conclusion = match decision.exit {
-        Exit::Held => Conclusion::of_pass(&decision.reason, &clauses),
+        Exit::Passed => Conclusion::of_pass(&decision.reason, &clauses),
         exit => Conclusion::of_failures(exit, &[Wording::plain(decision.reason.clone())], &clauses),
     };
     for clause in clauses {
@@ -343,7 +343,7 @@ pub fn evaluate_search(
     }
 
     let real_pace = capacity.agents.and_then(|it| scenario.real_pace_clause(it));
-    if let Some(mut clause) = real_pace.filter(|_| decision.exit == Exit::Held) {
+    if let Some(mut clause) = real_pace.filter(|_| decision.exit == Exit::Passed) {
         if history.condition() == Condition::FleetGrowth {
             clause.push_str(", but that many enrolled agents would be slower");
         }

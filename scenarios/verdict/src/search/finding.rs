@@ -80,7 +80,7 @@ pub fn decide(failures: &[&Failure], runs: u64, is_interrupted: bool) -> Option<
     let mut reasons = Reasons::default();
     for failure in failures {
         let exit = match failure.check {
-            Check::Expectation(_) => Exit::NotHeld,
+            Check::Expectation(_) => Exit::Failed,
             _ => Exit::Broken,
         };
         reasons.push(exit, failure.message.clone());
@@ -92,5 +92,5 @@ pub fn decide(failures: &[&Failure], runs: u64, is_interrupted: bool) -> Option<
         };
         reasons.push(Exit::Interrupted, message);
     }
-    Some(reasons.decide(0)).filter(|decision| decision.exit != Exit::Held)
+    Some(reasons.decide(0)).filter(|decision| decision.exit != Exit::Passed)
 }

@@ -186,7 +186,7 @@ impl Outcome {
     /// Whether the search passed with bounds that are right, give or take `tolerance`.
     fn contains(&self, limit: u64, tolerance: f64) -> bool {
         let bounds = self.capacity.agents.zip(self.capacity.upper_bound);
-        self.decision.exit == Exit::Held
+        self.decision.exit == Exit::Passed
             && bounds.is_some_and(|(lower, upper)| {
                 lower as f64 <= limit as f64 * (1.0 + tolerance)
                     && upper as f64 > limit as f64 * (1.0 - tolerance)
@@ -284,7 +284,7 @@ fn noise_rarely_misleads_the_search() {
         }
         .search(*start, 0.05, seed);
         let limit = portal.limit();
-        if outcome.decision.exit == Exit::Held {
+        if outcome.decision.exit == Exit::Passed {
             assert!(outcome.contains(limit, 0.15), "{limit} {portal:?}{outcome}");
         }
         let blames_fleet =
@@ -372,7 +372,7 @@ fn failed_first_size_gives_only_a_lower_bound() {
     );
 
     let outcome = SCANNING.search(120, 0.05, 0);
-    assert_eq!(outcome.decision.exit, Exit::NotHeld);
+    assert_eq!(outcome.decision.exit, Exit::Failed);
     assert!(
         outcome
             .decision
@@ -390,7 +390,7 @@ fn sudden_change_fails_with_the_measured_bounds() {
             ..PLAIN
         }
         .search(100, 0.05, 0);
-        assert_eq!(outcome.decision.exit, Exit::NotHeld, "{outcome}");
+        assert_eq!(outcome.decision.exit, Exit::Failed, "{outcome}");
         assert_eq!(outcome.capacity.agents, None);
         let bounds =
             "no stable capacity: a fleet of 500 passed and one of 1,000 did not, but later ";

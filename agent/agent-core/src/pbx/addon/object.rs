@@ -289,7 +289,7 @@ pub fn secret_name(addon: &AddonName) -> String {
 }
 
 /// The name of a cluster's Platform: the cluster ID, converted to a valid Kubernetes name (ADD-2).
-pub fn platform_name(cluster: &ClusterId) -> String {
+pub(crate) fn platform_name(cluster: &ClusterId) -> String {
     let plain = cluster.as_str().to_ascii_lowercase().replace('_', "-");
     plain.trim_matches('-').to_owned()
 }

@@ -175,18 +175,6 @@ pub(crate) fn validate(schedule: &str) -> Result<(), InvalidSchedule> {
     parse(schedule).map(drop)
 }
 
-/// The longest time between two runs, with an hour for the end of daylight saving time. None for an
-/// invalid schedule, or one that can pause for months.
-pub(crate) fn interval_seconds_max(schedule: &str) -> Option<u64> {
-    let interval = match parse(schedule).ok()? {
-        Schedule::Every(interval) => interval?,
-        Schedule::Calendar { calendar, .. } => {
-            calendar.longest_gap()? + SignedDuration::from_hours(1)
-        }
-    };
-    Some(interval.unsigned_abs().as_secs())
-}
-
 /// The time by which k3s must have begun a snapshot after `since`. None for an invalid schedule, or
 /// one that can pause for months.
 ///
@@ -219,18 +207,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bounds_the_interval_of_a_schedule() {
+    fn deadline_is_the_longest_interval_of_a_schedule() {
         for (schedule, hours) in [
-            ("@hourly", Some(2)),
+            ("@hourly", Some(1)),
             ("@every 2h", Some(2)),
-            ("CRON_TZ=Europe/Berlin 0 */6 ? * *", Some(7)),
-            ("0 3 * * sat", Some(169)),
+            ("CRON_TZ=Europe/Berlin 0 */6 ? * *", Some(6)),
+            ("0 3 * * sat", Some(168)),
             ("0 3 1 1 *", None),
             ("daily", None),
         ] {
             assert_eq!(
-                interval_seconds_max(schedule),
-                hours.map(|it| it * 3600),
+                minutes_until_deadline(schedule, "2027-01-08T12:30:00Z", "UTC"),
+                hours.map(|it| it * 60),
                 "{schedule}"
             );
         }

@@ -123,12 +123,6 @@ pub fn secrets<'a>(_cluster: &'a ClusterId, source: &'a BootstrapSecrets) -> [Se
     ]
 }
 
-/// An upper bound on the seconds between two snapshots of a schedule, unless daylight saving time
-/// skips one. None if it is invalid, or can pause for months.
-pub fn snapshot_interval_seconds_max(schedule: &str) -> Option<u64> {
-    cron::interval_seconds_max(schedule)
-}
-
 /// The token hash that k3s stores with a snapshot: the first 12 hex digits of the SHA-256 of the
 /// token's password. A token is `K10<hash>::<user>:<password>`, or only the password.
 pub fn token_hash(token: &str) -> String {

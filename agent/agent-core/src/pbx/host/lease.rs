@@ -39,7 +39,7 @@ impl Holder {
     }
 
     /// Whether any process of the same agent holds the Lease.
-    pub fn is_of_same_agent(&self, lease: &Lease) -> bool {
+    pub(crate) fn is_of_same_agent(&self, lease: &Lease) -> bool {
         self.process_id_in(lease).is_some()
     }
 

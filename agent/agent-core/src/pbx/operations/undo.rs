@@ -50,11 +50,6 @@ impl Undo {
         }
     }
 
-    /// The operation's original failure, without the result of the undo.
-    pub(super) fn cause(&self) -> StepFailure {
-        self.failure(self.cause.clone())
-    }
-
     /// Records the result of [`Self::task`]. The undo ends with the failure to report.
     pub(super) fn record(
         &mut self,

@@ -518,7 +518,8 @@ impl Revocations {
     }
 
     /// Revokes all access up to `now`.
-    pub fn revoke_everyone(&mut self, now: Timestamp) {
+    #[cfg(test)]
+    fn revoke_everyone(&mut self, now: Timestamp) {
         self.everyone = self.everyone.max(Some(now));
         self.subjects.retain(|_, at| *at > now);
     }

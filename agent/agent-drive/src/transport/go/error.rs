@@ -8,18 +8,16 @@ use crate::failure::Failure;
 
 /// How a server reported that it had not processed a request (RFC 9113, section 8.7).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Unprocessed {
+pub enum Unprocessed {
     #[error("REFUSED_STREAM")]
     RefusedStream,
     #[error("GOAWAY")]
     GoAway,
 }
 
-/// The released [`Failure`] cannot grow, so [`Failure::Reset`] carries this as the inner error of
-/// its `io::Error`, and takes its message and outcome from it. Codes are shown as RFC 9113 names
-/// them.
+/// Codes are shown as RFC 9113 names them.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum ResponseError {
+pub enum ResponseError {
     #[error("the server reset the HTTP/2 stream ({0:?})")]
     StreamReset(h2::Reason),
     #[error("the server rejected the first request of an HTTP/2 connection (GOAWAY with {0:?})")]
@@ -49,10 +47,6 @@ fn invalid_response_hint(reason: h2::Reason) -> &'static str {
 }
 
 impl ResponseError {
-    pub(crate) fn within(error: &io::Error) -> Option<&Self> {
-        error.get_ref()?.downcast_ref()
-    }
-
     pub(crate) fn outcome(&self) -> Outcome {
         match self {
             Self::StreamReset(_) | Self::ConnectionRejected(_) | Self::NeverAccepted { .. } => {
@@ -67,6 +61,6 @@ impl ResponseError {
 
 impl From<ResponseError> for Failure {
     fn from(error: ResponseError) -> Self {
-        Self::Reset(io::Error::other(error))
+        Self::GoClient(error)
     }
 }

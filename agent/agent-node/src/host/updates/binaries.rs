@@ -29,11 +29,11 @@ use crate::host::systemd::{UNITS, UnitError, Units};
 use crate::state::{self, LoadedRecord, StateDir, StateError};
 
 /// The agent's own unit (FILE-2).
-pub const AGENT_UNIT: &str = "pbx-agent.service";
+pub(crate) const AGENT_UNIT: &str = "pbx-agent.service";
 /// The timer that rolls back an uncommitted update.
 pub const ROLLBACK_TIMER: &str = "pbx-agent-rollback.timer";
 /// The service that the rollback timer starts.
-pub const ROLLBACK_UNIT: &str = "pbx-agent-rollback.service";
+pub(crate) const ROLLBACK_UNIT: &str = "pbx-agent-rollback.service";
 /// The deadline in later boots. It is enabled, disabled and stopped together with the timer, also
 /// by an older agent.
 pub(super) const BOOT_TIMER: &str = "pbx-agent-rollback.boot.timer";

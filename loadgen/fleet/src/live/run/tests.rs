@@ -48,7 +48,7 @@ fn panic_in_a_detached_task_is_named_and_affects_only_its_own_run() {
     assert_eq!(stored.details.panics[0].message, "planted");
 
     let (_, decision) = healthy.wait_for_result();
-    assert_eq!(decision.exit, Exit::Held, "{decision:?}");
+    assert_eq!(decision.exit, Exit::Passed, "{decision:?}");
 }
 
 #[test]

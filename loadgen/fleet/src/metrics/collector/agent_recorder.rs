@@ -56,14 +56,14 @@ impl AgentRecorder {
     }
 
     /// Records the agent's start.
-    pub fn agent_started(&self) {
+    pub(crate) fn agent_started(&self) {
         let at = self.micros(Instant::now());
         self.collector().agent_started(self.index, at);
     }
 
     /// A copy for a boot that started `delay` late. The agent does not know about the delay, so its
     /// first request was due that much earlier than it reports.
-    pub fn with_start_delay(&self, delay: Duration) -> Self {
+    pub(crate) fn with_start_delay(&self, delay: Duration) -> Self {
         Self {
             start_delay: delay.into(),
             ..self.clone()
@@ -80,12 +80,15 @@ impl AgentRecorder {
     }
 
     /// Like [`Self::record`], without reading the clock.
-    pub fn with_collector<T>(&self, update: impl FnOnce(&mut MetricsCollector, usize) -> T) -> T {
+    pub(crate) fn with_collector<T>(
+        &self,
+        update: impl FnOnce(&mut MetricsCollector, usize) -> T,
+    ) -> T {
         update(&mut self.collector(), self.index)
     }
 
     /// Records that the agent's connection closed at the end of a check-in run.
-    pub fn connection_closed(&self) {
+    pub(crate) fn connection_closed(&self) {
         self.collector().set_connected(self.index, false);
     }
 
@@ -95,7 +98,7 @@ impl AgentRecorder {
     }
 
     /// Records a change of the agent's state.
-    pub fn set_state(&self, to: Gauge) {
+    pub(crate) fn set_state(&self, to: Gauge) {
         let at = self.micros(Instant::now());
         self.collector().set_state(self.index, to, at);
     }

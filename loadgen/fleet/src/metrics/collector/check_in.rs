@@ -16,7 +16,7 @@ use crate::metrics::sites::SiteCounts;
 impl MetricsCollector {
     /// Records the start of a check-in run or an agent process. A host that has never synced counts
     /// as enrolling.
-    pub fn process_started(&mut self, index: usize, at: Micros) {
+    pub(crate) fn process_started(&mut self, index: usize, at: Micros) {
         if matches!(self.agents[index].state, Gauge::Waiting | Gauge::Down) {
             self.set_state(index, self.agents[index].working_state(), at);
         }
@@ -63,7 +63,7 @@ impl MetricsCollector {
     }
 
     /// The counts for the one host at `index`, which checks in for `site`.
-    pub fn site_counts(&self, index: usize, site: SiteId) -> SiteCounts {
+    pub(crate) fn site_counts(&self, index: usize, site: SiteId) -> SiteCounts {
         let agent = &self.agents[index];
         if agent.request_ended == Micros::ZERO {
             SiteCounts::default()

@@ -61,7 +61,7 @@ impl MetricsCollector {
 
     /// The collector's part of the metrics by version and clock offset, and of what happened on the
     /// nodes.
-    pub fn version_details(&self) -> Details {
+    pub(crate) fn version_details(&self) -> Details {
         Details {
             cohorts: self.cohort_metrics(),
             composition: self.composition.clone(),

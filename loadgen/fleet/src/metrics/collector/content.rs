@@ -31,7 +31,7 @@ impl MetricsCollector {
 
     /// Returns the parts of a successful response that must be decrypted and passed to
     /// [`Self::check_content`].
-    pub fn new_content(&mut self, index: usize, body: &ResponseBody) -> Option<NewContent> {
+    pub(crate) fn new_content(&mut self, index: usize, body: &ResponseBody) -> Option<NewContent> {
         if self.agents[index].interference.origin != Origin::Target {
             self.content.skip_response(index);
             self.content.search(index);
@@ -64,7 +64,7 @@ impl MetricsCollector {
         self.content.set_source(None);
         outcome
     }
-    pub fn check_content(&mut self, index: usize, decrypted: DecryptedContent) {
+    pub(crate) fn check_content(&mut self, index: usize, decrypted: DecryptedContent) {
         // With release keys the agent opens its document itself, and reports the same secret.
         if let Some(field) = decrypted.unopenable().filter(|_| !self.has_release_keys) {
             self.record_unopenable_secret(index, field);
@@ -90,7 +90,7 @@ impl MetricsCollector {
     }
 
     /// A portal may delete the report of an agent that it has revoked.
-    pub fn sent_reports(&self) -> impl Iterator<Item = SentReports> {
+    pub(crate) fn sent_reports(&self) -> impl Iterator<Item = SentReports> {
         self.indexed_identities()
             .filter(|(_, index)| !self.agents[*index].rejection_expected)
             .filter_map(|(id, index)| self.content.sent_reports(index, id))

@@ -17,14 +17,14 @@ impl MetricsCollector {
 
     /// Records an agent's start. Convergence on documents that were set earlier is measured from
     /// now.
-    pub fn agent_started(&mut self, index: usize, at: Micros) {
+    pub(crate) fn agent_started(&mut self, index: usize, at: Micros) {
         for document in &mut self.agents[index].documents {
             document.since = at.max(self.convergence_from);
         }
     }
 
     /// Records that a document was set for an agent.
-    pub fn document_set(&mut self, index: usize, generation: Generation, at: Micros) {
+    pub(crate) fn document_set(&mut self, index: usize, generation: Generation, at: Micros) {
         let agent = &mut self.agents[index];
         // The control call's result and the agent's sync can report the same document in either
         // order.
@@ -52,7 +52,7 @@ impl MetricsCollector {
     }
 
     /// Records that a document was set for other agents only.
-    pub fn document_skipped(&mut self, index: usize) {
+    pub(crate) fn document_skipped(&mut self, index: usize) {
         self.agents[index].documents_set += 1;
     }
 
@@ -101,7 +101,7 @@ impl MetricsCollector {
     }
 
     /// Records a new snapshot for the site of a check-in agent.
-    pub fn site_described(&mut self, index: usize, tag: EntityTag, at: Micros) {
+    pub(crate) fn site_described(&mut self, index: usize, tag: EntityTag, at: Micros) {
         // A proxy may turn a tag into a weak one.
         let strong = |tag: &EntityTag| tag.as_str().trim_start_matches("W/").to_owned();
         let known = self.agents[index].site.as_ref();

@@ -14,7 +14,7 @@ use super::{MetricsCollector, lock};
 
 impl MetricsCollector {
     /// Enables the Prometheus metrics. Simulations leave them off.
-    pub fn with_prometheus_export(mut self) -> Self {
+    pub(crate) fn with_prometheus_export(mut self) -> Self {
         let exported = self.exported.insert(Exposition::default());
         // A counter must exist at zero, or `rate` misses its first increase.
         for metric in Metric::ALL {

@@ -215,7 +215,7 @@ impl MetricsCollector {
     }
 
     /// Attaches the histories of this collector's agents to rankings that were made elsewhere.
-    pub fn attach_histories_to(&self, fleet: &mut Fleet) {
+    pub(crate) fn attach_histories_to(&self, fleet: &mut Fleet) {
         visit_rankings(fleet, &mut [], &mut |ranking| {
             ranking.attach_histories(&mut |name| self.history_of(name));
         });

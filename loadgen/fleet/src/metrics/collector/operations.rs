@@ -14,7 +14,7 @@ use super::MetricsCollector;
 impl MetricsCollector {
     /// The operations that agents accepted, with their state at the agent. Excludes those that a
     /// fault injected.
-    pub fn accepted_operations(
+    pub(crate) fn accepted_operations(
         &self,
     ) -> impl Iterator<Item = (OperationId, OperationKind, OperationEnd)> {
         let operations = self
@@ -25,14 +25,14 @@ impl MetricsCollector {
     }
 
     /// The agent that accepted an operation, if it belongs to this collector.
-    pub fn accepting_agent(&self, operation: &OperationId) -> Option<AgentName> {
+    pub(crate) fn accepting_agent(&self, operation: &OperationId) -> Option<AgentName> {
         let accepted = self.operations.get(operation)?;
         Some(self.name(accepted.agent_index))
     }
 
     /// Operations that a live agent is running at `at`, or finished so recently that the result may
     /// still be in transit.
-    pub fn active_operations(&self, at: Micros) -> impl Iterator<Item = &OperationId> {
+    pub(crate) fn active_operations(&self, at: Micros) -> impl Iterator<Item = &OperationId> {
         self.operations.iter().filter_map(move |(id, accepted)| {
             let agent = &self.agents[accepted.agent_index];
             let ended_at = match accepted.end {
@@ -46,7 +46,7 @@ impl MetricsCollector {
     }
 
     /// Counts operations from the agents' side into `fleet`, for a portal that cannot be queried.
-    pub fn count_operations(&self, at: Micros, fleet: &mut Fleet) {
+    pub(crate) fn count_operations(&self, at: Micros, fleet: &mut Fleet) {
         let active: BTreeSet<_> = self.active_operations(at).collect();
         for (id, kind, end) in self.accepted_operations() {
             let end = if self.referees.is_result_pending(&id) {

@@ -25,7 +25,7 @@ use crate::process::stalls::Lateness;
 const CORRECTION_MS_MIN: u64 = 10_000;
 
 impl MetricsCollector {
-    pub fn process_checked(&mut self, index: usize, now: Now, checks: Checks) {
+    pub(crate) fn process_checked(&mut self, index: usize, now: Now, checks: Checks) {
         for (invariant, violation) in checks.0 {
             let message = violation.map(|Violation { expected, received }| {
                 format!("expected {expected}; received {received}")
@@ -37,21 +37,21 @@ impl MetricsCollector {
 
     /// Records the end of a check-in run. It has finished without a 304 if its last check-in
     /// succeeded.
-    pub fn process_run_ended(&mut self, index: usize, at: Micros) {
+    pub(crate) fn process_run_ended(&mut self, index: usize, at: Micros) {
         if self.agents[index].last_call == Some((Endpoint::CheckIn, Outcome::Ok)) {
             self.check_in_ended(index, &RunOutcome::Finished, at);
         }
     }
 
     /// Records the exit of a pbx agent, which is a crash unless it is updating itself.
-    pub fn process_exited(&mut self, index: usize, at: Micros) {
+    pub(crate) fn process_exited(&mut self, index: usize, at: Micros) {
         self.agents[index].exits = self.agents[index].updating;
         self.set_state(index, Gauge::Down, at);
     }
 
     /// Records that a pbx agent has exited in order to start `version`, which may never send a
     /// request.
-    pub fn process_installed(&mut self, index: usize, version: &AgentVersion) {
+    pub(crate) fn process_installed(&mut self, index: usize, version: &AgentVersion) {
         self.process_offered(version);
         self.agents[index].updates.aim_at(version);
         self.agents[index].updates.exit_for_target();
@@ -60,13 +60,13 @@ impl MetricsCollector {
 
     /// Records that an agent has the valid manifest of another version, so that an update that
     /// never completes counts as none.
-    pub fn process_offered(&mut self, version: &AgentVersion) {
+    pub(crate) fn process_offered(&mut self, version: &AgentVersion) {
         self.list_update_target(version);
     }
 
     /// `update` is set while the agent has the valid manifest of another version, whose binary is
     /// available.
-    pub fn process_exchange(
+    pub(crate) fn process_exchange(
         &mut self,
         index: usize,
         exchange: &Exchange,

@@ -310,7 +310,7 @@ impl MetricsCollector {
     }
 
     /// Records that the step or fault with this name has reached a phase, and selects the agent.
-    pub fn step_reached(&mut self, index: usize, name: &str, phase: StepPhase, at: Micros) {
+    pub(crate) fn step_reached(&mut self, index: usize, name: &str, phase: StepPhase, at: Micros) {
         if index >= self.reactions.facts.len() {
             return;
         }
@@ -324,7 +324,11 @@ impl MetricsCollector {
     }
 
     /// Records the operations that the step with this name has queued.
-    pub fn operations_queued(&mut self, name: &str, operations: &Arc<BTreeSet<OperationId>>) {
+    pub(crate) fn operations_queued(
+        &mut self,
+        name: &str,
+        operations: &Arc<BTreeSet<OperationId>>,
+    ) {
         for tracker in &mut self.reactions.trackers {
             if tracker.rule.trigger.name() == Some(name) {
                 tracker.operations_queued(operations);
@@ -333,7 +337,7 @@ impl MetricsCollector {
     }
 
     /// Records that a step has removed fault rules.
-    pub fn faults_removed(&mut self, removal: &FaultRemoval, at: Micros) {
+    pub(crate) fn faults_removed(&mut self, removal: &FaultRemoval, at: Micros) {
         for tracker in &mut self.reactions.trackers {
             tracker.faults_removed(removal, at);
         }

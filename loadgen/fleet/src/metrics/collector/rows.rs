@@ -32,7 +32,7 @@ struct Sender {
 impl MetricsCollector {
     /// Starts to buffer the rows of the next agent. Call it for each agent, in the order of their
     /// indices.
-    pub fn buffer_rows(&mut self, population: Arc<str>) {
+    pub(crate) fn buffer_rows(&mut self, population: Arc<str>) {
         self.rows.get_or_insert_default().senders.push(Sender {
             population,
             agent: None,
@@ -50,7 +50,11 @@ impl MetricsCollector {
     }
 
     /// Sets the names of the fault rules that act on the agent's current request.
-    pub fn name_faults<'a>(&mut self, index: usize, rules: impl IntoIterator<Item = &'a str>) {
+    pub(crate) fn name_faults<'a>(
+        &mut self,
+        index: usize,
+        rules: impl IntoIterator<Item = &'a str>,
+    ) {
         if let Some(observed) = self.observations(index) {
             observed.faults = rules.into_iter().map(str::to_owned).collect();
         }
@@ -95,7 +99,7 @@ impl MetricsCollector {
 
     /// Removes the rows of the requests that ended by `time`. Adds the rows for which the buffer
     /// had no room to `dropped`.
-    pub fn take_rows(&mut self, time: Micros, dropped: &mut RowCounts) -> Vec<Row> {
+    pub(crate) fn take_rows(&mut self, time: Micros, dropped: &mut RowCounts) -> Vec<Row> {
         let Some(buffer) = &mut self.rows else {
             return Vec::new();
         };

@@ -137,7 +137,7 @@ impl MetricsCollector {
     }
 
     /// Records that an agent of this population enrolled in an earlier run.
-    pub fn count_stored_agent(&mut self, population: &str) {
+    pub(crate) fn count_stored_agent(&mut self, population: &str) {
         *self.stored_agents.entry(population.to_owned()).or_default() += 1;
     }
     pub fn wrong_responses(&self) -> WrongResponses {
@@ -148,7 +148,7 @@ impl MetricsCollector {
     }
 
     /// All requests of a run that ended at `end`.
-    pub fn sent_requests(&self, end: Micros) -> SentRequests {
+    pub(crate) fn sent_requests(&self, end: Micros) -> SentRequests {
         let mut sent = self.sent.clone();
         for (index, agent) in self.agents.iter().enumerate() {
             sent.requests_mut().register(agent.interval);

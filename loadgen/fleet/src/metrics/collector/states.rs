@@ -8,7 +8,7 @@ use super::MetricsCollector;
 
 impl MetricsCollector {
     /// Moves an agent to the state `to`, and updates the gauges and sync statistics.
-    pub fn set_state(&mut self, index: usize, to: Gauge, at: Micros) {
+    pub(crate) fn set_state(&mut self, index: usize, to: Gauge, at: Micros) {
         self.advance_recoveries(index, at);
         let agent = &mut self.agents[index];
         let exits = to == Gauge::Down && std::mem::take(&mut agent.exits);
@@ -70,7 +70,7 @@ impl MetricsCollector {
     }
 
     /// Records this second's value of every gauge. A gauge that is not recorded reads 0.
-    pub fn read_gauges(&mut self, at: Micros) {
+    pub(crate) fn read_gauges(&mut self, at: Micros) {
         for (gauge, count) in self.gauges.counted() {
             self.recorder.gauge(gauge, at, count);
         }

@@ -33,7 +33,7 @@ impl MetricsCollector {
     }
 
     /// For each agent that has synced: the time from its last sync to `at`, and its sync interval.
-    pub fn last_syncs(&self, at: Micros) -> impl Iterator<Item = (Micros, Micros)> {
+    pub(crate) fn last_syncs(&self, at: Micros) -> impl Iterator<Item = (Micros, Micros)> {
         self.agents
             .iter()
             .filter_map(move |agent| Some((at.since(agent.last_sync?), agent.interval)))

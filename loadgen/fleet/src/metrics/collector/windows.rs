@@ -38,7 +38,7 @@ impl MetricsCollector {
     }
 
     /// The number of requests that started before the end of the window and are still in flight.
-    pub fn unfinished_requests(&self) -> usize {
+    pub(crate) fn unfinished_requests(&self) -> usize {
         self.agents
             .iter()
             .filter(|it| it.in_flight && it.request_started < self.window.until)

@@ -214,7 +214,7 @@ impl HttpAdapter {
             .filter(|_| !base.is_loopback());
         let mut settings = Settings {
             proxy: proxy.and_then(|url| url.to_string().parse().ok()),
-            answer_bytes_max: RESPONSE_BYTES_MAX,
+            response_bytes_max: RESPONSE_BYTES_MAX,
             ..Settings::default()
         };
         settings.time_outs.request = CALL_TIMEOUT;
@@ -253,7 +253,7 @@ impl HttpAdapter {
             path,
             headers,
             body: Default::default(),
-            patience: TimeoutMode::Whole,
+            timeout_mode: TimeoutMode::Whole,
         };
         if !call.body.is_null() {
             exchange.headers.insert(CONTENT_TYPE, json);
@@ -272,7 +272,10 @@ impl HttpAdapter {
         let response = response.map_err(|failure| match failure {
             Failure::AnswerTooLarge => AttemptError::Final(CallFailure::TooLarge),
             Failure::ConnectRefused => AttemptError::Transient(CallFailure::Transport(failure)),
-            Failure::Reset(_) | Failure::ClosedEarly | Failure::StaleConnection
+            Failure::Reset(_)
+            | Failure::GoClient(_)
+            | Failure::ClosedEarly
+            | Failure::StaleConnection
                 if call.is_repeatable =>
             {
                 AttemptError::Transient(CallFailure::Transport(failure))

@@ -100,7 +100,7 @@ impl ControlClient {
     }
 
     /// A client for the same adapter whose calls obey `cancellation`.
-    pub fn cancellable(&self, cancellation: &Cancellation) -> Self {
+    pub(crate) fn cancellable(&self, cancellation: &Cancellation) -> Self {
         Self {
             cancellation: cancellation.clone(),
             ..self.clone()
@@ -219,7 +219,10 @@ impl ControlClient {
             .await
     }
 
-    pub async fn describe_sites(&self, request: DescribeSites) -> Vec<ControlResult<EntityTag>> {
+    pub(crate) async fn describe_sites(
+        &self,
+        request: DescribeSites,
+    ) -> Vec<ControlResult<EntityTag>> {
         let calls = request.sites.iter().map(|site| {
             call(
                 "PUT",
@@ -247,7 +250,10 @@ impl ControlClient {
             .await
     }
 
-    pub async fn look_up_operations(&self, ids: Vec<OperationId>) -> Vec<ControlResult<Lookup>> {
+    pub(crate) async fn look_up_operations(
+        &self,
+        ids: Vec<OperationId>,
+    ) -> Vec<ControlResult<Lookup>> {
         let calls = ids
             .iter()
             .map(|id| call("GET", format!("/operations/{id}"), Value::Null));

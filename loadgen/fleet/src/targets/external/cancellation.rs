@@ -7,7 +7,7 @@ use tokio::sync::watch;
 
 /// A signal for control calls. Its clones share it.
 #[derive(Debug, Clone, Default)]
-pub struct Cancellation(watch::Sender<Stage>);
+pub(crate) struct Cancellation(watch::Sender<Stage>);
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 enum Stage {
@@ -19,16 +19,16 @@ enum Stage {
 
 impl Cancellation {
     /// Prevents further calls and retries. The calls in flight still get their responses.
-    pub fn cancel(&self) {
+    pub(crate) fn cancel(&self) {
         self.0.send_modify(|it| *it = Stage::Cancelled.max(*it));
     }
 
     /// Also stops waiting for the calls in flight.
-    pub fn abandon(&self) {
+    pub(crate) fn abandon(&self) {
         self.0.send_replace(Stage::Abandoned);
     }
 
-    pub fn is_cancelled(&self) -> bool {
+    pub(crate) fn is_cancelled(&self) -> bool {
         *self.0.borrow() >= Stage::Cancelled
     }
 

@@ -81,14 +81,14 @@ impl<'a> Problem<'a> {
             Self::NeverResponded { .. } => Exit::Preflight,
             Self::Violation(_) => Exit::Broken,
             Self::Panic(_) | Self::Overload(_) => Exit::Overloaded,
-            Self::Failed(_) => Exit::NotHeld,
+            Self::Failed(_) => Exit::Failed,
             Self::Undecided(_)
             | Self::Skipped(_)
             | Self::ShortOfTime { .. }
             | Self::Untested(_)
             | Self::TooFewAgents(_)
             | Self::UncheckedInvariant(_)
-            | Self::OnlyDeclared => Exit::NothingToJudge,
+            | Self::OnlyDeclared => Exit::NoData,
         }
     }
 

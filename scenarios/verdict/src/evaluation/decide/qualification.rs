@@ -149,13 +149,13 @@ impl<'a> Qualification<'a> {
 
         let mut qualifications = Vec::new();
         match exit {
-            Exit::NotHeld => {
+            Exit::Failed => {
                 // Without this, a reader would assume that the whole timeline took effect.
                 qualifications.extend(also(|it| matches!(it, Problem::Untested(_))));
                 qualifications.extend(also(|it| matches!(it, Problem::ShortOfTime { .. })));
                 qualifications.extend(outgrown_limit(run, problems));
             }
-            Exit::NothingToJudge => qualifications.extend(missing_remedy(run)),
+            Exit::NoData => qualifications.extend(missing_remedy(run)),
             // A panic may have caused a violation.
             Exit::Broken => {
                 qualifications.extend(run.details.panics.first().map(|panic| Self::Also {
@@ -163,7 +163,8 @@ impl<'a> Qualification<'a> {
                     more: 0,
                 }));
             }
-            Exit::Held | Exit::Usage | Exit::Overloaded | Exit::Preflight | Exit::Interrupted => {}
+            Exit::Passed | Exit::Usage | Exit::Overloaded | Exit::Preflight | Exit::Interrupted => {
+            }
         }
         qualifications
     }

@@ -286,7 +286,7 @@ impl<'a, 'r> Meter<'a, 'r> {
         };
 
         if evaluation.verdict != Verdict::Fail
-            && expectation.selected_nobody(&evidence)
+            && expectation.selected_no_agent(&evidence)
             && let Some(reason) = scenario.unmatched_selector(expectation)
         {
             evaluation.verdict = Verdict::NoData;

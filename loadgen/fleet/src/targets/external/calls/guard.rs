@@ -163,7 +163,7 @@ impl ControlClient {
     }
 
     /// Checks the sites that the run will describe.
-    pub async fn check_sites(&self, sites: &[SiteId]) -> ControlResult {
+    pub(crate) async fn check_sites(&self, sites: &[SiteId]) -> ControlResult {
         let paths = sites.iter().map(|it| format!("/sites/{it}"));
         let is_own = |index: usize, body: &Value| is_lab_site(sites[index], &body["site"]);
         let foreign = self.find_foreign("sites", paths, is_own).await?;
