@@ -39,8 +39,13 @@ def handle(db: sqlite3.Connection, method: str, path: str, body: Any) -> tuple[i
         case "GET", ["clusters", cluster]:
             if not has_cluster(db, cluster):
                 return 404, {"detail": "no such cluster"}
-            nodes = db.execute("SELECT node FROM agents WHERE cluster = ? AND NOT revoked", (cluster,))
-            servers = [{"node_name": node} for (node,) in nodes]
+            # The third item of `used_with` is the server ID with which the agent enrolled.
+            nodes = db.execute(
+                "SELECT agents.node, json_extract(nullif(used_with, ''), '$[2]') FROM tokens JOIN agents ON agents.id = agent"
+                " WHERE tokens.cluster = ? AND NOT revoked",
+                (cluster,),
+            )
+            servers = [{"node_name": node, "server_id": server_id} for node, server_id in nodes]
             row = db.execute("SELECT document FROM documents WHERE cluster = ?", (cluster,)).fetchone()
             return 200, {"servers": servers, "document": row and json.loads(row["document"])}
 

@@ -192,6 +192,21 @@ def test_convergence_follows_the_portals_own_documents(lab):
     assert lab.run(scenario(expect, top=""), *options).verdicts == ["pass", "pass"]
 
 
+def test_adapter_tells_the_servers_of_earlier_runs_from_real_ones(lab):
+    portal = lab.reference()
+
+    def run(cluster, node, top, exits=0, **fields):
+        [token] = control(portal.control, "POST", "/tokens", {"cluster_id": cluster, "node_name": node})["tokens"]
+        lab.write("tokens.json", json.dumps(token | fields))
+        text = scenario([ENROLLED], top=top, seconds=3)
+        return lab.run(text, *portal.controlled, "--tokens=tokens.json", "--agents=1", exits=exits)
+
+    run("test", "n1", top="")
+    run("test", "n2", top=DOCUMENT)
+    run("prod", "n1", top="", server_id=112_233_445)
+    assert 'has the server "n1"' in run("prod", "n2", top=DOCUMENT, exits=4).verdict
+
+
 def test_fresh_and_reused_tokens_enroll(lab):
     portal, text = lab.reference(), scenario([ENROLLED], seconds=3)
     for _ in range(2):

@@ -180,8 +180,10 @@ async fn check_ownership(
     if control.has(Capability::Release) {
         control.check_releases(&[first_release()]).await?;
     }
-    let nodes = own_nodes(tokens.iter().map(|it| (&it.cluster_id, &it.node_name)));
-    control.check_given_clusters(&nodes).await
+    let nodes = tokens
+        .iter()
+        .map(|it| (&it.cluster_id, &it.node_name, it.server_id));
+    control.check_given_clusters(&own_nodes(nodes)).await
 }
 
 impl Session {

@@ -17,7 +17,7 @@ use super::portal::Portal;
 
 /// Longer than any test run takes, even on a busy machine. A run that exceeds this is considered
 /// hung.
-const HANG_TIMEOUT: Duration = Duration::from_secs(180);
+pub(crate) const HANG_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// The common start of all scenarios: five accelerated agents, and lateness limits that tolerate a
 /// busy machine.

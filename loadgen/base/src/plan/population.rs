@@ -444,6 +444,15 @@ mod tests {
     use super::*;
 
     #[test]
+    fn every_generated_server_id_is_recognized() {
+        for index in 0..20_000 {
+            let id = AgentSeed::new(1, "nodes", index).server_id();
+            assert!(AgentSeed::is_generated(id), "{id:?}");
+        }
+        assert!(!AgentSeed::is_generated(ServerId(112_233_445)));
+    }
+
+    #[test]
     fn derived_values_are_distinct_and_deterministic() {
         let mut values = BTreeSet::new();
         let purposes = [

@@ -562,18 +562,19 @@ async fn assign_tokens(
 
     if let Some(control) = control {
         let stored = stored_agents.iter().flatten().flatten();
-        let mut nodes = own_nodes(stored.map(|spec| (&spec.cluster, &spec.node)));
+        let mut nodes =
+            own_nodes(stored.map(|spec| (&spec.cluster, &spec.node, Some(spec.server_id))));
         let is_stored = |it: &&TokenLine| {
             nodes
                 .get(&it.cluster_id)
-                .is_some_and(|names| names.contains(&it.node_name))
+                .is_some_and(|names| names.contains_key(&it.node_name))
         };
         let unused: Vec<_> = tokens.iter().filter(|it| !is_stored(it)).collect();
         for (position, token) in unused.into_iter().enumerate() {
             // A spare token names a node of the lab, but brings no further cluster into the run.
             if position < new_agents.len() || nodes.contains_key(&token.cluster_id) {
                 let names = nodes.entry(token.cluster_id.clone()).or_default();
-                names.insert(token.node_name.clone());
+                names.insert(token.node_name.clone(), token.server_id);
             }
         }
         control

@@ -1,12 +1,15 @@
 //! A run or a check changes only what is the lab's.
 
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, mpsc};
+use std::time::Duration;
 
 use serde_json::{Value, json};
 
 use super::DOCUMENT;
 use crate::portal::{Message, Portal, Proxy, ProxyAction, address, call_control, sleep};
-use crate::program::{self, ENROLLED, ProcessOutput, TestDir, scenario_expecting, small_scenario};
+use crate::program::{
+    self, ENROLLED, HANG_TIMEOUT, ProcessOutput, TestDir, scenario_expecting, small_scenario,
+};
 
 const LAB_DOCUMENT: &str = "[portal.document]\nrelease = '2026.11.1'\nagent_version = '1.4.0'\n";
 const SAVE: &str =
@@ -33,8 +36,19 @@ fn with_steps(steps: &str) -> TestDir {
 
 /// Runs one agent as `node` of the cluster `prod`.
 fn run_as(portal: &Portal, node: &str, steps: &str, extra: &[&str]) -> ProcessOutput {
+    run_with_token(portal, &token(portal, "prod", node), steps, extra)
+}
+
+/// A token for `node` of the cluster `prod`, with an ID like a real server's.
+fn token_with_id(portal: &Portal, node: &str, server_id: u32) -> Value {
+    let mut token = token(portal, "prod", node);
+    token["server_id"] = json!(server_id);
+    token
+}
+
+fn run_with_token(portal: &Portal, token: &Value, steps: &str, extra: &[&str]) -> ProcessOutput {
     let dir = with_steps(steps);
-    dir.write("tokens", token(portal, "prod", node).to_string());
+    dir.write("tokens", token.to_string());
     let target = [
         "--portal",
         &portal.running.agents_url,
@@ -47,13 +61,8 @@ fn run_as(portal: &Portal, node: &str, steps: &str, extra: &[&str]) -> ProcessOu
 /// A portal whose cluster `prod` has the server `n1`, with an ID like a real server's.
 fn portal_with_server() -> Portal {
     let portal = Portal::plain();
-    let mut token = token(&portal, "prod", "n1");
-    token["server_id"] = json!(112_233_445);
-    let dir = with_steps("");
-    dir.write("tokens", token.to_string());
-    let url = &portal.running.agents_url;
-    dir.run(&["--portal", url, "--tokens=tokens", "--agents=1"])
-        .assert_verdict(0, "PASS");
+    let token = token_with_id(&portal, "n1", 112_233_445);
+    run_with_token(&portal, &token, "", &[]).assert_verdict(0, "PASS");
     portal
 }
 
@@ -130,6 +139,49 @@ fn second_run_on_a_test_cluster_needs_no_option() {
         }
         assert_eq!(generation(&portal), 2);
     }
+}
+
+#[test]
+fn second_run_with_the_users_server_ids_needs_no_option() {
+    let portal = Portal::plain();
+    let control = format!("--control={}", portal.running.lab_url);
+    for (node, server_id, steps) in [("n1", 1, ""), ("n1", 1, LAB_DOCUMENT), ("n2", 2, SAVE)] {
+        let token = token_with_id(&portal, node, server_id);
+        run_with_token(&portal, &token, steps, &[&control]).assert_verdict(0, "PASS");
+    }
+}
+
+#[test]
+fn real_server_stops_a_run_despite_its_name_or_a_lab_document() {
+    let portal = portal_with_server();
+    let control = format!("--control={}", portal.running.lab_url);
+    let reason = r#"has the server "n1""#;
+    assert_refused(&run_as(&portal, "n1", LAB_DOCUMENT, &[&control]), reason);
+
+    run_as(&portal, "n2", LAB_DOCUMENT, &[&control, "--overwrite"]).assert_verdict(0, "PASS");
+    for steps in [LAB_DOCUMENT, SAVE] {
+        assert_refused(&run_as(&portal, "n2", steps, &[&control]), reason);
+    }
+    assert_eq!(generation(&portal), 1);
+    // This run sets no document and queues no operation.
+    run_as(&portal, "n3", "", &[&control]).assert_verdict(0, "PASS");
+}
+
+#[test]
+fn server_without_an_id_needs_its_name_or_a_lab_document() {
+    let portal = Portal::plain();
+    let lab_url = portal.running.lab_url.clone();
+    let (url, _) = adapter(&portal, move |request| {
+        (request.endpoint() == "prod").then(|| {
+            let (_, mut cluster) = call_control(&lab_url, "GET", "/clusters/prod", "");
+            cluster["servers"] = json!([{"node_name": "n1"}]);
+            cluster
+        })
+    });
+    let run = |node| run_as(&portal, node, LAB_DOCUMENT, &["--control", &url]);
+    assert_refused(&run("n2"), r#"has the server "n1""#);
+    run("n1").assert_verdict(0, "PASS");
+    run("n2").assert_verdict(0, "PASS");
 }
 
 #[test]
@@ -291,22 +343,19 @@ fn adapter_without_inspect_gets_no_new_call_and_one_note() {
 #[test]
 fn second_interrupt_names_the_remaining_clusters() {
     let portal = Portal::plain();
-    let (url, requests) = adapter(&portal, |request| {
+    let (deleting, deletions) = mpsc::channel();
+    let (url, _) = adapter(&portal, move |request| {
         if request.start_line.starts_with("DELETE") {
-            sleep(std::time::Duration::from_secs(60));
+            let _ = deleting.send(());
+            sleep(Duration::from_secs(60));
         }
         (request.endpoint() == "capabilities").then(|| json!({"capabilities": ["clean_up"]}))
     });
     let dir = with_steps("");
     let mut run = dir.start(&["--portal", &portal.running.agents_url, "--control", &url]);
-    while !requests
-        .lock()
-        .unwrap()
-        .iter()
-        .any(|it| it.starts_with("DELETE"))
-    {
-        sleep(std::time::Duration::from_millis(50));
-    }
+    deletions
+        .recv_timeout(HANG_TIMEOUT)
+        .expect("the run never began its clean-up");
     run.signal("-INT");
     run.wait_for_line("interrupt again");
     run.signal("-INT");

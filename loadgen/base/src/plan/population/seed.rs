@@ -5,6 +5,9 @@ use std::sync::Arc;
 use protocol::hash::Sha256Hex;
 use protocol::id::{EnrollmentToken, ServerId};
 
+/// The smallest generated server ID. The provider's IDs are far below it.
+const GENERATED_SERVER_ID_MIN: u64 = 1 << 29;
+
 /// The source of one agent's deterministic random values.
 #[derive(Debug, Clone)]
 pub struct AgentSeed {
@@ -61,7 +64,17 @@ impl AgentSeed {
     /// A server ID small enough for any JSON parser.
     #[doc(hidden)]
     pub fn server_id(&self) -> ServerId {
-        ServerId((self.derive(Purpose::ServerId).number() >> 24) + 1)
+        let id = ServerId((self.derive(Purpose::ServerId).number() >> 24) + 1);
+        if Self::is_generated(id) {
+            id
+        } else {
+            ServerId(id.0 + GENERATED_SERVER_ID_MIN)
+        }
+    }
+
+    /// Whether an ID is in the range of [`Self::server_id`], and so belongs to no real server.
+    pub(crate) fn is_generated(id: ServerId) -> bool {
+        id.0 >= GENERATED_SERVER_ID_MIN
     }
 
     /// Derives the SHA-256 hash of the seed, population, index and purpose, each as a line of text.

@@ -195,7 +195,7 @@ impl ControlClient {
         let nodes = results
             .iter()
             .flatten()
-            .map(|it| (&it.cluster_id, &it.node_name));
+            .map(|it| (&it.cluster_id, &it.node_name, it.server_id));
         self.check_clusters(&own_nodes(nodes)).await?;
         let tokens: Vec<TokenLine> = results.into_iter().collect::<ControlResult<_>>()?;
         token_file::reject_duplicates(&tokens, |at| format!("token {}", at + 1))

@@ -3,7 +3,7 @@
 //! The lab's documents and releases are recognized by their made-up content, so that those of
 //! earlier runs and earlier versions need no marker.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use protocol::checkin::SiteId;
 use protocol::id::{ClusterId, NodeName, ReleaseVersion, ServerId};
@@ -12,14 +12,11 @@ use scenario::{DocumentSpec, ReleaseSpec, SiteSpec};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
+use crate::plan::population::AgentSeed;
 use crate::targets::control::Publish;
 
 /// The start of each name that the conformance check generates.
 pub const TAG_PREFIX: &str = "zq7";
-
-/// The provider's server IDs are far below this. All but one in 2,000 of the lab's generated ones
-/// are above it.
-const GENERATED_SERVER_ID_MIN: u64 = 1 << 29;
 
 /// What a run may write to its clusters.
 #[derive(Debug, Clone, Default)]
@@ -28,17 +25,23 @@ pub struct ClusterWrites {
     pub has_operations: bool,
 }
 
-/// The nodes for which a run has a token or an identity, by cluster.
-pub type OwnNodes = BTreeMap<ClusterId, BTreeSet<NodeName>>;
+/// The nodes of one cluster for which a run has a token or an identity, with the server ID that it
+/// names.
+pub type ClusterNodes = BTreeMap<NodeName, Option<ServerId>>;
+
+/// The nodes of a run, by cluster.
+pub type OwnNodes = BTreeMap<ClusterId, ClusterNodes>;
 
 /// Groups nodes by their cluster.
-pub fn own_nodes<'a>(nodes: impl Iterator<Item = (&'a ClusterId, &'a NodeName)>) -> OwnNodes {
+pub fn own_nodes<'a>(
+    nodes: impl Iterator<Item = (&'a ClusterId, &'a NodeName, Option<ServerId>)>,
+) -> OwnNodes {
     let mut clusters = OwnNodes::new();
-    for (cluster, node) in nodes {
+    for (cluster, node, server_id) in nodes {
         clusters
             .entry(cluster.clone())
             .or_default()
-            .insert(node.clone());
+            .insert(node.clone(), server_id);
     }
     clusters
 }
@@ -68,8 +71,7 @@ pub(super) enum Foreign {
     )]
     Document(ClusterId),
     #[error(
-        "cluster {cluster} has the server {server:?}, for which the run has no token or identity; \
-         use a test cluster"
+        "cluster {cluster} has the server {server:?}, which may be a real one; use a test cluster"
     )]
     Server { cluster: ClusterId, server: String },
     #[error(
@@ -91,9 +93,22 @@ impl ClusterWrites {
 }
 
 impl Server {
-    fn is_simulated(&self) -> bool {
-        self.server_id
-            .is_some_and(|id| id.0 >= GENERATED_SERVER_ID_MIN)
+    fn has_name_in(&self, own: &ClusterNodes) -> bool {
+        own.keys().any(|node| node.as_str() == self.node_name)
+    }
+
+    /// Whether this server may be a real one, and not a simulated one of this or an earlier run.
+    fn is_foreign(&self, own: &ClusterNodes, has_lab_document: bool) -> bool {
+        let mut own_ids = own.values().flatten().copied();
+        match self.server_id {
+            None => !has_lab_document && !self.has_name_in(own),
+            Some(id) if AgentSeed::is_generated(id) => false,
+            // If the user chooses the IDs in a test cluster, those of earlier runs look real too.
+            Some(_) if has_lab_document => {
+                !self.has_name_in(own) && own_ids.all(AgentSeed::is_generated)
+            }
+            Some(id) => !own_ids.any(|own_id| own_id == id),
+        }
     }
 }
 
@@ -102,36 +117,33 @@ impl ClusterState {
         self.servers.is_empty() && self.document.is_none()
     }
 
-    fn other_servers(&self, own: &BTreeSet<NodeName>) -> impl Iterator<Item = &Server> {
-        let is_own = |server: &Server| own.iter().any(|node| node.as_str() == server.node_name);
-        self.servers.iter().filter(move |server| !is_own(server))
-    }
-
     /// Whether the portal could choose a server that is none of `own`.
-    pub(super) fn is_shared(&self, own: &BTreeSet<NodeName>) -> bool {
-        self.other_servers(own).next().is_some()
+    pub(super) fn is_shared(&self, own: &ClusterNodes) -> bool {
+        self.servers.iter().any(|server| !server.has_name_in(own))
     }
 
     /// The reason to keep `writes` away from this cluster, if there is one.
     pub(super) fn conflict(
         &self,
         cluster: &ClusterId,
-        own: &BTreeSet<NodeName>,
+        own: &ClusterNodes,
         writes: &ClusterWrites,
     ) -> Option<Foreign> {
-        match &self.document {
-            // Its other servers are left from earlier runs.
-            Some(document) if is_lab_document(cluster, document, &writes.documents) => None,
-            Some(_) if !writes.documents.is_empty() => Some(Foreign::Document(cluster.clone())),
-            _ if writes.is_empty() => None,
-            _ => self
-                .other_servers(own)
-                .find(|it| !it.is_simulated())
-                .map(|server| Foreign::Server {
-                    cluster: cluster.clone(),
-                    server: server.node_name.clone(),
-                }),
+        if writes.is_empty() {
+            return None;
         }
+        let document = self.document.as_ref();
+        let has_lab_document =
+            document.is_some_and(|it| is_lab_document(cluster, it, &writes.documents));
+        if document.is_some() && !has_lab_document && !writes.documents.is_empty() {
+            return Some(Foreign::Document(cluster.clone()));
+        }
+        let mut servers = self.servers.iter();
+        let server = servers.find(|it| it.is_foreign(own, has_lab_document))?;
+        Some(Foreign::Server {
+            cluster: cluster.clone(),
+            server: server.node_name.clone(),
+        })
     }
 }
 
