@@ -8,7 +8,6 @@ mod verdict;
 use std::path::Path;
 
 use console::Usage;
-use console::internal::{OutputArgs, reserve_out};
 use console::options::fleet_options;
 use console::output::{one_line, print_bytes, print_diagnostic};
 use console::read::{LoadedScenario, load_for_live_run};
@@ -37,14 +36,15 @@ use crate::version::{COMMIT, VERSION};
 const SOURCE_PORTS: u64 = 28_000;
 
 impl Options {
-    /// `None` unless the command starts a run.
-    pub(crate) fn output_of_run(&self) -> Option<&OutputArgs> {
+    /// The values of `--out` and `--json`, if the command stores a result there.
+    pub(crate) fn output(&self) -> Option<(&Path, bool)> {
         let options = match &self.command {
             Command::Run(options) => &options.common,
             Command::Capacity(options) => &options.common,
-            Command::Collect(_) => return None,
+            Command::Collect(options) => return Some((options.out.as_deref()?, options.json)),
         };
-        (!options.print).then_some(&options.live.output)
+        let output = &options.live.output;
+        (!options.print).then_some((output.out.as_deref()?, output.json))
     }
 }
 
@@ -169,8 +169,7 @@ fn run(mut options: RunOptions, goal: Goal, program: Program) -> Result<Exit, Us
 
 /// Checks before the run that its result can be written.
 fn prepare_output(out: Option<&Path>) -> Result<(), String> {
-    check_result_directory(out.unwrap_or(Path::new(RESULTS)))?;
-    reserve_out(out).map_err(|error| error.to_string())
+    check_result_directory(out.unwrap_or(Path::new(RESULTS)))
 }
 
 fn collect(options: CollectOptions) -> Exit {

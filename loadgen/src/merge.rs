@@ -1,15 +1,18 @@
 //! `loadgen merge`: evaluates the results of several shards as one run.
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::Args;
 use console::Usage;
-use console::internal::{parse_tags, reserve_out};
+use console::internal::parse_tags;
 use console::options::yes_or_no;
-use console::run::{SavedResult, conclude_run, create_result_directory, not_started};
+use console::run::{
+    PREVIOUS_RESULT, RESULT, SavedResult, conclude_run, create_result_directory, not_started,
+};
 use fleet::internal::redacted_tags;
 use record::Exit;
+use record::internal::SUITE_FILE;
 
 pub(crate) const EXAMPLES: &str = "\
 Examples:
@@ -41,10 +44,23 @@ pub(crate) struct Options {
     tags: Vec<String>,
 }
 
+impl Options {
+    /// The values of `--out` and `--json`, unless reserving that directory would harm an input.
+    pub(crate) fn output(&self) -> Option<(&Path, bool)> {
+        let out = self.out.as_deref()?;
+        let is_safe = replaced_input(out, &self.results).is_none();
+        is_safe.then_some((out, self.json))
+    }
+}
+
 pub(crate) fn merge(options: Options) -> Result<Exit, Usage> {
-    reject_out_among_inputs(&options)?;
-    if let Err(error) = reserve_out(options.out.as_deref()) {
-        return Ok(not_started(vec![error.to_string()], options.json));
+    if let Some(out) = &options.out
+        && let Some(path) = replaced_input(out, &options.results)
+    {
+        return Err(Usage(format!(
+            "{}: --out would replace it; choose another directory",
+            path.display()
+        )));
     }
     let read = |path: &PathBuf| {
         let result = crate::result_file::read(path)?;
@@ -69,23 +85,18 @@ pub(crate) fn merge(options: Options) -> Result<Exit, Usage> {
     Ok(conclude_run(&result, Some(saved), decision, options.json))
 }
 
-fn reject_out_among_inputs(options: &Options) -> Result<(), Usage> {
-    let file = |path: &PathBuf| fs::canonicalize(crate::result_file::file_of(path)).ok();
-    let directory = options.out.as_ref().filter(|out| out.is_dir());
-    let Some(replaced) = directory.and_then(file) else {
-        return Ok(());
-    };
-    match options
-        .results
-        .iter()
-        .find(|it| file(it).as_ref() == Some(&replaced))
-    {
-        None => Ok(()),
-        Some(path) => Err(Usage(format!(
-            "{}: --out would replace it; choose another directory",
-            path.display()
-        ))),
-    }
+/// The first of `inputs` that would be renamed or replaced when the earlier results in `out` are
+/// set aside.
+pub(crate) fn replaced_input<'a>(out: &Path, inputs: &'a [PathBuf]) -> Option<&'a PathBuf> {
+    let out = fs::canonicalize(out).ok()?;
+    let replaced = [RESULT, PREVIOUS_RESULT].map(|name| fs::canonicalize(out.join(name)).ok());
+    // The results in a suite's subdirectories are set aside too.
+    let has_suite = out.join(SUITE_FILE).exists();
+    inputs.iter().find(|input| {
+        fs::canonicalize(crate::result_file::file_of(input)).is_ok_and(|file| {
+            (has_suite && file.starts_with(&out)) || replaced.contains(&Some(file))
+        })
+    })
 }
 
 /// A result can come from anywhere, so its name must not choose a path.

@@ -4,29 +4,32 @@
 use std::env;
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::CommandFactory as _;
-use console::internal::reserve_out;
+use console::internal::{OutputArgs, reserve_out};
 use console::run::not_started;
 use record::Exit;
 
 use crate::cli::{AnyCommand, Cli, Command};
-
-/// The commands whose `--out` is never one of their inputs.
-const RUN_COMMANDS: [&str; 3] = ["run", "sim", "capacity"];
+use crate::merge::replaced_input;
 
 /// Returns the exit status if another run is using the directory.
 pub(crate) fn reserve(command: &Command) -> Option<Exit> {
-    let output = match command {
-        Command::Run(options) => &options.live.output,
-        Command::Capacity(options) => &options.live.output,
-        Command::Sim(options) => &options.output,
-        Command::Kubernetes(options) => options.output_of_run()?,
-        _ => return None,
-    };
-    let error = reserve_out(output.out.as_deref()).err()?;
-    Some(not_started(vec![error.to_string()], output.json))
+    let (out, json) = match command {
+        Command::Run(options) => out_and_json(&options.live.output),
+        Command::Capacity(options) => out_and_json(&options.live.output),
+        Command::Sim(options) => out_and_json(&options.output),
+        Command::Kubernetes(options) => options.output(),
+        Command::Merge(options) => options.output(),
+        _ => None,
+    }?;
+    let error = reserve_out(Some(out)).err()?;
+    Some(not_started(vec![error.to_string()], json))
+}
+
+fn out_and_json(output: &OutputArgs) -> Option<(&Path, bool)> {
+    Some((output.out.as_deref()?, output.json))
 }
 
 /// For a command line that was rejected.
@@ -37,26 +40,43 @@ pub(crate) fn reserve(command: &Command) -> Option<Exit> {
 pub(crate) fn set_aside_after_usage_error() {
     let program = Cli::<AnyCommand>::command().ignore_errors(true);
     let matches = program.try_get_matches().unwrap_or_default();
-    if matches
-        .subcommand_name()
-        .is_some_and(|name| RUN_COMMANDS.contains(&name))
-    {
-        let out =
-            out_argument(env::args_os()).or_else(|| env::var_os("LOADGEN_OUT").map(PathBuf::from));
+    let Some((name, command)) = matches.subcommand() else {
+        return;
+    };
+    let arguments = env::args_os().skip(1).skip_while(|it| it != name).skip(1);
+    let (out, others) = split_off_out(arguments);
+    let Some(out) = out.or_else(|| env::var_os("LOADGEN_OUT").map(PathBuf::from)) else {
+        return;
+    };
+    let would_store_result = match name {
+        "run" | "sim" | "capacity" => true,
+        "kubernetes" => command.subcommand().is_some() && !others.contains(&"--print".into()),
+        // After an unknown option, any argument may be an input.
+        "merge" => replaced_input(&out, &others).is_none(),
+        _ => false,
+    };
+    if would_store_result {
         // A directory that another run is using has that run's files.
-        let _ = reserve_out(out.as_deref());
+        let _ = reserve_out(Some(&out));
     }
 }
 
-/// The parser stops at the first error, which may precede `--out`.
-fn out_argument(mut arguments: impl Iterator<Item = OsString>) -> Option<PathBuf> {
-    while let Some(argument) = arguments.next() {
+/// Returns the first value of `--out`, and the other arguments. The parser stops at the first
+/// error, which may precede `--out`.
+fn split_off_out(mut arguments: impl Iterator<Item = OsString>) -> (Option<PathBuf>, Vec<PathBuf>) {
+    let mut others = Vec::new();
+    let mut out = None;
+    while out.is_none()
+        && let Some(argument) = arguments.next()
+    {
         if argument == "--out" {
-            return arguments.next().map(PathBuf::from);
-        }
-        if let Some(value) = argument.as_bytes().strip_prefix(b"--out=") {
-            return Some(OsStr::from_bytes(value).into());
+            out = arguments.next().map(PathBuf::from);
+        } else if let Some(value) = argument.as_bytes().strip_prefix(b"--out=") {
+            out = Some(OsStr::from_bytes(value).into());
+        } else {
+            others.push(argument.into());
         }
     }
-    None
+    others.extend(arguments.map(PathBuf::from));
+    (out, others)
 }

@@ -11,11 +11,10 @@ use agent_drive::secrets::add_own_path;
 use record::internal::{ERRORS_FILE, FailedCheck, REQUESTS_FILE, SUITE_FILE, Suite};
 
 use crate::output::print_diagnostic;
-use crate::run::{RESULT, RESULTS};
+use crate::run::{PREVIOUS_RESULT, RESULT, RESULTS};
 use crate::{input_file, reports};
 
-/// The name to which a previous run's result file is moved.
-const PREVIOUS_RESULT: &str = "result-before.json";
+/// The name to which a previous run's page is moved.
 const PREVIOUS_HTML: &str = "report-before.html";
 /// The same for the list of a previous suite's runs.
 const PREVIOUS_SUITE: &str = "suite-before.json";

@@ -52,6 +52,8 @@ pub use crate::deprecated::in_run::*;
 pub const RESULTS: &str = "loadgen-results";
 /// The result file, from which all reports are generated.
 pub const RESULT: &str = "result.json";
+/// The name to which a previous run's result file is moved.
+pub const PREVIOUS_RESULT: &str = "result-before.json";
 /// How many of the first executions of a repeated step are printed.
 const REPETITIONS_SHOWN: usize = 3;
 

@@ -444,10 +444,19 @@ fn no_typo_leaves_an_earlier_verdict_or_loses_its_result() {
         "sim tests/a.toml --agnets 3 --out out",
         "run tests/a.toml --agents three --out=out",
         "merge gone --out out",
+        "merge gone --tga a=1 --out out",
+        "merge --out=out gone --jsno",
+        "kubernetes run smoke --shrads 2 --out out",
+        "kubernetes capacity smoke --out out",
+        "kubernetes collect test --namepsace load --out=out",
     ] {
         call(&dir, "sim tests/a.toml --out out").assert_verdict(0, "PASS");
         let passed = read(&dir, "out/result.json");
-        for reading in ["sim smoke --out out --help", "view out --out out"] {
+        for reading in [
+            "sim smoke --out out --help",
+            "view out --out out",
+            "kubernetes run smoke --shrads 2 --print --out out",
+        ] {
             call(&dir, reading);
             assert!(dir.path("out/junit.xml").exists(), "{reading}");
         }
@@ -459,6 +468,37 @@ fn no_typo_leaves_an_earlier_verdict_or_loses_its_result() {
             assert_eq!(read(&dir, "out/result-before.json"), passed);
         }
     }
+}
+
+#[test]
+fn merge_never_renames_or_replaces_an_input() {
+    let dir = suite_of(&[("a", ENROLLED)]);
+    for line in [
+        "tests/a.toml --out out",
+        "tests/a.toml --out out",
+        "tests --out suite",
+    ] {
+        call(&dir, &format!("sim {line}")).assert_verdict(0, "PASS");
+    }
+    symlink("out", dir.path("link")).unwrap();
+    let entries = dir.entries();
+    for line in [
+        "merge out other --out out",
+        "merge --out=link ./out/result.json",
+        "merge out/result-before.json --out out",
+        "merge suite/a --out suite",
+    ] {
+        call(&dir, line).assert_usage_error(&["--out would replace it"]);
+        let mistyped = line.replace("merge", "merge --jsno");
+        assert_eq!(call(&dir, &mistyped).status.code(), Some(2), "{mistyped}");
+        assert_eq!(dir.entries(), entries, "{line}");
+    }
+
+    // An input elsewhere in the directory does not keep the earlier verdict in place.
+    call(&dir, "sim tests/a.toml --out out/shard").assert_verdict(0, "PASS");
+    call(&dir, "merge out/shard --jsno --out out");
+    assert!(!dir.path("out/result.json").exists());
+    assert!(dir.path("out/shard/result.json").exists());
 }
 
 #[test]
