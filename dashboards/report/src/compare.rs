@@ -41,6 +41,9 @@ const WHOLE_RUN: [(&str, f64); 3] = [("run_p50", 0.5), ("run_p95", 0.95), ("run_
 /// The relative error of a response time from the time series.
 const SERIES_ERROR: f64 = 0.0625;
 
+/// A burst that begins just before a full second is counted in two seconds.
+const BURST_SECONDS_MAX: u64 = 2;
+
 /// The differences between a baseline and a candidate.
 #[derive(Debug, Default, Serialize)]
 pub struct Comparison {
@@ -237,7 +240,22 @@ fn measure_endpoint(
         total: statistics.ended,
     };
     let times = distribution::successes(result, Some(endpoint));
-    measure(statistic, times, errors, result.run.window.length())
+    let mut measured = measure(statistic, times, errors, result.run.window.length())?;
+    measured.is_burst = matches!(measured.sample, Sample::Times(_)) && is_burst(result, endpoint);
+    Some(measured)
+}
+
+/// Whether a live run sent all requests to `endpoint` at once. The busiest endpoint never counts,
+/// because a verdict needs its times.
+fn is_burst(result: &CompleteResult, endpoint: Endpoint) -> bool {
+    let requests = |endpoint| result.figures.endpoints[endpoint].ended;
+    let is_busiest = Endpoint::ALL
+        .iter()
+        .all(|other| requests(*other) <= requests(endpoint));
+    let series = &result.series;
+    let active = (0..series.len()).filter(|bucket| series.started_in(*bucket, endpoint) > 0);
+    let seconds = (active.count() as u64).saturating_mul(series.width_seconds());
+    !result.is_virtual() && !is_busiest && seconds <= BURST_SECONDS_MAX
 }
 
 /// `times` are those of the successful requests, in a window of this `length`.
@@ -268,7 +286,7 @@ fn measure(
         }
         Statistic::Throughput | Statistic::Errors => return None,
     };
-    Some(Measured { estimate, sample })
+    Some(Measured::new(estimate, sample))
 }
 
 /// The count is taken as Poisson distributed.
@@ -315,7 +333,7 @@ fn enrollment_percentile(result: &CompleteResult, quantile: f64) -> Option<Measu
         let times = result.samples.all_successes(Endpoint::Enroll);
         (percentile(&times, quantile)?, Sample::Times(times))
     };
-    Some(Measured { estimate, sample })
+    Some(Measured::new(estimate, sample))
 }
 
 /// Up to 0.6.0, only the time series had the warm-up.

@@ -4,7 +4,7 @@ use std::fs;
 
 use serde_json::Value;
 
-use super::program::{DOCUMENT, TestDir};
+use super::program::{DOCUMENT, ProcessOutput, TestDir};
 
 /// Simulates one scenario for each named share of failing syncs, as if the portal had failed them.
 /// A run passes if `ok_min` of its syncs succeed.
@@ -76,6 +76,47 @@ fn outlier_that_passed_does_not_set_the_range() {
     assert!(output.stderr.contains(warning), "{output:#?}");
     assert!(output.stderr.contains("sync errors ("), "{output:#?}");
     assert_eq!(output.stderr.matches("outlier").count(), 1, "{output:#?}");
+}
+
+/// Compares two simulated runs whose enrollments are delayed by 100 ms and by `delay`, as if the
+/// portal had been that slow. Their agents start within `ramp`.
+fn compare_enrollments(ramp: &str, delay: &str, is_virtual: bool) -> ProcessOutput {
+    let dir = TestDir::new();
+    let mut setup = None;
+    for (name, delay) in [("before", "100ms"), ("after", delay)] {
+        let scenario = format!(
+            "name = 's'\nduration = '3m'\nexpect = [{{ enrolled.exactly = 'all' }}]\n\
+             population = [{{ name = 'n', count = 20, node.boot_time = '5s', arrival.ramp.over = '{ramp}' }}]\n\
+             timeline = [{{ at = '0s', do.inject = {{ name = 'slow', fault.delay = '{delay}', when.endpoint = 'enroll' }} }}]"
+        );
+        dir.write("s.toml", scenario);
+        dir.call(&["sim", "s.toml", "--out=out"])
+            .assert_verdict(0, "PASS");
+        let text = fs::read(dir.path("out/result.json")).unwrap();
+        let mut result: Value = serde_json::from_slice(&text).unwrap();
+        result["run"] = setup.get_or_insert_with(|| result["run"].clone()).clone();
+        result["details"]["virtual_time"] = is_virtual.into();
+        dir.write(name, result.to_string());
+    }
+    dir.call(&["compare", "before", "after", "--threshold=40"])
+}
+
+#[test]
+fn times_of_one_burst_fail_only_after_a_large_rise() {
+    let output = compare_enrollments("100ms", "300ms", false);
+    output.assert_verdict(0, "PASS");
+    let note = "could hide a regression: enroll p50";
+    assert!(output.stdout.contains(note), "{output:#?}");
+
+    for (ramp, delay, is_virtual) in [
+        ("100ms", "1s", false),
+        ("20s", "300ms", false),
+        ("100ms", "300ms", true),
+    ] {
+        let output = compare_enrollments(ramp, delay, is_virtual);
+        let line = output.assert_verdict(1, "FAIL");
+        assert!(line.contains("regression in enroll p50"), "{line}");
+    }
 }
 
 const RESULT_0_5: &str = include_str!("../fixtures/result-aff4621.json");

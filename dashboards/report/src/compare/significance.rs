@@ -7,6 +7,9 @@
 //! A comparison has a dozen rows, so each needs strong evidence. A few samples cannot give that,
 //! however slow they are. Weaker evidence therefore counts if the change is large, which chance
 //! seldom makes it.
+//!
+//! The test assumes independent requests. Those of one burst all suffer from the same short stall,
+//! so only a large change of their times counts.
 
 use record::{Histogram, Micros};
 use serde::{Serialize, Serializer};
@@ -21,16 +24,19 @@ struct Level {
     chance_max: f64,
 }
 
-/// A change that reaches one of these is real. Five requests against none reach the second.
+/// Five requests against none reach this level.
+const LARGE: Level = Level {
+    factor_min: 4.0,
+    chance_max: 0.05,
+};
+
+/// A change that reaches one of these is real.
 const SIGNIFICANT: [Level; 2] = [
     Level {
         factor_min: 1.0,
         chance_max: 0.005,
     },
-    Level {
-        factor_min: 4.0,
-        chance_max: 0.05,
-    },
+    LARGE,
 ];
 
 /// A change that reaches one of these is probably real. Three requests against none reach the
@@ -104,9 +110,19 @@ pub(super) struct Proportion {
 pub(super) struct Measured {
     pub(super) estimate: Estimate,
     pub(super) sample: Sample,
+    /// Whether the sample has the times of requests that were all sent at once.
+    pub(super) is_burst: bool,
 }
 
 impl Measured {
+    pub(super) fn new(estimate: Estimate, sample: Sample) -> Self {
+        Self {
+            estimate,
+            sample,
+            is_burst: false,
+        }
+    }
+
     fn is_worse_than(&self, other: &Self) -> bool {
         self.estimate.badness() > other.estimate.badness()
     }
@@ -126,6 +142,17 @@ impl Measured {
 pub(super) fn assess(best: &Measured, worst: &Measured, candidate: &Measured) -> Assessment {
     let has_few_samples = worst.has_few_samples() || candidate.has_few_samples();
     if has_few_samples && matches!(candidate.sample, Sample::FastestTimes(_)) {
+        return Assessment::TooFewSamples;
+    }
+    let nearest = if candidate.is_worse_than(worst) {
+        worst
+    } else {
+        best
+    };
+    if nearest.is_burst
+        && candidate.is_burst
+        && !Change::between(nearest, candidate).reaches(&[LARGE])
+    {
         return Assessment::TooFewSamples;
     }
 
