@@ -100,6 +100,7 @@ pub(super) fn desired_files(
     let mut entries = Entries::read(snapshot)?;
     let own = OwnSettings::read(host_state)?;
     entries.skip_oversized_names(&own);
+    entries.skip_unverifiable_hosts(&own);
     let build = Build::read(&host_state.nginx_build, &host_state.nginx_modules);
     let (streams, port_problems) = open_ports(&entries, build, &own, host_state);
     let capacity = Capacity::new(&streams, &own, host_state);

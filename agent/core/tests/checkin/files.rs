@@ -296,7 +296,10 @@ fn svc_20_operators_choice_of_the_server_name_stays() {
         ("proxy_ssl_server_name on; proxy_ssl_verify off;", true),
         ("proxy_ssl_server_name Off;", false),
         ("proxy_ssl_name backend.internal;", false),
-        ("proxy_ssl_verify on;", false),
+        (
+            "proxy_ssl_verify on; proxy_ssl_trusted_certificate /ca.pem;",
+            false,
+        ),
     ] {
         let own = File::world_readable(
             LocalSettings::Nginx.path(),

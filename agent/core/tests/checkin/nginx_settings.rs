@@ -268,6 +268,34 @@ fn service_that_conflicts_with_the_settings_is_skipped() {
     assert!(desired.lacking[0].contains("has a `stream` block; move it"));
 }
 
+// rule SVC-15
+#[test]
+fn verification_without_cas_skips_only_the_services_that_need_them() {
+    const VERIFY: &str = "proxy_ssl_verify on;";
+    const WITH_CAS: &str = "proxy_ssl_verify on; proxy_ssl_trusted_certificate /ca.pem;";
+    for (settings, backend, auth_server, is_served) in [
+        (VERIFY, "https", "http://10.0.0.9", false),
+        (VERIFY, "http", "https://localhost:4180", false),
+        (VERIFY, "http", "https://auth.example.org", true),
+        (VERIFY, "http", "http://10.0.0.9", true),
+        (WITH_CAS, "https", "https://localhost:4180", true),
+        ("proxy_ssl_verify off;", "https", "http://10.0.0.9", true),
+    ] {
+        let site = SITE
+            .replace(r#""https""#, &format!("{backend:?}"))
+            .replace("http://10.0.0.9:4180", auth_server);
+        let desired = render(&site, &format!("http {{ {settings} }}"), &[]);
+        let text = &desired.files[0].content;
+        let is_named = desired.lacking.concat().contains("db.example.org needs");
+        assert!(text.contains("server_name web.example.com;"));
+        assert_eq!(
+            (text.contains("server_name db.example.org;"), is_named),
+            (is_served, !is_served),
+            "{settings} {backend} {auth_server}"
+        );
+    }
+}
+
 // rule SVC-21
 #[test]
 fn only_a_remote_https_auth_server_is_verified() {
@@ -339,4 +367,27 @@ fn new_site_forwards_only_to_a_manager_on_this_host() {
     }
     let only_invalid = SITE.replace("internalPort", "port");
     assert_eq!(target(&only_invalid, "http://localhost:3000"), None);
+}
+
+// rules SVC-15, SVC-22
+#[test]
+fn new_site_forwards_to_an_https_manager_unless_verification_lacks_cas() {
+    const VERIFY: &str = "http { proxy_ssl_verify on; }";
+    for (settings, manager, forwards) in [
+        (VERIFY, "https://localhost:3443", false),
+        (VERIFY, "http://localhost:3000", true),
+        ("", "https://localhost:3443", true),
+    ] {
+        let raw = RawValue::from_string(NEW_SITE.to_owned()).unwrap();
+        let snapshot = RawSnapshot::new(raw).unwrap();
+        let mut facts = facts(&[]);
+        facts.mail.manager = manager.to_owned();
+        let own = File::world_readable(LocalSettings::Nginx.path(), settings.to_owned());
+        let mut state = host_state(&[]);
+        state.files.insert(own.path.clone(), own.expected_state());
+
+        let desired = (ManagedService::of(Service::Nginx).render)(&snapshot, &facts, &state);
+        let text = desired.unwrap().files.remove(0).content;
+        assert_eq!(text.contains("proxy_pass "), forwards, "{manager}");
+    }
 }

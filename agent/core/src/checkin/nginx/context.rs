@@ -128,7 +128,8 @@ impl<'a> Inputs<'a> {
             stream_log_is_off: own.sets_to("stream", "access_log", "off"),
             sends_backend_name: self.sends_backend_name(),
             intercepts_errors: own.sets_to("http", "proxy_intercept_errors", "on"),
-            setup_target: servers::setup_target(entries, self.facts, host_state),
+            setup_target: servers::setup_target(entries, self.facts, host_state)
+                .filter(|url| url.starts_with("http:") || own.verification_without_cas().is_none()),
             ca_file: ca_file.map(|file| OwnCas {
                 path: &file.path,
                 mark: format!("{:.16}", file.fingerprint().to_string()),

@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 
 use protocol::checkin::RawSnapshot;
 
-use super::own_settings::OwnSettings;
+use super::own_settings::{OwnSettings, TRUSTED_CAS};
+use super::servers::is_unverified_https;
 use crate::checkin::field::{Field, Skipped};
 use crate::checkin::render::RenderError;
 use crate::checkin::values::{address, name, one_of, server};
@@ -125,6 +126,25 @@ impl Entries {
         };
         self.hosts.retain(|host| fits(&host.name));
         self.domains.retain(|name| fits(name));
+    }
+
+    /// Skips the hosts whose HTTPS backend or authentication server the operator wants verified,
+    /// but without naming CAs. One of them would make nginx reject the whole file.
+    pub(super) fn skip_unverifiable_hosts(&mut self, own: &OwnSettings) {
+        let Some(setting) = own.verification_without_cas() else {
+            return;
+        };
+        let needs_cas = |host: &mut HostEntry| match &host.access {
+            Access::Public => host.is_https,
+            Access::Authenticated(url) => host.is_https || is_unverified_https(url),
+            Access::Closed => false,
+        };
+        for host in self.hosts.extract_if(.., needs_cas) {
+            self.skipped.reasons.push(format!(
+                "{} needs HTTPS, but `proxy_ssl_verify` in {} has no CAs; add `{TRUSTED_CAS}` there",
+                host.name, setting.source.path
+            ));
+        }
     }
 
     pub(super) fn auth_servers(&self) -> BTreeSet<&str> {

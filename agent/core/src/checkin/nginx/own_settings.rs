@@ -11,6 +11,7 @@ use crate::checkin::values::InvalidValue;
 /// The context outside all blocks.
 pub(super) const MAIN: &str = "";
 pub(super) const LOAD_MODULE: &str = "load_module";
+pub(super) const TRUSTED_CAS: &str = "proxy_ssl_trusted_certificate";
 
 /// nginx's default. Only the timeout ends a UDP session, and their number is limited.
 const UDP_TIMEOUT_MS_DEFAULT: u64 = 10 * 60 * 1_000;
@@ -109,6 +110,13 @@ impl OwnSettings {
     /// `None` unless the directive is set to a number. nginx reports an invalid value.
     pub(super) fn number(&self, context: &str, name: &str) -> Option<u64> {
         self.value(context, name)?.parse().ok()
+    }
+
+    /// The operator's `proxy_ssl_verify on`, if it has no CAs. nginx accepts that only as long as
+    /// nothing is proxied with HTTPS.
+    pub(super) fn verification_without_cas(&self) -> Option<&Setting> {
+        let setting = self.get("http", "proxy_ssl_verify").first();
+        setting.filter(|it| it.has_value("on") && !self.sets("http", TRUSTED_CAS))
     }
 
     pub(super) fn has_stream_block(&self) -> bool {

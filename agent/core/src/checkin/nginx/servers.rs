@@ -63,6 +63,12 @@ pub(super) fn verified_name(url: &str) -> Option<&str> {
     url.needs_verification().then_some(url.host)
 }
 
+/// Whether nginx uses HTTPS for an authentication server, but gets no CAs for it from the agent.
+pub(super) fn is_unverified_https(url: &str) -> bool {
+    let url = ServerUrl::new(url);
+    url.is_https && !url.needs_verification()
+}
+
 pub(super) fn probes(entries: &Entries, facts: &BootFacts) -> BTreeSet<Probe> {
     let urls = entries.auth_servers().into_iter().map(ServerUrl::new);
     let verified = urls.filter(ServerUrl::needs_verification);
