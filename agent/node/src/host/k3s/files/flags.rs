@@ -81,6 +81,7 @@ pub(super) fn flag_of(key: &str) -> String {
         "c" => "config".to_owned(),
         "d" => "data-dir".to_owned(),
         "i" => "node-ip".to_owned(),
+        "l" => "log".to_owned(),
         "o" => "write-kubeconfig".to_owned(),
         "s" => "server".to_owned(),
         "t" => "token".to_owned(),
@@ -127,6 +128,7 @@ mod tests {
                 "-s https://a --debug --v 2",
                 "server=https://a debug=true v=2",
             ),
+            ("-l /k3s.log", "log=/k3s.log"),
             ("--debug=false -disable=a,b", "debug=false disable=a,b"),
             (
                 "--kubelet-arg --v=2 --debug",
