@@ -30,7 +30,7 @@ pub(in crate::host) use self::aside::DataId;
 pub(in crate::host) use self::cleanup::CleanupRecord;
 pub(in crate::host) use self::fence::FenceRecord;
 pub(in crate::host) use self::member::{Condition, condition};
-pub(in crate::host) use self::prepare::Workspace;
+pub(in crate::host) use self::prepare::{SnapshotFile, Workspace};
 use super::files::{self, K3sFiles, SNAPSHOTS};
 use super::log::exit_reason;
 use super::snapshot::current_token_hash;

@@ -37,7 +37,7 @@ pub(in crate::host) enum SnapshotError {
     ForeignToken,
     #[error(
         "the snapshot's cluster has another `agent-token` than this node, and k3s would not start; set it in k3s's configuration \
-         to that of the server that took the snapshot"
+         to that of the server that took the snapshot, or remove it if that server had none"
     )]
     ForeignAgentToken,
     #[error(
@@ -90,15 +90,23 @@ struct NodeSpec {
 pub(in crate::host) struct Restorer {
     pub(in crate::host) token: Zeroizing<String>,
     pub(in crate::host) agent_token: Zeroizing<String>,
+    pub(in crate::host) can_clear_agent_token: bool,
     pub(in crate::host) keys: Keys,
     pub(in crate::host) settings: Settings,
 }
 
-/// Checks a snapshot against a node. Returns the `secrets-encryption` setting that it needs.
-pub(in crate::host) fn required_encryption(
+/// The settings with which a node can run the cluster in a snapshot.
+pub(in crate::host) struct Requirements {
+    pub(in crate::host) encrypts_secrets: bool,
+    /// The node has an agent token, but the cluster has none, as after k3s's install script.
+    pub(in crate::host) clears_agent_token: bool,
+}
+
+/// Checks a snapshot against a node.
+pub(in crate::host) fn requirements(
     file: File,
     own: &Restorer,
-) -> Result<bool, SnapshotError> {
+) -> Result<Requirements, SnapshotError> {
     let database = Database::of(file)?;
     let token = own.token.as_str();
     let key = format!("/bootstrap/{}", token_hash(token));
@@ -111,7 +119,9 @@ pub(in crate::host) fn required_encryption(
                 .zip(Passwords::of_bootstrap(&data).ok())
         })
         .ok_or(SnapshotError::Undecryptable)?;
-    if passwords.rejects_agent_token(token, &own.agent_token) {
+    let has_other_agent_token = passwords.rejects_agent_token(token, &own.agent_token);
+    let works_without = own.can_clear_agent_token && !passwords.rejects_agent_token(token, "");
+    if has_other_agent_token && !works_without {
         return Err(SnapshotError::ForeignAgentToken);
     }
     for (node, ranges) in current_values(&database, "/registry/minions/", pod_ranges)? {
@@ -139,7 +149,10 @@ pub(in crate::host) fn required_encryption(
             },
         });
     }
-    Ok(stored_keys.is_some() || secrets.values().any(Option::is_some))
+    Ok(Requirements {
+        encrypts_secrets: stored_keys.is_some() || secrets.values().any(Option::is_some),
+        clears_agent_token: has_other_agent_token,
+    })
 }
 
 /// `None` if the Node is stored in another form than Kubernetes's default.

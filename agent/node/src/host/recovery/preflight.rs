@@ -3,7 +3,6 @@
 //!
 //! It changes nothing outside its [`Workspace`], and needs no lock.
 
-use std::fs::File;
 use std::path::PathBuf;
 
 use protocol::id::SnapshotName;
@@ -11,10 +10,10 @@ use serde_json::Value;
 use zeroize::Zeroizing;
 
 use crate::host::bucket::Bucket;
-use crate::host::k3s::datastore::{Datastore, DatastoreError, Workspace};
+use crate::host::k3s::datastore::{Datastore, DatastoreError, SnapshotFile, Workspace};
 use crate::host::k3s::encryption::Keys;
 use crate::host::k3s::service::Service;
-use crate::host::k3s::snapshot::{Restorer, required_encryption};
+use crate::host::k3s::snapshot::{Restorer, requirements};
 use crate::host::k3s::{ENCRYPTION, K3sFiles, Token};
 use crate::host::task::{TaskError, task_error};
 
@@ -23,6 +22,7 @@ pub(in crate::host) struct RestorePlan {
     pub(super) file: PathBuf,
     /// The changes to k3s's configuration.
     pub(super) settings: Vec<(&'static str, Value)>,
+    pub(super) clears_agent_token: bool,
 }
 
 pub(in crate::host) enum PreflightError {
@@ -100,29 +100,27 @@ impl Preflight<'_> {
                     .k3s
                     .token_in(&settings, "agent-token")
                     .unwrap_or_default(),
+                can_clear_agent_token: self.k3s.can_clear_agent_token(&settings),
                 settings,
             };
-            let settings = self.required_settings(snapshot.file, own).await;
-            Ok::<_, PreflightError>(RestorePlan {
-                file: snapshot.path,
-                settings: settings.map_err(PreflightError::Rejected)?,
-            })
+            let plan = self.plan_settings(snapshot, own).await;
+            plan.map_err(PreflightError::Rejected)
         };
         plan.await
             .inspect_err(|_| self.datastore.discard_copies(workspace))
     }
 
-    /// The settings with which k3s can run the cluster in a snapshot. Fails if there are none, or
-    /// they cannot be set and undone.
-    async fn required_settings(
+    /// Finds the settings with which k3s can run the cluster in a snapshot. Fails if there are
+    /// none, or they cannot be set and undone.
+    async fn plan_settings(
         &self,
-        snapshot: File,
+        snapshot: SnapshotFile,
         own: Restorer,
-    ) -> Result<Vec<(&'static str, Value)>, TaskError> {
+    ) -> Result<RestorePlan, TaskError> {
         Token::check("token", &own.token)?;
-        let encrypts =
-            tokio::task::spawn_blocking(move || required_encryption(snapshot, &own)).await??;
-        let mut settings = vec![(ENCRYPTION, encrypts.into())];
+        let SnapshotFile { file, path } = snapshot;
+        let required = tokio::task::spawn_blocking(move || requirements(file, &own)).await??;
+        let mut settings = vec![(ENCRYPTION, required.encrypts_secrets.into())];
         if self.k3s.effective().is_set("server") {
             // An empty value overrides a `server` in config.yaml.
             settings.extend([("server", "".into()), ("cluster-init", true.into())]);
@@ -130,7 +128,11 @@ impl Preflight<'_> {
         self.k3s.config_files()?;
         self.k3s.check_membership(&settings)?;
         self.service.check_overrides(&settings).await?;
-        Ok(settings)
+        Ok(RestorePlan {
+            file: path,
+            settings,
+            clears_agent_token: required.clears_agent_token,
+        })
     }
 
     pub(super) async fn own_token(&self) -> Result<Zeroizing<String>, TaskError> {

@@ -74,6 +74,9 @@ impl Restore<'_> {
         datastore.save_credentials(operation)?;
         self.k3s.skip_all_manifests()?;
         self.k3s.set_membership(&plan.settings)?;
+        if plan.clears_agent_token {
+            self.k3s.clear_agent_token()?;
+        }
         // The operator may have copied in the key file of the snapshot's server.
         if let Some(state) = stale_key_state(self.k3s) {
             fs::remove_file(&state).map_err(|error| file_error(&state, &error))?;

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use serde_json::Value;
 use zeroize::Zeroizing;
 
-use super::settings::{self, Settings};
+use super::settings::{self, Settings, Source};
 use super::{
     CONFIG, K3sFileError, K3sFiles, MEMBERSHIP, SERVER, read_settings, write_if_changed,
     write_setting,
@@ -99,6 +99,18 @@ impl K3sFiles {
     pub(in crate::host) fn agent_token(&self) -> Zeroizing<String> {
         self.token_in(&self.effective(), "agent-token")
             .unwrap_or_default()
+    }
+
+    /// Whether the agent token is set only where an enrollment writes it.
+    pub(in crate::host) fn can_clear_agent_token(&self, settings: &Settings) -> bool {
+        settings.text("agent-token-file").is_none()
+            && settings.source("agent-token") == Some(&Source::File(self.root.path(CONFIG)))
+    }
+
+    /// A drop-in would override the operator's next change. Without the key, k3s would read
+    /// `K3S_AGENT_TOKEN`.
+    pub(in crate::host) fn clear_agent_token(&self) -> Result<(), K3sFileError> {
+        write_setting(&self.root.path(CONFIG), "agent-token", &"".into())
     }
 
     pub(in crate::host) fn stored_token(&self) -> Option<Zeroizing<String>> {

@@ -44,7 +44,8 @@ fn check(content: &[u8], token: &str, own_key: Option<u8>) -> Result<bool, Strin
         keys: own.unwrap_or_default(),
         ..Restorer::default()
     };
-    required_encryption(file.into_file(), &own).map_err(|it| it.to_string())
+    let required = requirements(file.into_file(), &own).map_err(|it| it.to_string())?;
+    Ok(required.encrypts_secrets)
 }
 
 // rule OP-3

@@ -1,4 +1,55 @@
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
+
 use super::*;
+
+impl Server {
+    /// It has the agent token `portals`. In its snapshot, agents have this password.
+    async fn with_agent_password_in_snapshot(password: &str) -> Self {
+        let server = Self::new().await;
+        server.write(CONFIG, server.read(CONFIG) + "agent-token: portals\n");
+        let passwd = format!("{TOKEN},server,server,k3s:server\n{password},node,node,k3s:agent\n");
+        let files = json!({"PasswdFile": {"Content": BASE64.encode(passwd)}});
+        let snapshot = etcd_snapshot::snapshot(&[etcd_snapshot::bootstrap(TOKEN, &files)]);
+        server.write("db/snapshots/nightly", snapshot);
+        server
+    }
+}
+
+// rule OP-3
+#[tokio::test]
+async fn snapshot_without_an_agent_token_clears_the_servers_until_an_undo() {
+    let server = Server::with_agent_password_in_snapshot(TOKEN).await;
+    let config = server.read(CONFIG);
+    server.restore().await.unwrap();
+    assert_eq!(*server.node.0.k3s.agent_token(), "");
+
+    server.is_ready.store(false, Ordering::Relaxed);
+    assert_eq!(server.undo().await.datastore, Reversal::Restored);
+    assert_eq!(server.read(CONFIG), config);
+}
+
+// rule OP-3
+#[tokio::test]
+async fn agent_token_stays_if_the_snapshot_has_one_or_the_operator_set_it() {
+    for (password, own, is_restored) in [
+        ("portals", "", true),
+        ("other", "", false),
+        (TOKEN, "agent-token: own", false),
+        (TOKEN, "agent-token-file: /own-token", false),
+    ] {
+        let server = Server::with_agent_password_in_snapshot(password).await;
+        server.write("/etc/rancher/k3s/config.yaml.d/10-own.yaml", own);
+        server.write("/own-token", "own");
+        let config = server.read(CONFIG);
+        if is_restored {
+            server.restore().await.unwrap();
+        } else {
+            assert_fails(server.restore().await, "another `agent-token`");
+        }
+        assert_eq!(server.read(CONFIG), config);
+    }
+}
 
 // rule OP-14
 #[tokio::test]
