@@ -3,6 +3,7 @@
 import itertools
 import os
 import shutil
+import subprocess
 from pathlib import Path
 
 from node import Node
@@ -13,6 +14,7 @@ from machine import Machine
 from processes import until, write
 from real_kubelet import write_image
 
+AGENT = "/var/lib/pbx-agent/bin/pbx-agent"
 AGENT_UNIT = Path(__file__).parents[3] / "agent/packaging/pbx-agent.service"
 # An official k3s contains these. Another build may run them as child processes.
 COMPONENTS = ("kube-apiserver", "kube-controller-manager", "kube-scheduler", "kubelet")
@@ -23,7 +25,7 @@ NUMBERS = itertools.count(1 + 20 * int(os.environ.get("PYTEST_XDIST_WORKER", "gw
 
 
 class RealServer(Node):
-    def __init__(self, lab, number, image_config, program, comes_up=True):
+    def __init__(self, lab, number, image_config, program, comes_up=True, has_agent=True):
         super().__init__(lab, number, (lab.tls / "ca.crt").read_text())
         root = self.root
         programs = {name: path for name in (*COMPONENTS, "containerd") if (path := shutil.which(name))}
@@ -34,12 +36,25 @@ class RealServer(Node):
         for name, target in CERTIFICATES.items():
             (root / name).symlink_to(self.k3s.server / "tls" / target)
         self.configure(image_config, "10-image")
-        self.copy_agent()
+        if has_agent:
+            self.copy_agent()
         lab.servers.append(self)
         self.machine.boot()
         if comes_up:
-            self.wait_until_ready()
-            until(lambda: self.report()["document"]["result"] == "applied", 400)
+            self.wait_until_enrolled()
+
+    def wait_until_enrolled(self):
+        self.wait_until_ready()
+        until(lambda: self.report()["document"]["result"] == "applied", 400)
+
+    def differences(self):
+        """The messages of `k3s_settings_differ` by their subjects, after the agent has compared the settings again."""
+        self.wait_for_syncs(2)
+        return {it["subject"]: it["message"] for it in self.status()["conditions"] if it["code"] == "k3s_settings_differ"}
+
+    def is_healthy(self):
+        command = self.machine.command(AGENT, "status", "--wait", "--healthy", "--timeout=15s")
+        return subprocess.run(command, capture_output=True).returncode == 0
 
     def copy_agent(self):
         shutil.copy(self.lab.agent, write(self.root / "var/lib/pbx-agent/bin/pbx-agent", ""))
@@ -48,10 +63,10 @@ class RealServer(Node):
         write(self.root / "etc/systemd/system/pbx-agent.service.d/lab.conf", f"[Service]\nEnvironment={environment}\n")
 
     def uninstall_agent(self):
-        self.machine.run("/var/lib/pbx-agent/bin/pbx-agent", "uninstall", "--yes")
+        self.machine.run(AGENT, "uninstall", "--yes")
 
     def run_agent(self, *arguments):
-        return self.machine.run("/var/lib/pbx-agent/bin/pbx-agent", *arguments)
+        return self.machine.run(AGENT, *arguments)
 
     def reinstall_agent(self):
         self.copy_agent()
