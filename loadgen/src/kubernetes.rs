@@ -14,14 +14,14 @@ use fleet::plan::NotStarted;
 use fleet::plan::credentials::TokenCommand;
 use fleet::setup::external::run_id;
 use fleet::worker::Program;
-use fleet_cli::options::{OutputArgs, fleet_options};
+use fleet_cli::options::fleet_options;
 use fleet_cli::output::{one_line, print_bytes, print_diagnostic};
 use fleet_cli::read::{LoadedScenario, load_for_live_run};
 use fleet_cli::run::{
     RESULTS, check_result_directory, create_listener, interrupted_before_start, not_started,
     prepare,
 };
-use fleet_cli::{Usage, reserve_out};
+use fleet_cli::{Usage};
 use fleet_kubernetes::{Cluster, Outcome, manifests, run_name, run_shard, yaml};
 use results::Exit;
 use tokio::sync::watch;
@@ -37,14 +37,15 @@ use crate::version::{COMMIT, VERSION};
 const SOURCE_PORTS: u64 = 28_000;
 
 impl Options {
-    /// `None` unless the command starts a run.
-    pub(crate) fn output_of_run(&self) -> Option<&OutputArgs> {
+    /// The values of `--out` and `--json`, if the command stores a result there.
+    pub(crate) fn output(&self) -> Option<(&Path, bool)> {
         let options = match &self.command {
             Command::Run(options) => &options.common,
             Command::Capacity(options) => &options.common,
-            Command::Collect(_) => return None,
+            Command::Collect(options) => return Some((options.out.as_deref()?, options.json)),
         };
-        (!options.print).then_some(&options.live.output)
+        let output = &options.live.output;
+        (!options.print).then_some((output.out.as_deref()?, output.json))
     }
 }
 
@@ -169,8 +170,7 @@ fn run(mut options: RunOptions, goal: Goal, program: Program) -> Result<Exit, Us
 
 /// Checks before the run that its result can be written.
 fn prepare_output(out: Option<&Path>) -> Result<(), String> {
-    check_result_directory(out.unwrap_or(Path::new(RESULTS)))?;
-    reserve_out(out).map_err(|error| error.to_string())
+    check_result_directory(out.unwrap_or(Path::new(RESULTS)))
 }
 
 fn collect(options: CollectOptions) -> Exit {

@@ -118,12 +118,12 @@ mod tests {
     fn history_is_limited_to_ten_minutes() {
         let mut history = History::default();
         for second in 0..700 {
-            let mut snapshot = Snapshot::default();
-            snapshot.last_second[Endpoint::Sync].planned = second;
+            let snapshot = Snapshot { at: Micros::from_seconds(second), ..Snapshot::default() };
             history.push(&snapshot);
         }
-        let offered = history.curve(|point| Some(point.offered));
-        assert_eq!(offered.len(), POINTS_MAX);
-        assert_eq!((offered[0], offered[599]), (Some(100), Some(699)));
+        let times = history.curve(|point| Some(point.at));
+assert_eq!(times.len(), POINTS_MAX);
+assert_eq!(times[0], Some(Micros::from_seconds(100)));
+assert_eq!(times[599], Some(Micros::from_seconds(699)));
     }
 }
