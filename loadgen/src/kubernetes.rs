@@ -14,6 +14,7 @@ use fleet::plan::NotStarted;
 use fleet::plan::credentials::TokenCommand;
 use fleet::setup::external::run_id;
 use fleet::worker::Program;
+use fleet_cli::Usage;
 use fleet_cli::options::fleet_options;
 use fleet_cli::output::{one_line, print_bytes, print_diagnostic};
 use fleet_cli::read::{LoadedScenario, load_for_live_run};
@@ -21,7 +22,6 @@ use fleet_cli::run::{
     RESULTS, check_result_directory, create_listener, interrupted_before_start, not_started,
     prepare,
 };
-use fleet_cli::{Usage};
 use fleet_kubernetes::{Cluster, Outcome, manifests, run_name, run_shard, yaml};
 use results::Exit;
 use tokio::sync::watch;

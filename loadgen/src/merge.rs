@@ -6,7 +6,9 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use fleet::metrics::report::redacted_tags;
 use fleet_cli::options::yes_or_no;
-use fleet_cli::run::{PREVIOUS_RESULT, RESULT, SavedResult, conclude_run, create_result_directory, not_started};
+use fleet_cli::run::{
+    PREVIOUS_RESULT, RESULT, SavedResult, conclude_run, create_result_directory, not_started,
+};
 use fleet_cli::{Usage, parse_tags};
 use results::{Exit, SUITE_FILE};
 

@@ -118,12 +118,15 @@ mod tests {
     fn history_is_limited_to_ten_minutes() {
         let mut history = History::default();
         for second in 0..700 {
-            let snapshot = Snapshot { at: Micros::from_seconds(second), ..Snapshot::default() };
+            let snapshot = Snapshot {
+                at: Micros::from_seconds(second),
+                ..Snapshot::default()
+            };
             history.push(&snapshot);
         }
         let times = history.curve(|point| Some(point.at));
-assert_eq!(times.len(), POINTS_MAX);
-assert_eq!(times[0], Some(Micros::from_seconds(100)));
-assert_eq!(times[599], Some(Micros::from_seconds(699)));
+        assert_eq!(times.len(), POINTS_MAX);
+        assert_eq!(times[0], Some(Micros::from_seconds(100)));
+        assert_eq!(times[599], Some(Micros::from_seconds(699)));
     }
 }

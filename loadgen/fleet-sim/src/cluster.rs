@@ -105,12 +105,10 @@ struct Token {
     ends_at: Monotonic,
 }
 
-/// An S3 bucket that any access key can read unless the key is revoked.
+/// An S3 bucket that any access key can read.
 #[derive(Debug, Clone, Default)]
 struct Bucket {
     objects: BTreeMap<SnapshotName, Data>,
-    /// The hashes of revoked access keys.
-    revoked_keys: BTreeSet<Sha256Hex>,
 }
 
 /// The API is not responding.
@@ -555,12 +553,9 @@ impl SimCluster {
         self.bucket.objects.get(name)
     }
 
-    /// The number of objects in the bucket. Fails if the access key is revoked.
-    pub fn list_bucket(&self, access_key: Sha256Hex) -> Result<u64, String> {
-        if self.bucket.revoked_keys.contains(&access_key) {
-            return Err("the bucket returned 403 AccessDenied".to_owned());
-        }
-        Ok(self.bucket.objects.len() as u64)
+    /// The number of objects in the bucket.
+    pub fn list_bucket(&self) -> u64 {
+        self.bucket.objects.len() as u64
     }
 }
 

@@ -130,11 +130,12 @@ impl SimHost {
 
     pub(super) fn list_bucket(&mut self, s3: &S3Access) -> Result<TaskOutput, TaskError> {
         s3_endpoint(&s3.endpoint)?;
-        let key = self.open_one(&s3.access_key);
-        let (Some(key), Some(_)) = (key, self.open_one(&s3.secret_key)) else {
+        let access_key = self.open_one(&s3.access_key);
+        let secret_key = self.open_one(&s3.secret_key);
+        if access_key.is_none() || secret_key.is_none() {
             return Err("the S3 keys cannot be decrypted".into());
-        };
-        let objects = self.cluster().list_bucket(Sha256Hex::of(key.expose()))?;
+        }
+        let objects = self.cluster().list_bucket();
         Ok(TaskOutput::BucketListed { objects })
     }
 

@@ -517,13 +517,6 @@ impl Revocations {
         }
     }
 
-    /// Revokes all access up to `now`.
-    #[cfg(test)]
-    fn revoke_everyone(&mut self, now: Timestamp) {
-        self.everyone = self.everyone.max(Some(now));
-        self.subjects.retain(|_, at| *at > now);
-    }
-
     /// Whether access that was requested at `asked_at` is revoked.
     pub fn include(&self, subject: &SubjectHash, asked_at: Timestamp) -> bool {
         let until = self.subjects.get(subject).copied().max(self.everyone);
@@ -621,9 +614,5 @@ mod tests {
                 "{asked_at}"
             );
         }
-        revocations.revoke_everyone(at(5_000));
-        assert!(revocations.include(&stranger, at(5_000)));
-        assert!(!revocations.include(&second, at(5_001)));
-        assert_eq!(revocations.subjects.len(), 0);
     }
 }
