@@ -1,6 +1,8 @@
 //! Checks, creates and reserves the directory for a run's results, and moves an earlier run's files
 //! aside.
 
+mod lock;
+
 use std::fs::{File, TryLockError};
 use std::path::{Component, Path, PathBuf};
 use std::sync::OnceLock;
@@ -63,7 +65,7 @@ fn lock_if_reserved(directory: &Path) -> Result<(), DirectoryError> {
         return Ok(());
     }
     let opened = File::open(directory).map_err(TryLockError::Error);
-    match opened.and_then(|file| file.try_lock().map(|()| file)) {
+    match opened.and_then(|file| lock::try_lock(&file).map(|()| file)) {
         Ok(file) => _ = LOCK.set(file),
         Err(TryLockError::WouldBlock) => return Err(DirectoryError::InUse(directory.to_owned())),
         // Some file systems have no locks.
