@@ -13,7 +13,7 @@ use fleet_cli::Usage;
 use fleet_cli::options::{heading, yes_or_no};
 use fleet_cli::output::print_diagnostic;
 use fleet_cli::run::{SignalEffect, create_listener, interrupted, not_started, prepare};
-use fleet_conformance::{Basis, Case, MAX_LAG, ModelOptions, NOT_COVERED, Session, Steps, cases};
+use fleet_conformance::{Case, MAX_LAG, ModelOptions, NOT_COVERED, Session, Steps, cases};
 use results::Exit;
 
 use self::table::{OutputArgs, Row, Table};

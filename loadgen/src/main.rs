@@ -1,5 +1,5 @@
 //! The `loadgen` binary: arguments, wiring and output. Fleets run in the `fleet` crate, and
-//! verdicts come from `scenario` and `record`.
+//! verdicts come from `verdict`.
 
 mod agent_build;
 mod capacity;

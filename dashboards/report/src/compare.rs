@@ -244,7 +244,7 @@ fn measure_endpoint(
 
 /// Whether a live run sent all requests to `endpoint` at once. The busiest endpoint never counts,
 /// because a verdict needs its times.
-fn is_burst(result: &CompleteResult, endpoint: Endpoint) -> bool {
+fn is_burst(result: &RunResult, endpoint: Endpoint) -> bool {
     let requests = |endpoint| result.figures.endpoints[endpoint].ended;
     let is_busiest = Endpoint::ALL
         .iter()

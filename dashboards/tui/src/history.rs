@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 
 use protocol::endpoint::Endpoint;
-use results::snapshot::{GeneratorUsage, Percentiles, Rate, Snapshot, successes};
+use results::snapshot::{GeneratorUsage, Percentiles, Snapshot};
 use results::{ByLabel, Micros};
 
 /// The maximum number of points.
@@ -59,16 +59,6 @@ impl Quantile {
             Quantile::P99 => percentiles.p99,
         }
     }
-}
-
-/// The numbers of due and of successful syncs in the last second, for both protocols.
-pub(crate) fn syncs(snapshot: &Snapshot) -> (u64, Option<u64>) {
-    let rates: [&Rate; 2] =
-        [Endpoint::Sync, Endpoint::CheckIn].map(|endpoint| &snapshot.last_second[endpoint]);
-    (
-        rates.iter().map(|rate| rate.planned).sum(),
-        successes(rates.into_iter()),
-    )
 }
 
 /// The points of the last ten minutes, oldest first.

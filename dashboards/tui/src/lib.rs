@@ -1,6 +1,6 @@
 //! The terminal dashboard for live and finished runs.
 //!
-//! It renders one snapshot per second from the `record` crate, and restores the terminal however
+//! It renders one snapshot per second from the `results` crate, and restores the terminal however
 //! the run ends.
 
 mod fault;

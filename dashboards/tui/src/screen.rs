@@ -54,7 +54,7 @@ pub struct Screen {
     /// The list of the fault dialog, or the reason why this run takes no faults.
     fault_choices: Result<Vec<FaultChoice>, InjectionError>,
     fault_dialog: Option<FaultDialog>,
-    /// The request of the latest key. The released [`UserCommand`] has no variant for it.
+    /// The request of the latest key.
     fault_request: Option<FaultRequest>,
     /// The label before the time in the title bar, such as `ENDING` or `PAUSED`.
     status: String,

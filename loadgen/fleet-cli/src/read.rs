@@ -1,6 +1,5 @@
 //! Loads the scenario that the command line names: a file or a shipped scenario.
 
-use std::collections::BTreeSet;
 use std::fs::File;
 use std::io;
 use std::path::Path;

@@ -362,7 +362,7 @@ impl WorkerProcess {
     }
 }
 
-/// Parses bytes, as `record` does. `from_str` would compile a second deserializer for each of its
+/// Parses bytes, as `results` does. `from_str` would compile a second deserializer for each of its
 /// types.
 fn parse_line<T: DeserializeOwned>(line: &str) -> serde_json::Result<T> {
     serde_json::from_slice(line.as_bytes())

@@ -1,6 +1,6 @@
 //! `GET /metrics` and `GET /healthz`, served at the control API's address.
 //!
-//! Metric names, types, labels and help texts come from the catalogue in the `record` crate; this
+//! Metric names, types, labels and help texts come from the catalogue in the `results` crate; this
 //! module only supplies the values. A scrape reads existing counters and needs no extra state.
 //! Every label (endpoint, outcome, state, kind) has a fixed set of values, so the number of series
 //! does not grow with the fleet. The standard metrics of the process follow them.

@@ -136,8 +136,7 @@ struct ControlRequest {
     id: String,
     query: Query,
     body: Bytes,
-    /// An extension that the server adds to each request. The released [`ControlApi`] has no field
-    /// for it.
+    /// An extension that the server adds to each request.
     connection: Option<Arc<calls::connection::ConnectionView>>,
 }
 

@@ -1,7 +1,7 @@
 //! The standard `process_` metrics of Prometheus's client libraries. A value that the system does
 //! not offer is left out.
 //!
-//! They are not in the catalogue of `record`, whose values are whole numbers.
+//! They are not in the catalogue of `results`, whose values are whole numbers.
 
 use std::fs;
 

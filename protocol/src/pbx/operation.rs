@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::hash::Sha256Hex;
 use crate::id::{EntryName, KeyId, NodeName, OperationId, ReleaseVersion, SnapshotName};
-use crate::json::{self, JsonError, RawJson};
+use crate::json::{JsonError, RawJson};
 use crate::limits::{
     DIAGNOSTICS_BYTES_MAX, EVENTS_PER_CALL_MAX, LOG_CALL_BYTES_MAX, LOG_LINE_BYTES_MAX,
     LOG_TAIL_LINES_MAX,

@@ -1,5 +1,4 @@
-//! The data that the dashboard needs in addition to a snapshot, which is a released type and cannot
-//! grow.
+//! The data that the dashboard needs in addition to a snapshot.
 
 use std::collections::BTreeMap;
 

@@ -127,9 +127,12 @@ mod tests {
 
     #[test]
     fn reason_counts_each_outcome_worst_first() {
-        use Exit::{Broken, Failed, Held, Interrupted, NoData};
-        assert_eq!(line(&[Held, Held]), "PASS 2 runs passed");
-        assert_eq!(line(&[Held, Held, Failed]), "FAIL 1 of 3 runs failed: c");
+        use Exit::{Broken, Failed, Interrupted, NoData, Passed};
+        assert_eq!(line(&[Passed, Passed]), "PASS 2 runs passed");
+        assert_eq!(
+            line(&[Passed, Passed, Failed]),
+            "FAIL 1 of 3 runs failed: c"
+        );
         assert_eq!(
             line(&[NoData, Failed, Broken, Interrupted]),
             "ABORTED 1 of 4 runs did not finish: d; 2 failed: c, b; 1 had no data: a"

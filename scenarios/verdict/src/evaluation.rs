@@ -9,7 +9,7 @@
 //! No step interprets a text. To correct a verdict, change `decide`; to correct a sentence, change
 //! `wording`.
 //!
-//! `diagnosis` gives `record` the faults that can explain an incident. `certain_overload` and
+//! `diagnosis` gives `results` the faults that can explain an incident. `certain_overload` and
 //! `rejection` recognize two verdicts that are certain before a run ends.
 //!
 //! The verdict on a single expectation belongs in `scenario::expect`.

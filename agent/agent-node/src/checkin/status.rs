@@ -159,7 +159,7 @@ impl Status {
         status
     }
 
-    /// Adds a condition, and its message to the released lists.
+    /// Adds a condition, and its message to the older lists.
     fn add(&mut self, condition: Condition) {
         if condition.is_problem {
             self.problems.push(condition.message.clone());

@@ -80,7 +80,7 @@ tasks! {
     Drain: [Operation(Drain)],
     PreviewDrain: [Operation(PreviewDrain)],
     Uncordon: [Operation(Uncordon)],
-    // Only a released engine issues it, for `Drain`.
+    // The engine issues `Drain` instead.
     Evict: [],
     ConfirmGone: [Operation(ForgetNode)],
     DeleteNode: [Operation(ForgetNode)],

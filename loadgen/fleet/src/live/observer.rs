@@ -98,7 +98,7 @@ pub enum ObserveError {
 enum ReadError {
     #[error("cannot start reading: {0}")]
     Start(#[from] io::Error),
-    /// The client's released functions have only a text.
+    /// The client's functions return only a text.
     #[error("{0}")]
     Transport(String),
     #[error(transparent)]

@@ -16,7 +16,7 @@ use crate::metrics::collector::{CopyBuffer, MetricsCollector};
 
 /// Requests a shard's final metrics, after all of its agents have stopped.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct Report {
+pub(crate) struct Report {
     /// The end of the run, relative to its start.
     pub at: Micros,
     /// For each operation that its agent finished, the number of final results that the portal
@@ -45,7 +45,7 @@ pub struct ShardReport {
 
 impl Report {
     /// Builds the final report from `collectors`, without the resource usage.
-    pub fn build(
+    pub(crate) fn build(
         &self,
         collectors: Vec<MetricsCollector>,
         now: Now,

@@ -243,7 +243,7 @@ pub(crate) fn kill_group(leader: Pid) {
 /// The tokens could not be fetched from their URL.
 #[derive(Debug, thiserror::Error)]
 enum FetchError {
-    /// The released functions of [`Client`] return only a message.
+    /// The functions of [`Client`] return only a message.
     #[error("{message}")]
     ClientOptions { message: String },
     #[error("{}", error_chain(.0))]

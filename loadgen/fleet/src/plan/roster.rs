@@ -21,7 +21,7 @@ pub(crate) struct Roster {
 
 /// A cluster and its servers, as the scenario names them.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct ClusterServers {
+pub(crate) struct ClusterServers {
     pub cluster: ClusterId,
     first: NodeName,
     last: NodeName,
@@ -56,7 +56,7 @@ impl ClusterServers {
     }
 
     /// The name of the first or last server.
-    pub fn node(&self, which: ServerSelector) -> &NodeName {
+    pub(crate) fn node(&self, which: ServerSelector) -> &NodeName {
         match which {
             ServerSelector::First => &self.first,
             ServerSelector::Last => &self.last,

@@ -93,7 +93,7 @@ impl RuleArguments<'_> {
         parse(self.fault, self.when)
             .or_else(|_| parse(&quote_values(self.fault), &quote_values(self.when)))
             .map_err(|errors| {
-                // A syntax error describes the assembled text. The released error type marks it
+                // A syntax error describes the assembled text. The error type marks it
                 // only by its message.
                 if errors.iter().any(|it| it.what.starts_with("not TOML")) {
                     syntax_error

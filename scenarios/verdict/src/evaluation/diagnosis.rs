@@ -1,4 +1,4 @@
-//! Adds the findings to the result of a run. `record` makes them, and learns here what the scenario
+//! Adds the findings to the result of a run. `results` makes them, and learns here what the scenario
 //! did to the portal.
 
 pub(crate) mod related;

@@ -490,7 +490,7 @@ fn outage_is_evaluated_by_time_range() {
         let decision = verdict::evaluate(&scenario, &mut result);
         assert_eq!(decision.line(), Some(format!("FAIL {message}")));
         // The evaluations survive serialization.
-        let reloaded: results::RunResult = serde_json::from_str(&result.to_text()).unwrap();
+        let reloaded: RunResult = serde_json::from_str(&result.to_text()).unwrap();
         assert_eq!(reloaded.expectations, result.expectations);
     }
 }
@@ -552,7 +552,7 @@ fn unrecorded_time_range_does_not_pass() {
     fleet.remove("recoveries");
     fleet["results"]["once"] = 0.into();
     fleet["results"]["missing"] = 0.into();
-    let old = serde_json::from_value::<results::RunResult>(file).unwrap();
+    let old = serde_json::from_value::<RunResult>(file).unwrap();
     let ranged = OUTAGE_CASES.iter().map(|(passing, ..)| *passing);
     // Exclude peaks, because request starts per second have always been recorded.
     let ranged = ranged.filter(|entry| {

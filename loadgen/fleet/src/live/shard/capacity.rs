@@ -11,7 +11,7 @@ use crate::live::agent::Size;
 
 /// Makes agents wait for [`Resize`] instead of their arrival. Must precede [`Begin`](crate::live::shard::lifecycle::Begin).
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
-pub struct StartPaused {
+pub(crate) struct StartPaused {
     /// Whether the search will inject outages.
     pub with_outages: bool,
 }
@@ -31,7 +31,7 @@ impl Command<Shard> for StartPaused {
 
 /// Sets the running part of each population.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct Resize(pub(crate) Vec<Size>);
+pub(crate) struct Resize(pub(crate) Vec<Size>);
 
 impl Command<Shard> for Resize {
     type Response = ();
@@ -45,7 +45,7 @@ impl Command<Shard> for Resize {
 
 /// Replaces the measurement window, and discards the statistics of the previous one.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
-pub struct OpenWindow {
+pub(crate) struct OpenWindow {
     pub window: Window,
     /// Whether to measure the recovery from its start.
     pub after_outage: bool,
@@ -63,7 +63,7 @@ impl Command<Shard> for OpenWindow {
 
 /// Moves the end of the measurement window to this time.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
-pub struct CloseWindow(pub Micros);
+pub(crate) struct CloseWindow(pub Micros);
 
 impl Command<Shard> for CloseWindow {
     type Response = ();
@@ -77,7 +77,7 @@ impl Command<Shard> for CloseWindow {
 
 /// Counts the requests of the measurement window that are still in flight.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
-pub struct UnfinishedRequests;
+pub(crate) struct UnfinishedRequests;
 
 impl Command<Shard> for UnfinishedRequests {
     type Response = usize;

@@ -16,7 +16,7 @@ use super::Shard;
 /// Sets the dialect that the agents use with an embedded portal. Must precede
 /// [`Begin`](crate::live::shard::lifecycle::Begin).
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct UseDialect(pub Dialect);
+pub(crate) struct UseDialect(pub Dialect);
 
 impl Command<Shard> for UseDialect {
     type Response = ();

@@ -25,7 +25,7 @@ use super::Shard;
 
 /// Prepares a shard for an external target. Must precede [`Begin`](crate::live::shard::lifecycle::Begin).
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct UseExternal(pub Box<Client>);
+pub(crate) struct UseExternal(pub Box<Client>);
 
 impl Command<Shard> for UseExternal {
     type Response = Result<(), String>;
@@ -72,7 +72,7 @@ fn relay(scenario: &Scenario, dialect: &Dialect) -> Relay {
 
 /// Changes the faults between a shard's agents and the external target.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub enum UpdateRelay {
+pub(crate) enum UpdateRelay {
     /// Adds a rule.
     Inject(Inject),
     /// Clears one rule or all rules.

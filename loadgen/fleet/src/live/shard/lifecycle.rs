@@ -20,7 +20,7 @@ use crate::live::agent::{Clusters, Role, Stage, run_agent};
 
 /// Spawns the agents. Each starts at its arrival time, relative to `at`.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
-pub struct Begin {
+pub(crate) struct Begin {
     /// The start of the run.
     pub at: SharedInstant,
 }
@@ -69,7 +69,7 @@ impl Command<Shard> for Begin {
 
 /// Pauses or resumes arrivals.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
-pub struct Hold {
+pub(crate) struct Hold {
     /// Whether arrivals are paused.
     pub are_held: bool,
     /// The time since the start of the run.
@@ -107,7 +107,7 @@ impl Command<Shard> for Drain {
 
 /// Ends the run: agents start no new requests, but finish those in flight.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
-pub struct End;
+pub(crate) struct End;
 
 impl Command<Shard> for End {
     type Response = ();
@@ -121,7 +121,7 @@ impl Command<Shard> for End {
 
 /// Returns the number of agents that are still running, and the messages of those that panicked.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
-pub struct Living;
+pub(crate) struct Living;
 
 impl Command<Shard> for Living {
     type Response = (u64, Vec<String>);
@@ -139,7 +139,7 @@ impl Command<Shard> for Living {
 
 /// Aborts the agents that are still running.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
-pub struct Stop;
+pub(crate) struct Stop;
 
 impl Command<Shard> for Stop {
     type Response = ();
@@ -151,14 +151,14 @@ impl Command<Shard> for Stop {
 
 /// An instant that all processes on this machine agree on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SharedInstant {
+pub(crate) struct SharedInstant {
     /// Nanoseconds of the system's monotonic clock, which has the same origin in every process.
     monotonic_ns: u64,
 }
 
 impl SharedInstant {
     /// The instant that is `delay` from now.
-    pub fn after(delay: Duration) -> Self {
+    pub(crate) fn after(delay: Duration) -> Self {
         let delay = u64::try_from(delay.as_nanos()).unwrap_or(u64::MAX);
         Self {
             monotonic_ns: Self::now_ns().saturating_add(delay),
@@ -166,7 +166,7 @@ impl SharedInstant {
     }
 
     /// Converts to an instant for this process's timers.
-    pub fn instant(self) -> Instant {
+    pub(crate) fn instant(self) -> Instant {
         let local = Instant::now();
         let shared = Self::now_ns();
         match self.monotonic_ns.checked_sub(shared) {

@@ -18,7 +18,7 @@ use super::Shard;
 
 /// Samples the shard's gauges and counters. The coordinator sends it once a second.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
-pub struct Look {
+pub(crate) struct Look {
     /// The time since the start of the run.
     pub at: Micros,
 }
@@ -50,7 +50,7 @@ impl Command<Shard> for Look {
 
 /// Returns a page of agent rows, and selects the agent whose events are logged.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct Show {
+pub(crate) struct Show {
     /// The filter, the page and the agent to follow.
     pub asked: AgentQuery,
     /// The time since the start of the run.
@@ -118,7 +118,7 @@ impl Command<Shard> for ShowWithVersions {
 
 /// Returns the shard's totals so far, for evaluating expectations during the run.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
-pub struct Weigh {
+pub(crate) struct Weigh {
     /// The time since the start of the run.
     pub at: Micros,
 }
@@ -207,7 +207,7 @@ impl Command<Shard> for InterimTotals {
 
 /// One second's sample of a shard.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub struct ShardSample {
+pub(crate) struct ShardSample {
     /// The number of agents in each state.
     pub gauges: ByLabel<Gauge, u64>,
     /// The request counters since the start of the run.
@@ -218,7 +218,7 @@ pub struct ShardSample {
 
 impl ShardSample {
     /// Adds another shard's sample.
-    pub fn add(&mut self, other: &ShardSample) {
+    pub(crate) fn add(&mut self, other: &ShardSample) {
         self.account.add(&other.account);
         self.recent.add(&other.recent);
         for (gauge, count) in other.gauges.iter() {
@@ -229,7 +229,7 @@ impl ShardSample {
 
 /// A shard's cumulative metrics.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct ShardTotals {
+pub(crate) struct ShardTotals {
     /// Request counters and histograms.
     pub recorded: RequestMetrics,
     /// Fleet statistics.
@@ -248,7 +248,7 @@ impl ShardTotals {
 
 /// The current metrics for Prometheus.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
-pub struct Scrape;
+pub(crate) struct Scrape;
 
 impl Command<Shard> for Scrape {
     type Response = Exposition;
@@ -260,7 +260,7 @@ impl Command<Shard> for Scrape {
 
 /// The numbers of the invariants that have been violated so far.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
-pub struct Violations;
+pub(crate) struct Violations;
 
 impl Command<Shard> for Violations {
     type Response = Vec<u8>;

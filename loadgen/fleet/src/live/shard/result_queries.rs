@@ -19,7 +19,7 @@ use crate::metrics::sum::{Report, ShardReport};
 
 /// Returns the operations that the shard's agents accepted, with their state at the agent.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
-pub struct Taken;
+pub(crate) struct Taken;
 
 impl Command<Shard> for Taken {
     type Response = Vec<(OperationId, OperationKind, OperationEnd)>;
@@ -35,7 +35,7 @@ impl Command<Shard> for Taken {
 
 /// Returns the operations whose results the agents have not delivered yet.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
-pub struct OnTheirWay;
+pub(crate) struct OnTheirWay;
 
 impl Command<Shard> for OnTheirWay {
     type Response = BTreeSet<OperationId>;
@@ -75,7 +75,7 @@ impl Command<Shard> for Report {
 
 /// The operations that are still running at this time, or only just finished.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
-pub struct ActiveOperations(pub Micros);
+pub(crate) struct ActiveOperations(pub Micros);
 
 impl Command<Shard> for ActiveOperations {
     type Response = BTreeSet<OperationId>;
@@ -91,7 +91,7 @@ impl Command<Shard> for ActiveOperations {
 
 /// Counts the operations that agents have received by this time.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
-pub struct CountOperations(pub Micros);
+pub(crate) struct CountOperations(pub Micros);
 
 impl Command<Shard> for CountOperations {
     type Response = Fleet;

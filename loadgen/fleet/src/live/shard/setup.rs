@@ -11,7 +11,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 /// The configuration of a shard.
 #[derive(Serialize, Deserialize)]
-pub struct Setup {
+pub(crate) struct Setup {
     /// The scenario of the whole fleet.
     #[serde(with = "as_text")]
     pub(crate) scenario: Arc<Scenario>,
@@ -27,7 +27,7 @@ pub struct Setup {
 
 /// Why a shard did not start.
 #[derive(Debug, thiserror::Error)]
-pub enum SetupError {
+pub(crate) enum SetupError {
     #[error(transparent)]
     Target(#[from] AddressError),
     #[error(transparent)]

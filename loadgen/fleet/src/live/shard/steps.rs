@@ -21,7 +21,7 @@ use crate::live::agent::Outage;
 
 /// Notifies the shard that the portal has a new document for its clusters.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct DocumentsSet {
+pub(crate) struct DocumentsSet {
     /// The new generation, by population and cluster. `None` where the portal rejected the
     /// document.
     pub generations: Vec<Vec<Option<Generation>>>,
@@ -45,7 +45,7 @@ impl Command<Shard> for DocumentsSet {
 
 /// Notifies the shard that the Manager has a new description of its sites.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct SitesDescribed {
+pub(crate) struct SitesDescribed {
     /// The entity tag of each site's snapshot, by population and agent. `None` where the Manager
     /// rejected the description.
     pub tags: Vec<Vec<Option<EntityTag>>>,
@@ -137,7 +137,7 @@ impl Command<Shard> for ExpectFaults {
 
 /// Adds a fault rule for the shard's nodes, in the JSON form that scenarios use.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct InjectAtNodes(pub serde_json::Value);
+pub(crate) struct InjectAtNodes(pub serde_json::Value);
 
 impl Command<Shard> for InjectAtNodes {
     type Response = Result<(), String>;
@@ -152,7 +152,7 @@ impl Command<Shard> for InjectAtNodes {
 
 /// Clears the named node fault rule, or all of them.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct ClearAtNodes(pub Option<String>);
+pub(crate) struct ClearAtNodes(pub Option<String>);
 
 impl Command<Shard> for ClearAtNodes {
     /// The number of rules that were cleared.
@@ -165,7 +165,7 @@ impl Command<Shard> for ClearAtNodes {
 
 /// Cuts the power of some nodes for a time.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct CutPower {
+pub(crate) struct CutPower {
     /// The sorted indices of the nodes, by population.
     pub agents: Vec<Vec<u64>>,
     /// The duration of the power cut.
@@ -193,7 +193,7 @@ impl Command<Shard> for CutPower {
 
 /// Returns the IDs of the enrolled agents among those selected.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct Identify {
+pub(crate) struct Identify {
     /// The indices of the agents, by population.
     pub agents: Vec<Vec<u64>>,
 }
@@ -211,7 +211,7 @@ impl Command<Shard> for Identify {
 
 /// Like [`Identify`], and marks the identified agents as meant to be revoked.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct ExpectRevocation(pub Identify);
+pub(crate) struct ExpectRevocation(pub Identify);
 
 impl Command<Shard> for ExpectRevocation {
     type Response = Vec<AgentId>;

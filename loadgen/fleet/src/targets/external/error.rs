@@ -12,7 +12,7 @@ use crate::plan::token_file::FieldError;
 /// An adapter cannot be opened.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum OpenError {
-    /// The released functions of the client return only a message.
+    /// The functions of the client return only a message.
     #[error("{message}")]
     ClientOptions { message: String },
     #[error(transparent)]

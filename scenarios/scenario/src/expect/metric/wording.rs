@@ -1,6 +1,6 @@
 //! Turns a finding about a series into an evaluation and its sentences.
 //!
-//! The released `Quantity` has no unit for bytes or for a plain number. So the evaluation stores
+//! A stored `Quantity` has no unit for bytes or for a plain number. So the evaluation stores
 //! the nearest unit for programs, and its caption has the words for people.
 
 use results::run::{
