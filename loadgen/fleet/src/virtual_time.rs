@@ -458,7 +458,7 @@ impl<'a> RunTotals<'a> {
                 .insert(format!("this run had a deliberate defect: --mutant {name}"));
         }
 
-        let (decision, caveats) = verdict::evaluate_with_caveats(&self.scenario, &mut result);
+        let (decision, caveats) = verdict::evaluate_with_caveats(self.scenario, &mut result);
         outcome::SimulationOutcome {
             result,
             decision,

@@ -125,7 +125,7 @@ fn printed_command_repeats_the_run_with_the_same_result() {
         &["PASS a", &format!("FAIL b agents=3 {}", sentence.unwrap())],
     );
     // The notes have the digest.
-    let notes = |directory| result(&dir, directory).notes.clone();
+    let notes = |directory| result(&dir, directory).notes;
     assert_eq!(notes("out/b-agents=3"), notes("alone"));
 }
 

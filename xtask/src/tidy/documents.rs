@@ -13,12 +13,12 @@ pub(super) fn check(tree: &Tree) -> Findings {
         Some(map) => {
             for krate in &tree.crates {
                 findings.inspected += 1;
-                let dir = format!("{}/", krate.dir);
-                if !code_spans(&map.text).any(|t| t == dir) {
+                let dir = format!("{}/", krate.name);
+                if !map.text.split_whitespace().any(|word| word == dir) {
                     findings.report(
                         MAP,
                         0,
-                        format!("the code map does not name `{dir}` ({})", krate.name),
+                        format!("the code map does not name `{dir}`"),
                     );
                 }
             }

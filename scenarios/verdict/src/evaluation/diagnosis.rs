@@ -42,7 +42,7 @@ pub(super) fn add_findings(
         .filter_map(|requirement| requirement.as_failure(result.run.window))
         .collect();
     let (causes, faults): (Vec<_>, Vec<_>) =
-        causes_with_faults(&scenario, result).into_iter().unzip();
+        causes_with_faults(scenario, result).into_iter().unzip();
     let is_live = clock == Clock::Real;
     let has_kept_up = Overload::all_in(FinishedRun::new(scenario, result, details)).is_empty();
     let diagnosis = diagnose(&Observed {
@@ -54,7 +54,7 @@ pub(super) fn add_findings(
         populations: &result.populations,
         started_at: is_live.then_some(result.run.started_at),
         causes: &causes,
-        side_effects: &side_effects::side_effects(&scenario, result),
+        side_effects: &side_effects::side_effects(scenario, result),
         failed_expectations: &failed,
         changes: &changes,
         has_unknown_faults: has_unknown_faults(scenario, result),

@@ -180,7 +180,7 @@ impl<'a> Rejection<'a> {
             .any(|expectation| matches!(expectation.expected, Expected::Enrolled { .. }));
 
         let skips = run.scenario.skips(&run.result.unavailable);
-        let forecasts = forecasts(&run.scenario, skips);
+        let forecasts = forecasts(run.scenario, skips);
         let is_cause = match exit {
             Exit::Failed => forecasts.iter().any(|it| *it != Forecast::MayPass),
             Exit::NoData => true,

@@ -170,7 +170,7 @@ fn empty_result(scenario: &Scenario) -> RunResult {
 fn evaluate(scenario: &Scenario, capacity: Capacity) -> Outcome {
     let mut result = empty_result(scenario);
     let decision =
-        verdict::capacity::evaluate_search(&scenario, &mut result, capacity.clone(), Vec::new());
+        verdict::capacity::evaluate_search(scenario, &mut result, capacity.clone(), Vec::new());
     Outcome {
         capacity,
         decision,

@@ -401,7 +401,7 @@ impl Coordinator {
             let evaluated = scenario.expect.iter().zip(&evaluations).enumerate();
             let captions = evaluated.map(|(index, (expected, evaluation))| {
                 let evidence = scenario.evidence_for(index, &evidence, &details.cohorts);
-                verdict::caption_so_far(&expected, index, &evidence, evaluation)
+                verdict::caption_so_far(expected, index, &evidence, evaluation)
             });
             let captions = captions.collect();
             scenario.word_reactions(&mut details, &evaluations);

@@ -52,7 +52,7 @@ fn has_tested_recovery(run: FinishedRun<'_>, requirements: &[Requirement<'_>]) -
         let is_checked = passed.clone().any(|expectation| {
             covers_agents(expectation)
                 && checks_recovery(
-                    &expectation,
+                    expectation,
                     *endpoint,
                     measured.last_us,
                     run.result.run.window,

@@ -102,7 +102,7 @@ fn failing_period(
     let run = result.run.window;
     let expected = &expectation.expected;
     let first_violation = requirement.evaluation.violated_at();
-    if let Some((deadline, limit)) = first_violation.zip(deadline(&expected)) {
+    if let Some((deadline, limit)) = first_violation.zip(deadline(expected)) {
         return Window {
             from: deadline.since(limit.into()),
             until: deadline,

@@ -269,7 +269,7 @@ impl<'a, 'r> Meter<'a, 'r> {
             .filter(|rejection| rejection.has_stopped_run())
             .and_then(|_| {
                 crate::evaluation::rejection::failure_without_hosts(
-                    &scenario,
+                    scenario,
                     expectation,
                     &evidence,
                 )
