@@ -6,11 +6,12 @@ import pytest
 import yaml
 
 from kube import NODES
-from processes import until
+from processes import until, write
 
 pytestmark = pytest.mark.chained
 
 CONFIG = "etc/rancher/k3s/config.yaml"
+FIRST_CHART = "/apis/helm.cattle.io/v1/namespaces/kube-system/helmcharts/hcloud-ccm"
 
 
 @pytest.fixture(scope="module")
@@ -72,3 +73,18 @@ def test_emptied_server_gets_a_new_cluster(replacement):
     assert [it["metadata"]["name"] for it in replacement.kube.get(NODES)["items"]] == ["n-2"]
     config = replacement.k3s.config()
     assert config["secrets-encryption"] and config["agent-token"] and "server" not in config
+    replacement.power_off()
+
+
+def test_new_cluster_gets_its_manifests_once_a_leftover_server_is_removed(new_server, lab):
+    leftover = "server: https://127.0.0.1:1\n"
+    config = write(lab.directory / "n-3" / CONFIG, f"{leftover}secrets-encryption: true\n")
+    server = new_server(3, {}, comes_up=False)
+    server.wait_for_problem("although the portal asked for a new cluster")
+    # The unit is still enabled from the earlier cluster, so systemd keeps restarting it.
+    server.start_fails("failed to get CA certs")
+
+    write(config, config.read_text().replace(leftover, ""))
+    server.wait_until_enrolled()
+    until(lambda: server.kube.request("GET", FIRST_CHART).ok)
+    assert server.differences() == {}

@@ -103,8 +103,7 @@ impl Review<'_> {
             is_snapshot_directory_missing: snapshots != k3s.data_path(SNAPSHOTS)
                 && !snapshots.is_dir(),
             is_kubeconfig_linked: self.is_kubeconfig_linked(settings),
-            has_leftover_server: k3s.may_have_written_server(settings)
-                && self.is_new_cluster_requested()?,
+            has_leftover_server: self.has_leftover_server(settings)?,
             tokens: self.compare_tokens(settings, activity)?,
         };
         Ok(facts.differences())
@@ -117,6 +116,11 @@ impl Review<'_> {
         };
         let own = fs::canonicalize(self.k3s.root().path(KUBECONFIG)).ok();
         own.is_some() && own == fs::canonicalize(self.k3s.resolve(&path)).ok()
+    }
+
+    /// Whether the portal asked for a new cluster, and `server` may be that of an earlier one.
+    pub(super) fn has_leftover_server(&self, settings: &Settings) -> Result<bool, TaskError> {
+        Ok(self.k3s.may_have_written_server(settings) && self.is_new_cluster_requested()?)
     }
 
     fn is_new_cluster_requested(&self) -> Result<bool, TaskError> {

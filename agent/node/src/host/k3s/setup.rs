@@ -70,13 +70,19 @@ impl Setup<'_> {
                 self.service.k3s_invocation().await?.as_deref(),
             )?;
         }
-        if is_joining {
-            // The cluster has applied these, and may have newer versions.
-            let names = response.manifests.iter().map(|it| it.name.as_str());
-            self.k3s.skip(names)?;
+        // Once the operator removes a leftover `server`, the new cluster needs its manifests.
+        if is_joining && (has_datastore || !self.review.has_leftover_server(&k3s.effective())?) {
+            self.skip_first_manifests()?;
         }
         let open = |sealed: &_| self.secrets.open_sealed(sealed);
         Ok(self.k3s.write_enrollment(&response, has_datastore, open)?)
+    }
+
+    /// The cluster that this server joins has applied them, and may have newer versions.
+    fn skip_first_manifests(&self) -> Result<(), TaskError> {
+        let manifests = self.secrets.bootstrap()?.manifests;
+        self.k3s.skip(manifests.iter().map(|it| it.name.as_str()))?;
+        Ok(())
     }
 
     /// Checks that a new server can join its cluster, and adopts that cluster's settings. Does
@@ -101,9 +107,12 @@ impl Setup<'_> {
             return Ok(());
         };
 
-        let Some(plan) = self.plan_first_join(&server, has_encryption).await? else {
+        let is_leftover = self.review.has_leftover_server(&settings)?;
+        let is_settled = has_encryption && !is_leftover;
+        let Some(plan) = self.plan_first_join(&server, is_settled).await? else {
             return Ok(());
         };
+        self.skip_first_manifests()?;
         if let Some(is_disabled) = plan.disables_servicelb {
             k3s.adopt_servicelb(is_disabled)?;
         }
@@ -113,21 +122,19 @@ impl Setup<'_> {
         Ok(())
     }
 
-    /// `None` if the server does not respond yet, and the configuration has the setting that it
-    /// would decide.
+    /// `None` if the server does not respond yet, and everything that its response would decide
+    /// `is_settled`.
     async fn plan_first_join(
         &self,
         server: &str,
-        has_encryption: bool,
+        is_settled: bool,
     ) -> Result<Option<JoinPlan>, TaskError> {
         let token = self.k3s.token().ok_or_else(|| {
             task_error("cannot find the server token; set `token` in k3s's config.yaml")
         })?;
         match plan_join(self.name, server, &token, &self.k3s.agent_token()).await {
             Ok(target) => Ok(Some(target.plan)),
-            Err(JoinError::Supervisor(error @ SupervisorError::Unavailable(_)))
-                if has_encryption =>
-            {
+            Err(JoinError::Supervisor(error @ SupervisorError::Unavailable(_))) if is_settled => {
                 tracing::warn!("{error}; keeping this server's settings");
                 Ok(None)
             }

@@ -193,7 +193,7 @@ async fn first_start_adopts_the_encryption_of_a_target_that_responds_late() {
 // rules FILE-9, FILE-11
 #[tokio::test]
 async fn server_creates_a_cluster_only_if_the_operator_removes_its_join_target() {
-    let server = Server::without_target(CONFIG).await;
+    let server = Server::without_target(IMAGE_CONFIG).await;
     let config = server.read(CONFIG);
     let invalid = format!("{config}[");
     server.write(CONFIG, &invalid);
@@ -206,6 +206,32 @@ async fn server_creates_a_cluster_only_if_the_operator_removes_its_join_target()
     server.node.first_start().start(3).await.unwrap();
     assert_eq!(server.encryption(), Some(true));
     assert!(server.path(RUNNING).exists() && !server.path(SKIP).exists());
+}
+
+// rules FILE-11, FILE-19
+#[tokio::test]
+async fn leftover_server_skips_the_manifests_only_if_it_is_joined() {
+    let other = K3sServer::start(TOKEN).await;
+    for url in ["''", other.url.as_str()] {
+        let server = Server::without_target(CONFIG).await;
+        server.write(CONFIG, server.read(CONFIG) + "secrets-encryption: true\n");
+        server.assert_waits_for_target().await;
+        // systemd can start k3s as soon as the operator has removed the key.
+        assert!(!server.path(SKIP).exists());
+
+        server.write(IMAGE_CONFIG, format!("server: {url}\n"));
+        server.node.first_start().start(3).await.unwrap();
+        assert_eq!(server.path(SKIP).exists(), url == other.url);
+    }
+}
+
+// rule FILE-11
+#[tokio::test]
+async fn server_with_its_own_encryption_setting_starts_before_its_join_target_responds() {
+    let server = Server::without_target(IMAGE_CONFIG).await;
+    server.write(CONFIG, server.read(CONFIG) + "secrets-encryption: true\n");
+    server.node.first_start().start(2).await.unwrap();
+    assert!(server.path(RUNNING).exists() && server.path(SKIP).exists());
 }
 
 // rule FILE-9
