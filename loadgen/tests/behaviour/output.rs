@@ -48,10 +48,7 @@ fn last_line_matches_result_file() {
     );
     assert_eq!(result.run.overrides["--agents"], "3");
     let scenario = scenario::Scenario::parse("result", &result.run.scenario_toml).unwrap();
-    assert_eq!(
-        verdict::evaluate(&scenario, &mut result).exit.code(),
-        0
-    );
+    assert_eq!(verdict::evaluate(&scenario, &mut result).exit.code(), 0);
 }
 
 #[test]

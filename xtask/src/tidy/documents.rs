@@ -14,12 +14,8 @@ pub(super) fn check(tree: &Tree) -> Findings {
             for krate in &tree.crates {
                 findings.inspected += 1;
                 let dir = format!("{}/", krate.name);
-                if !map.text.split_whitespace().any(|word| word == dir) {
-                    findings.report(
-                        MAP,
-                        0,
-                        format!("the code map does not name `{dir}`"),
-                    );
+                if !map.text.contains(&dir) {
+                    findings.report(MAP, 0, format!("the code map does not name `{dir}`"));
                 }
             }
         }

@@ -370,6 +370,7 @@ fn agent_spec(
 
 worker_commands! {
     /// A command for a shard.
+    #[expect(clippy::large_enum_variant, reason = "a command is executed at once, and never stored")]
     pub(crate) enum ShardCommand of Shard {
         Begin,
         DocumentsSet,

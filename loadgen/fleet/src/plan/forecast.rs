@@ -11,8 +11,6 @@ use agent_core::limits::Limits;
 use scenario::{Population, Scenario};
 use serde::Serialize;
 
-/// The description of invariants 1 to 13, by number.
-
 /// The requests of a starting agent: an enrollment and a sync.
 const FIRST_CALLS: f64 = 2.0;
 /// Each agent fetches a document's manifest once.
