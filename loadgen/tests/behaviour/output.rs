@@ -22,7 +22,7 @@ fn last_line_matches_result_file() {
     let output = dir.run(&["--seed", "7", "--agents", "3"]);
     output.assert_verdict(0, "PASS");
     let last = output.stdout.lines().last().unwrap();
-    let result = dir.result();
+    let mut result = dir.result();
     assert_eq!(last, format!("PASS {}", result.reason));
     assert_eq!(
         (result.verdict, result.exit_code),
