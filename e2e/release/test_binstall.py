@@ -17,7 +17,7 @@ from release_files import sh
 
 CHECKOUT = Path(__file__).resolve().parents[2]
 VERSION = tomllib.loads((CHECKOUT / "Cargo.toml").read_text())["workspace"]["package"]["version"]
-DIRECTORIES = {"loadgen": "loadgen", "mock-portal": "mock-portal", "pbx-release": "release"}
+DIRECTORIES = {"loadgen": "loadgen", "mock-portal": "mock-portal", "pbx-release": "agent/pbx-release"}
 NO_FALLBACK = 94
 
 

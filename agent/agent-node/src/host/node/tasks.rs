@@ -118,7 +118,7 @@ impl Node<'_> {
                 }
                 self.checkpoints().record_running_config().await?;
                 k3s.end_join(self.service().k3s_invocation().await?.as_deref())?;
-                // A released engine does not verify a restore or a rejoin any further.
+                // An operation that waits with this task does not verify its datastore further.
                 if operation(task).is_ok() {
                     self.checkpoints().commit_datastore()?;
                 }

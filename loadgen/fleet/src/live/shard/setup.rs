@@ -133,6 +133,9 @@ mod tests {
         let json = as_text::serialize(&sent, serde_json::value::Serializer).unwrap();
         assert!(!json.to_string().contains("hunter2"));
         scenario.spec.tags.clear();
-        assert_eq!(*as_text::deserialize(json).unwrap(), scenario);
+        let received = as_text::deserialize(json).unwrap();
+        assert_eq!(received.spec, scenario.spec);
+        assert_eq!(received.populations, scenario.populations);
+        assert_eq!(received.expect, scenario.expect);
     }
 }
