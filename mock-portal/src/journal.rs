@@ -7,11 +7,11 @@
 //! stored, because its secret fields are unknown.
 //!
 //! - `flight`: records a request on arrival and completes its entry.
-//! - [`flag`]: anomalies of accepted requests.
-//! - [`matching`]: request filters.
-//! - [`verify`]: checks the number of matching requests.
-//! - [`wait`]: waits for a matching request.
-//! - [`export`]: exports the journal without secrets.
+//! - `flag`: anomalies of accepted requests.
+//! - `matching`: request filters.
+//! - `verify`: checks the number of matching requests.
+//! - `wait`: waits for a matching request.
+//! - `export`: exports the journal without secrets.
 
 mod body;
 pub(crate) mod check_in;
@@ -347,7 +347,7 @@ impl Journal {
         self.detector().clear();
     }
 
-    /// Returns the timing anomalies of a request; see [`AnomalyDetector::evaluate`].
+    /// Returns the timing anomalies of a request; see `AnomalyDetector::evaluate`.
     pub fn evaluate(&self, agent: &AgentId, timing: RequestTiming) -> Vec<Flag> {
         self.detector().evaluate(agent, timing)
     }

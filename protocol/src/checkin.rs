@@ -7,7 +7,7 @@
 //! (CHK-8).
 //!
 //! - [`snapshot`]: a site's desired configuration.
-//! - [`reply`]: response parsing.
+//! - `reply`: response parsing.
 
 mod reply;
 pub mod report;

@@ -109,7 +109,7 @@ impl ReleaseKeys {
         }
     }
 
-    /// Creates a key set. Fails with more than [`RELEASE_KEYS_MAX`] keys.
+    /// Creates a key set. Fails with more than `RELEASE_KEYS_MAX` keys.
     pub fn new(keys: impl IntoIterator<Item = VerifyingKey>) -> Result<Self, TooManyKeys> {
         let keys: Vec<_> = keys.into_iter().collect();
         if keys.len() > RELEASE_KEYS_MAX {

@@ -12,7 +12,7 @@
 //! assert_eq!(result.verdict, results::Verdict::Pass);
 //!
 //! let enrollments = result.account.endpoint(protocol::endpoint::Endpoint::Enroll);
-//! assert_eq!(enrollments.ended[results::Outcome::Ok], 1_000);
+//! assert_eq!(enrollments.ended[protocol::outcome::Outcome::Ok], 1_000);
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 

@@ -6,7 +6,7 @@
 //! | `pass` | One run: check in, apply everything, check in again, exit |
 //! | `reporting`, `site` | Building a check-in's report; rejecting a snapshot of another site |
 //! | `apply` | Applying and rolling back one service's configuration |
-//! | [`installed`] | Recognizing edits by hand and removed hosts |
+//! | `installed` | Recognizing edits by hand and removed hosts |
 //! | `backoff` | When a failed change is tried again |
 //! | `duties` | Failures of the recurring work that has no result of its own |
 //! | `managed` | The managed services and their test and reload commands |
@@ -18,7 +18,7 @@
 //! | [`probe`] | Checks of the host that the mail files depend on |
 //! | [`last_use`] | Scheduling the reports of used services |
 //! | [`mailboxes`] | Garbage collection of mailboxes |
-//! | [`values`] | Validation of values from the Manager |
+//! | `values` | Validation of values from the Manager |
 //! | [`volumes`] | Validation of volume paths |
 //! | [`durable`], [`facts`], [`task`], `host_task`, [`log_event`] | Persisted state, settings and observations, host tasks, log events |
 //!

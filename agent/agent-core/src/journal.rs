@@ -2,7 +2,7 @@
 //!
 //! A step is recorded before it starts (OPS-2). The types enforce this: only [`Journal::recorded`]
 //! creates a [`Recorded`] task, only from state that is known to be on disk, and drivers perform no
-//! other tasks. [`resume_action`] and [`after_probe`] decide how to resume a step that a crash
+//! other tasks. `resume_action` and `after_probe` decide how to resume a step that a crash
 //! interrupted. The sub-state machines define the steps and their order.
 
 use std::fmt;

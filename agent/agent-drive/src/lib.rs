@@ -1,14 +1,15 @@
 //! Runs an agent's state machine against real networks, clocks and files.
 //!
 //! [`Driver`] is the event loop. [`HttpPortal`] and [`HttpManager`] send its requests over a
-//! [`Transport`], which keeps one connection per agent and never retries. [`files`] replaces files
-//! atomically, [`meter`] records request timings, and [`intercept`] lets a load test inject faults.
+//! [`transport::Transport`], which keeps one connection per agent and never retries. [`files`] replaces files
+//! atomically, `meter` records request timings, and [`intercept`] lets a load test inject faults.
 //!
-//! Start with a [`Transport`] for the portal's URL, and give each agent one of its connections:
+//! Start with a [`transport::Transport`] for the portal's URL, and give each agent one of its connections:
 //!
 //! ```
 //! use agent_drive::tls::{Trust, client_config};
-//! use agent_drive::{BaseUrl, Exchange, Settings, TimeoutMode, Transport};
+//! use agent_drive::BaseUrl;
+//! use agent_drive::transport::{Exchange, Settings, TimeoutMode, Transport};
 //!
 //! # #[tokio::main(flavor = "current_thread")]
 //! # async fn main() -> Result<(), Box<dyn std::error::Error>> {

@@ -189,7 +189,7 @@ impl StateDir {
         self.file(name, parse, CorruptFilePolicy::GoesAside)
     }
 
-    /// Like [`StateDir::parsed_record`], with a choice of how to handle a corrupt file.
+    /// Like `StateDir::parsed_record`, with a choice of how to handle a corrupt file.
     pub fn file<T>(
         &self,
         name: &str,

@@ -15,7 +15,7 @@ const VERDICT: &str = "verdict";
 const HEAD: &str = r#"<?xml version="1.0" encoding="UTF-8"?>
 <testsuites name="{{ name }}" {{ totals | safe }}>"#;
 
-/// Like [`of_run`], with a skipped test for each expected failure, and with the target's 4xx
+/// A test for each check, with a skipped test for each expected failure, and with the target's 4xx
 /// responses and the findings as the output of the verdict.
 pub fn run_suite(result: &RunResult) -> String {
     let name = &result.run.scenario;

@@ -1,14 +1,14 @@
 //! Renders a [`results::RunResult`] as HTML, JUnit XML, Markdown or CSV, and [compares](compare) two
 //! results. This crate does no I/O.
 //!
-//! Start with the `result.json` of a run, and pass it to [`html`], [`markdown`], [`csv()`] or
-//! [`junit::of_run`]:
+//! Start with the `result.json` of a run, and pass it to [`html_report`], [`markdown_report`],
+//! [`csv_report`] or [`junit::run_suite`]:
 //!
 //! ```
 //! # let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/pictures/example.json");
 //! let result = results::RunResult::read(&std::fs::read(path)?)?;
-//! assert!(report::markdown(&result).starts_with("# PASS: storm-426"));
-//! assert!(report::junit::of_run(&result).contains("<testcase"));
+//! assert!(report::markdown_report(&result).starts_with("# PASS: storm-426"));
+//! assert!(report::junit::run_suite(&result).contains("<testcase"));
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
@@ -51,7 +51,7 @@ pub struct FaultBand {
     pub window: Window,
 }
 
-/// The page of [`html_with_descriptions`], with findings, evidence and the other details.
+/// The report as one HTML page. `descriptions` has the text of each fault, by its name.
 pub fn html_report(
     result: &RunResult,
     faults: &[FaultBand],
@@ -94,7 +94,7 @@ pub fn html_report(
     )
 }
 
-/// The text of [`markdown`], with findings and the other details.
+/// The report as Markdown.
 pub fn markdown_report(result: &RunResult) -> String {
     let Conclusion {
         sentence, remarks, ..

@@ -5,7 +5,7 @@ use results::{Details, Distribution, RunResult, requests};
 
 use crate::{tables, text};
 
-/// Like [`csv()`](crate::csv()), with a row for each finding.
+/// The report as CSV, with a row for each finding.
 pub fn csv_report(result: &RunResult) -> String {
     let mut records = Vec::new();
     let mut row = |section: &str, name: &str, field: &str, value: &dyn ToString| {

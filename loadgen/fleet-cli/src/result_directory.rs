@@ -210,7 +210,7 @@ fn redirect_links(page: &Path, renames: &[(String, String)]) {
 }
 
 /// Makes room for a suite whose runs use these subdirectories of `out`, after
-/// [`set_result_aside`]. It also renames the results of the previous suite's other runs, which
+/// `set_result_aside`. It also renames the results of the previous suite's other runs, which
 /// `out/*` would match.
 pub fn set_suite_aside<'a>(out: &Path, directories: impl IntoIterator<Item = &'a str>) {
     let previous = read_suite(&out.join(PREVIOUS_SUITE)).unwrap_or_default();

@@ -27,7 +27,7 @@ pub struct Outcome {
     pub problems: Vec<String>,
 }
 
-/// The state of [`Cluster::follow`].
+/// The state of [`Cluster::follow_run`].
 struct Follower<'a> {
     cluster: &'a Cluster,
     run: &'a str,

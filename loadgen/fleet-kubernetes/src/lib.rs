@@ -8,7 +8,7 @@
 //! 2. Each pod runs [`run_shard`]. It reports its status in its Lease. In the run's ConfigMap,
 //!    shard 0 sets the start time once all shards are ready. At the end it stores its result in
 //!    further ConfigMaps, which exist from the start so that no quota can reject them.
-//! 3. [`Cluster::follow`] watches statuses and pods, and returns the results.
+//! 3. [`Cluster::follow_run`] watches statuses and pods, and returns the results.
 
 mod client;
 mod cluster;

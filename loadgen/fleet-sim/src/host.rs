@@ -1,9 +1,9 @@
 //! A simulated server. This module holds its state, `tasks` dispatches its tasks, and each task
 //! family has a submodule.
 //!
-//! [`SimHost::begin`] returns a task's duration, and [`SimHost::finish`] performs it.
-//! [`SimHost::interrupt`] simulates a crash in between by performing only some of the task's
-//! durable effects ([`Interruption`]). [`SimHost::probe`] reports the evidence that is left
+//! [`SimHost::begin_task`] returns a task's duration, and [`SimHost::finish_task`] performs it.
+//! [`SimHost::interrupt_task`] simulates a crash in between by performing only some of the task's
+//! durable effects ([`Interruption`]). [`SimHost::probe_task`] reports the evidence that is left
 //! (OPS-4).
 
 mod access;

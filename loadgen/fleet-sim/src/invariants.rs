@@ -1,7 +1,7 @@
 //! Checkers for the invariants that must hold in every run, observed from outside the state
 //! machine.
 //!
-//! Each checker consumes [`Event`]s, keeps a small fixed amount of state per agent, and counts its
+//! Each checker consumes `Event`s, keeps a small fixed amount of state per agent, and counts its
 //! checks, since a checker that never ran proves nothing. [`InvariantCheckers`] covers one shard.
 //! All agents of a cluster must be in the same shard, because some invariants span a cluster.
 //! Checkers compute their bounds independently from [`Limits`] and do not trust the machine under

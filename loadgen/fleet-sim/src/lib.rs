@@ -14,8 +14,8 @@
 //!
 //! let settings = Settings::new(1);
 //! let portal = settings.portal();
-//! let mut simulation = Simulation::new(settings, portal);
-//! let agents = Nodes::new(3).join(&mut simulation, |_, _| Unwatched).unwrap();
+//! let mut simulation = Simulation::<Vec<Unwatched>>::new(settings, portal);
+//! let agents = Nodes::new(3).add_to(&mut simulation, |_, _| Unwatched).unwrap();
 //!
 //! simulation.run_until(Monotonic::from_ms(120_000)).unwrap();
 //! assert_eq!(agents.filter(|agent| simulation.durable(*agent).identity.is_some()).count(), 3);

@@ -2,7 +2,7 @@
 //! portal.
 //!
 //! A [`Checker`] sees the responses to a part of the fleet. It checks documents as they arrive, and
-//! keeps a [`Receipt`] for each operation, which `audit` compares with the timeline and the portal
+//! keeps a `Receipt` for each operation, which `audit` compares with the timeline and the portal
 //! at the end of the run. Memory is fixed per agent and per operation. A portal may add fields and
 //! defaults.
 //!
@@ -148,7 +148,7 @@ pub struct CheckResults {
     pub(crate) receipts: Vec<Receipt>,
     pub reports: Vec<SentReports>,
     idle_syncs: Vec<(Recipient, IdleSyncs)>,
-    /// The [`release_summary`] of each manifest that an external portal served.
+    /// The `release_summary` of each manifest that an external portal served.
     pub releases: BTreeMap<ReleaseVersion, Value>,
 }
 

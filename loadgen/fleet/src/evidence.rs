@@ -1,8 +1,8 @@
 //! Keeps the HTTP exchanges that explain a failure.
 //!
 //! A [`Capture`] is cheap to take and contains secrets. A [`Redactor`] turns the few that are
-//! needed into records without any. In a run, each metrics collector has a [`Store`] of recent
-//! captures, and a violation refers to one by its [`Source`].
+//! needed into records without any. In a run, each metrics collector has a `Store` of recent
+//! captures, and a violation refers to one by its `Source`.
 
 mod capture;
 mod error_page;

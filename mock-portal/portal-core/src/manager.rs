@@ -6,8 +6,8 @@
 //! forwarding headers and comparing entity tags byte for byte, are switches in [`ManagerSettings`].
 //! An agent can therefore be tested against both the actual and the correct behaviour.
 //!
-//! - [`site`]: site definitions and the snapshots built from them.
-//! - [`mail`]: the mail configuration and the single mail host.
+//! - `site`: site definitions and the snapshots built from them.
+//! - `mail`: the mail configuration and the single mail host.
 //! - [`last_access`]: the reports that a service was used.
 //! - `checks`: check-in request handling.
 //! - `faults`: check-ins under fault rules.

@@ -5,7 +5,7 @@ use protocol::pbx::call::Request;
 use protocol::sign::SigningPublicKey;
 use protocol::time::{Timestamp, UnixSeconds};
 
-/// The time of a request by the system clocks, before [`crate::clock`] applies the portal's offset
+/// The time of a request by the system clocks, before `crate::clock` applies the portal's offset
 /// and drift.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PortalNow {

@@ -521,7 +521,15 @@ fn kinds() -> Vec<(OperationKind, Value, Value)> {
         ),
         row(
             "node.drain",
-            json!({"node": "n1"}),
+            json!({
+                "node": "n1",
+                "force": true,
+                "delete_emptydir_data": true,
+                "uncordon": false,
+                "dry_run": true,
+                "timeout_seconds": 300,
+                "grace_period_seconds": 30,
+            }),
             json!({"evicted": ["a"], "left": []}),
         ),
         row(

@@ -103,7 +103,7 @@ impl Histogram {
         Self { pages: Vec::new() }
     }
 
-    /// Records one duration, capped at [`LONGEST`].
+    /// Records one duration, capped at `LONGEST`.
     #[inline]
     pub fn record(&mut self, value: Micros) {
         // Overflowing a counter by single increments would take centuries.

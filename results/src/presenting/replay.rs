@@ -3,7 +3,7 @@
 //!
 //! Data that the result does not store is left empty. Evaluations and the verdict appear only in
 //! the last snapshot. Last-sync times and the generator's per-second resource usage are absent.
-//! Latencies have the resolution of [`latencies`](crate::recording::traffic::latencies), and if the series has buckets
+//! Latencies have the resolution of `latencies`, and if the series has buckets
 //! of several seconds, there is one snapshot per bucket.
 
 use std::sync::Arc;

@@ -3,7 +3,7 @@
 //! | Module | Responsibility |
 //! |---|---|
 //! | [`object`] | The allowlist of objects; no other object can be represented |
-//! | [`render`](mod@render) | Rendering a template into objects |
+//! | `render` | Rendering a template into objects |
 //! | `chart` | Adapting rendered charts to helm-controller |
 //! | [`observed`] | The observed cluster state, and the persisted record of applied objects |
 //! | `table` | The decision table, which maps facts to a state, a message and one action |

@@ -5,9 +5,9 @@
 //!
 //! | Module | Responsibility |
 //! |---|---|
-//! | [`manifest`] | Manifest verification |
-//! | [`uki`] | Whether a file is a complete kernel image |
-//! | [`update`] | Self-update, and bans of failed versions |
+//! | `manifest` | Manifest verification |
+//! | `uki` | Whether a file is a complete kernel image |
+//! | `update` | Self-update, and bans of failed versions |
 
 pub(crate) mod manifest;
 pub(crate) mod uki;

@@ -1,4 +1,4 @@
-//! Runs a fleet as shards on several machines, and [merges](merge) their results.
+//! Runs a fleet as shards on several machines, and merges their results.
 //!
 //! Each shard runs whole clusters and performs the timeline for them; only shard 0 publishes
 //! releases. Shards start at an agreed wall-clock time. They need no contact with each other unless

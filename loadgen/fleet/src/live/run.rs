@@ -1,6 +1,6 @@
 //! A live run, from its preflight checks to its result.
 //!
-//! [`prepare`] checks that the run can start, reports the resources that it needs, and starts its
+//! [`prepare_run`] checks that the run can start, reports the resources that it needs, and starts its
 //! workers. [`PreparedRun::start`] runs it on its own threads. A front end observes and interrupts
 //! it through [`Run`]. A run always ends: after its duration or an interrupt, plus a grace period
 //! for the requests in flight.
@@ -59,7 +59,7 @@ pub struct PreparedRun {
     client: Client,
 }
 
-/// Like [`prepare`], with options for an external target.
+/// Checks that a run can start, and starts its portals and shards.
 pub fn prepare_run(
     scenario: Scenario,
     options: Options,
@@ -335,7 +335,7 @@ impl PreparedRun {
     }
 
     /// Makes the run a capacity search that reports its progress to `notify`. Its scenario must
-    /// come from [`Plan::new`].
+    /// come from [`Plan::for_scenario`].
     #[must_use]
     pub fn search(mut self, plan: Plan, notify: fn(Event<'_>)) -> Self {
         self.search = Some((plan, notify));

@@ -156,7 +156,7 @@ impl Passage<'_> {
         self.faults.applied_faults()
     }
 
-    /// The names of the rules behind [`Self::faults`].
+    /// The names of the rules behind `Self::faults`.
     pub fn names(&self) -> impl Iterator<Item = &str> {
         self.faults.names()
     }

@@ -110,7 +110,7 @@ pub struct AgentRow {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AgentLog {
     pub name: AgentName,
-    /// The latest [`EVENTS_KEPT`] events.
+    /// The latest `EVENTS_KEPT` events.
     pub events: VecDeque<AgentEvent>,
 }
 

@@ -27,7 +27,7 @@ pub struct Rate {
     pub service: Option<Percentiles>,
 }
 
-/// Percentiles for display, accurate to 6.25 % like [`latencies`](crate::recording::traffic::latencies).
+/// Percentiles for display, accurate to 6.25 % like `latencies`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Percentiles {
     pub p50: Micros,

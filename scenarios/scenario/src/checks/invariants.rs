@@ -33,7 +33,7 @@ pub struct InvariantId(pub Invariant);
 /// The invariants that a run must check.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum InvariantSet {
-    /// Those of [`InvariantId::BY_DEFAULT`] that the scenario exercises.
+    /// Those of `InvariantId::BY_DEFAULT` that the scenario exercises.
     Default,
     /// Those that the scenario lists.
     Named(BTreeSet<InvariantId>),

@@ -151,7 +151,7 @@ impl FaultRules {
         }
     }
 
-    /// Creates a set with the first [`RULES_MAX`] of `rules`.
+    /// Creates a set with the first `RULES_MAX` of `rules`.
     pub fn with_rules(seed: u64, rules: &[Injection], at_ms: u64) -> Self {
         let mut fault_rules = Self::new(seed);
         for injection in rules.iter().take(RULES_MAX) {
@@ -183,7 +183,7 @@ impl FaultRules {
     /// Activates a rule, replacing any rule with the same name.
     ///
     /// # Errors
-    /// If there are already [`RULES_MAX`] rules.
+    /// If there are already `RULES_MAX` rules.
     pub fn add(&mut self, injection: Injection, at_ms: u64) -> Result<FaultId, TooManyRules> {
         let Injection { rule, written } = injection;
         // Injections are counted by name, so the new rule inherits the count.
@@ -552,7 +552,7 @@ fn draw(seed: u64, purpose: DrawPurpose, target_key: TargetKey, number: u64) -> 
     (XxHash3_64::oneshot_with_seed(seed, &bytes) >> 11) as f64 / (1_u64 << 53) as f64
 }
 
-/// The limit of [`RULES_MAX`] rules has been reached.
+/// The limit of `RULES_MAX` rules has been reached.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("there are {RULES_MAX} fault rules; clear some first")]
 pub struct TooManyRules;

@@ -195,7 +195,8 @@ mod tests {
                 .lines()
                 .next()
                 .and_then(|line| line.strip_prefix("#:schema "));
-            let file = Path::new(env!("CARGO_MANIFEST_DIR")).join(schema.unwrap_or_default());
+            let scenarios = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+            let file = scenarios.join(schema.unwrap_or_default());
             let schema: serde_json::Value =
                 serde_json::from_slice(&std::fs::read(file).unwrap()).unwrap();
             assert_eq!(schema["title"], "Scenario", "{}", shipped.name);

@@ -491,7 +491,7 @@ pub struct GoneNode {
 /// Access revocations, by the portal's clock. An account is revoked if it was requested at or
 /// before the revocation.
 ///
-/// Beyond [`REVOCATIONS_MAX`] subjects, the oldest revocation is widened to all subjects. Evicting
+/// Beyond `REVOCATIONS_MAX` subjects, the oldest revocation is widened to all subjects. Evicting
 /// an entry can therefore remove access, but never restore it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Revocations {
