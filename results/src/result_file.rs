@@ -1,6 +1,7 @@
 //! `result.json`: its content, and how it is read, validated and merged across shards.
 //!
-//! `result` defines the file, and `details` the object of that name in it. `suite` lists the results of a suite.
+//! `result` defines the file, and `details` the object of that name in it. `suite` lists the
+//! results of a suite.
 //!
 //! These modules may use `base`, `recording`, `judging` and `diagnosis`.
 

@@ -1,10 +1,12 @@
 //! Runs an agent's state machine against real networks, clocks and files.
 //!
 //! [`Driver`] is the event loop. [`HttpPortal`] and [`HttpManager`] send its requests over a
-//! [`transport::Transport`], which keeps one connection per agent and never retries. [`files`] replaces files
-//! atomically, `meter` records request timings, and [`intercept`] lets a load test inject faults.
+//! [`transport::Transport`], which keeps one connection per agent and never retries. [`files`]
+//! replaces files atomically, `meter` records request timings, and [`intercept`] lets a load test
+//! inject faults.
 //!
-//! Start with a [`transport::Transport`] for the portal's URL, and give each agent one of its connections:
+//! Start with a [`transport::Transport`] for the portal's URL, and give each agent one of its
+//! connections:
 //!
 //! ```
 //! use agent_drive::tls::{Trust, client_config};

@@ -56,7 +56,8 @@ struct Body<'a> {
 }
 
 impl Report {
-    /// Serializes the report as compact, deterministic JSON. `others` are listed among the services.
+    /// Serializes the report as compact, deterministic JSON. `others` are listed among the
+    /// services.
     pub fn to_json(&self, others: &[(Daemon, ServiceReport)]) -> Vec<u8> {
         let services = self
             .services

@@ -1,9 +1,9 @@
 //! Decides how a run or a search has ended. It does no I/O.
 //!
-//! [`evaluate`] gives a finished run its verdict, and [`Ending`] covers the runs that have no result
-//! to evaluate. Each turns typed data into problems, and the worst problem gives the exit status.
-//! [`capacity`] searches for the largest fleet that passes, and [`shrink`] for the smallest scenario
-//! that fails.
+//! [`evaluate`] gives a finished run its verdict, and [`Ending`] covers the runs that have no
+//! result to evaluate. Each turns typed data into problems, and the worst problem gives the exit
+//! status. [`capacity`] searches for the largest fleet that passes, and [`shrink`] for the smallest
+//! scenario that fails.
 
 mod ending;
 mod evaluation;

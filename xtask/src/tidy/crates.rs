@@ -17,7 +17,7 @@ const LAYERS: &[(&str, u8)] = &[
     ("tui", 4),
     ("build-id", 4),
     ("command-line", 4),
-    ("agent-node", 5),
+    ("agent-node", 6),
     ("mock-portal", 5),
     ("fleet", 6),
     ("fleet-cli", 7),

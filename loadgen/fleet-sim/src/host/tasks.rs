@@ -15,8 +15,8 @@ use super::{K3s, NO_BOOTSTRAP, Reset, SimHost, TOKEN_MARK, operation, outcome};
 use crate::cluster::ApiDown;
 
 impl SimHost {
-    /// Starts a task and returns its duration in milliseconds. Call [`Self::finish_task`] after that
-    /// time.
+    /// Starts a task and returns its duration in milliseconds. Call [`Self::finish_task`] after
+    /// that time.
     pub fn begin_task(&mut self, record: &StepRecord, task: &Task, now: Monotonic) -> u64 {
         self.advance(now);
         self.fault = self.choose_task_fault(record, task, now);

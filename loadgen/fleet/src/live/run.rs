@@ -1,9 +1,9 @@
 //! A live run, from its preflight checks to its result.
 //!
-//! [`prepare_run`] checks that the run can start, reports the resources that it needs, and starts its
-//! workers. [`PreparedRun::start`] runs it on its own threads. A front end observes and interrupts
-//! it through [`Run`]. A run always ends: after its duration or an interrupt, plus a grace period
-//! for the requests in flight.
+//! [`prepare_run`] checks that the run can start, reports the resources that it needs, and starts
+//! its workers. [`PreparedRun::start`] runs it on its own threads. A front end observes and
+//! interrupts it through [`Run`]. A run always ends: after its duration or an interrupt, plus a
+//! grace period for the requests in flight.
 
 use std::fs::File;
 use std::path::PathBuf;

@@ -197,8 +197,8 @@ impl AgentHistory {
 
     /// A copy with `limit` entries, or more if milestones would take over half of them. It counts a
     /// repeated problem on one line. It then prefers changes of version, clock and keys, the last
-    /// two entries, problems and timeline steps from both ends, the latest changes of state, and the
-    /// latest of the rest.
+    /// two entries, problems and timeline steps from both ends, the latest changes of state, and
+    /// the latest of the rest.
     pub(crate) fn brief(&self, limit: usize) -> Self {
         let condensed = self.condensed(limit);
         condensed.selection(limit.max(condensed.milestones() + limit / 2))

@@ -1,5 +1,5 @@
-//! Adds the findings to the result of a run. `results` makes them, and learns here what the scenario
-//! did to the portal.
+//! Adds the findings to the result of a run. `results` makes them, and learns here what the
+//! scenario did to the portal.
 
 pub(crate) mod related;
 mod side_effects;
