@@ -621,8 +621,7 @@ impl Portal {
 fn initial_fault_rules(settings: &Settings, at_ms: u64) -> FaultRules {
     let hash = Sha256Hex::of(&[b"portal-core faults", &settings.seed[..]].concat());
     let seed = u64::from_be_bytes(std::array::from_fn(|index| hash.as_bytes()[index]));
-    let rules: Vec<_> = settings.faults.iter().cloned().collect();
-    FaultRules::with_rules(settings.fault_seed.unwrap_or(seed), &rules, at_ms)
+    FaultRules::with_rules(settings.fault_seed.unwrap_or(seed), &settings.faults, at_ms)
 }
 
 fn reject(endpoint: Option<Endpoint>, rejection: Box<Rejection>) -> (PortalResponse, Changes) {
