@@ -70,7 +70,7 @@ fn to_json(scenario: &Scenario, forecast: &Forecast, resources: &ResourcePlan) -
         "duration_seconds": scenario.duration.as_secs_f64(),
         "window": scenario.window(),
         "forecast": forecast,
-        "preflight": { "told": resources.told, "missing": resources.missing, "processes": resources.parts() },
+        "preflight": { "told": resources.messages, "missing": resources.missing, "processes": resources.parts() },
         "timeline": timeline
             .map(|(entry, text)| json!({ "at_seconds": entry.at.as_secs_f64(), "what": text }))
             .collect::<Vec<_>>(),
@@ -100,7 +100,7 @@ fn to_lines(scenario: &Scenario, forecast: &Forecast, resources: &ResourcePlan) 
         .missing
         .iter()
         .map(|resource| format!("missing: {resource}"));
-    let machine: Vec<String> = resources.told.iter().cloned().chain(missing).collect();
+    let machine: Vec<String> = resources.messages.iter().cloned().chain(missing).collect();
     add_section("Resources, including the mock portal", machine);
 
     add_section("Timeline", timeline(scenario));

@@ -5,7 +5,7 @@ use crate::StringEnum;
 /// A value from a closed set of labels.
 pub trait Label: Copy + PartialEq + 'static {
     /// The name of the set, for error messages.
-    const WHAT: &'static str;
+    const NOUN: &'static str;
 
     /// All labels, ordered by [`index`](Self::index).
     fn all() -> &'static [Self];
@@ -23,7 +23,7 @@ pub trait Label: Copy + PartialEq + 'static {
 }
 
 impl<T: StringEnum> Label for T {
-    const WHAT: &'static str = <T as StringEnum>::WHAT;
+    const NOUN: &'static str = <T as StringEnum>::NOUN;
 
     fn all() -> &'static [Self] {
         T::VALUES
@@ -55,6 +55,6 @@ pub mod as_name {
     ) -> Result<K, D::Error> {
         let name = String::deserialize(deserializer)?;
         K::from_label(&name)
-            .ok_or_else(|| de::Error::custom(format_args!("unknown {} `{name:.80}`", K::WHAT)))
+            .ok_or_else(|| de::Error::custom(format_args!("unknown {} `{name:.80}`", K::NOUN)))
     }
 }

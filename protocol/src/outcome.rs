@@ -280,7 +280,7 @@ impl Outcome {
 }
 
 impl Label for Outcome {
-    const WHAT: &'static str = "outcome";
+    const NOUN: &'static str = "outcome";
 
     fn all() -> &'static [Self] {
         &Self::ALL

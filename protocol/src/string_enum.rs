@@ -12,7 +12,7 @@ use serde::Deserializer;
 /// A closed enum of [`string_enum!`](crate::string_enum!), for code that is generic over them.
 pub trait StringEnum: Copy + PartialEq + 'static {
     /// The name of the set, for error messages.
-    const WHAT: &'static str;
+    const NOUN: &'static str;
     /// The enum's documentation.
     const ABOUT: &'static str;
     /// All values, in the order of their declaration.
@@ -139,7 +139,7 @@ macro_rules! string_enum {
         }
 
         impl $crate::StringEnum for $Name {
-            const WHAT: &'static str = $what;
+            const NOUN: &'static str = $what;
             // Each line of a comment starts with a space, so the lines join into one paragraph.
             const ABOUT: &'static str = concat!($($about),*).trim_ascii();
             const VALUES: &'static [Self] = Self::ALL;

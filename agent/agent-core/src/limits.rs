@@ -55,7 +55,7 @@ pub struct Limits {
     /// The timeout for checking that a new binary runs.
     pub program_check_ms_max: u64,
     /// The maximum age of the last portal response at which binaries may be swapped.
-    pub heard_ms_max: u64,
+    pub response_age_ms_max: u64,
     /// How long the portal's time remains valid after it was received, by the monotonic clock
     /// (SYNC-5).
     pub portal_time_ms_max: u64,
@@ -124,7 +124,7 @@ impl Limits {
         rollback_ms: 600_000,
         ban_ms: 21_600_000,
         program_check_ms_max: 5_000,
-        heard_ms_max: 60_000,
+        response_age_ms_max: 60_000,
         portal_time_ms_max: 86_400_000,
     };
 
@@ -170,7 +170,7 @@ impl Limits {
             rollback_ms: scale(self.rollback_ms),
             ban_ms: scale(self.ban_ms),
             program_check_ms_max: self.program_check_ms_max,
-            heard_ms_max: scale(self.heard_ms_max),
+            response_age_ms_max: scale(self.response_age_ms_max),
             portal_time_ms_max: scale(self.portal_time_ms_max),
         }
     }

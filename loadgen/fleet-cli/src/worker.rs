@@ -19,7 +19,7 @@ pub fn program(name: &str, arguments: &[&str]) -> Program {
         path: own_binary(),
         name: name.to_owned(),
         arguments: arguments.iter().copied().map(str::to_owned).collect(),
-        tell: print_diagnostic,
+        log: print_diagnostic,
     }
 }
 

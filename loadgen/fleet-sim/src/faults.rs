@@ -204,7 +204,7 @@ impl NodeFaults {
         };
         Some(FaultContext {
             site,
-            who: subject,
+            subject,
             endpoint: activity.endpoint,
             step: activity.step,
             at_ms: now.as_ms(),

@@ -138,7 +138,7 @@ pub struct Program {
     /// The arguments that precede the worker's name.
     pub arguments: Vec<String>,
     /// Receives each line of the worker's standard error.
-    pub tell: fn(&str),
+    pub log: fn(&str),
 }
 
 /// A handle for sending commands to a worker.
@@ -284,7 +284,7 @@ impl WorkerProcess {
         let commands = process.stdin.take();
         let responses = process.stdout.take();
         let stderr = process.stderr.take().ok_or_else(no_streams)?;
-        let log = program.tell;
+        let log = program.log;
         let prefix = label.to_owned();
         tokio::spawn(async move {
             let mut lines = BufReader::new(stderr).lines();
@@ -462,7 +462,7 @@ mod tests {
             path: "sh".into(),
             name: "sh".to_owned(),
             arguments: vec!["-c".to_owned(), script.to_owned()],
-            tell: |_| {},
+            log: |_| {},
         };
         let log = PanicLog::default();
         let _attachment = log.attach_temporarily();

@@ -95,7 +95,7 @@ fn agent_that_stops_has_not_updated() {
 }
 
 #[test]
-fn trigger_that_no_agent_meets_is_no_data() {
+fn trigger_that_no_agent_meets_gives_no_data() {
     let expectation = "each_agent = { after = 429, never = 'sync', for = '10s' }";
     let output = simulate(&mixed_fleet(&[], &[expectation]));
     let reason = output.assert_verdict(5, "NO_DATA");

@@ -116,7 +116,7 @@ fn reaction_that_is_a_further_request_needs_that_request() {
 }
 
 #[test]
-fn event_that_the_portal_did_not_accept_is_still_owed() {
+fn event_that_the_portal_did_not_accept_is_still_required() {
     let save = format!("at = '2m', {SAVE}");
     let outage = "at = '1m', do.inject = { name = 'down', fault = 503, when.endpoint = 'events', lasts = '8m' }";
     let keys = "after = { operation.step = 'save', outcome = 503 }, then.operation = { kind = 'snapshot.save', step = 'save' }, within = '1s'";
@@ -288,7 +288,7 @@ fn revocation_excuses_neither_a_missed_deadline_nor_a_lost_agent() {
 }
 
 #[test]
-fn fleet_that_is_revoked_leaves_nothing_to_judge() {
+fn revoked_fleet_leaves_nothing_to_evaluate() {
     let everyone = "at = '2m', do.revoke.share = 1.0";
     for keys in [
         "after = '5m', then = 'sync', within = '1m'",
@@ -302,7 +302,7 @@ fn fleet_that_is_revoked_leaves_nothing_to_judge() {
 }
 
 #[test]
-fn recurring_trigger_is_judged_where_its_deadline_is_inside_the_run() {
+fn recurring_trigger_is_evaluated_where_its_deadline_is_inside_the_run() {
     let keeps_syncing = "after = 'sync', then = 'sync', within = '1m'";
     case(&[], keeps_syncing).assert(Pass, "10 triggers came too late to judge");
     let pauses = "after = 'sync', never = 'sync', for = '10s'";
@@ -398,7 +398,7 @@ fn start_of_the_run_triggers_every_agent() {
 }
 
 #[test]
-fn version_that_no_step_publishes_is_no_pass() {
+fn version_that_no_step_publishes_does_not_pass() {
     let never = |version| format!("after = '1m', never.agent_version = '{version}'");
     case(&[], &never("1.5.0")).assert(NoData, "publish such a version");
     case(&[], &(never("1.5.0") + ", allow_empty = true")).assert(NoData, "never any agents");

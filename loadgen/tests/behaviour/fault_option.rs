@@ -71,7 +71,7 @@ fn command_of_a_seed_repeats_its_faults() {
 }
 
 #[test]
-fn explain_lists_the_step_or_the_mistake() {
+fn explain_lists_the_step_or_the_error() {
     let dir = TestDir::new();
     let explain = |fault: &str| {
         let output = dir.call(&["explain", "smoke", "--json", "--fault", fault]);

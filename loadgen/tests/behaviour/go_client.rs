@@ -34,7 +34,7 @@ fn summary_and_result_name_the_client_and_its_protocol() {
 }
 
 #[test]
-fn virtual_time_says_that_the_client_has_no_effect() {
+fn virtual_time_notes_that_the_client_has_no_effect() {
     let plain = scenario_expecting(ENROLLED);
     let with_setting = plain.replace("count = 5", "count = 5\nclient = 'go'");
     for (text, arguments, setting) in [

@@ -169,7 +169,7 @@ fn report_counts_agents_too() {
 }
 
 #[test]
-fn summary_counts_agents_and_says_what_a_figure_counts() {
+fn summary_counts_agents_and_names_the_unit_of_each_figure() {
     for (arguments, expected, stored) in [
         (
             "api-down --agents 20",

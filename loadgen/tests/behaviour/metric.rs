@@ -82,7 +82,7 @@ fn only_allow_empty_excuses_a_series_that_the_page_lacks() {
 }
 
 #[test]
-fn merge_judges_the_reads_of_the_one_shard_that_has_them() {
+fn merge_evaluates_the_reads_of_the_one_shard_that_has_them() {
     let exporter = Exporter::with_body("db_connections 7\n");
     let dir = directory(OPTIONAL, AT_MOST_80);
     let now = agent_core::port::Clock::now(&agent_drive::SystemClock::start());
@@ -106,7 +106,7 @@ fn merge_judges_the_reads_of_the_one_shard_that_has_them() {
 }
 
 #[test]
-fn mistakes_in_the_table_are_explained() {
+fn errors_in_the_table_are_explained() {
     for (keys, message) in [
         ("name = 'a'", "has no limit"),
         ("name = 'a', at_most = 1, at_least = 0", "several limits"),
@@ -131,7 +131,7 @@ fn mistakes_in_the_table_are_explained() {
 }
 
 #[test]
-fn each_run_of_a_suite_judges_its_own_reads() {
+fn each_run_of_a_suite_evaluates_its_own_reads() {
     let exporter = Exporter::with_body("db_connections 7\n");
     let dir = directory(OPTIONAL, AT_MOST_80);
     let output = dir.run(&[&exporter.option(), "--each=agents=2,3"]);

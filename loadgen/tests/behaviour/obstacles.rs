@@ -7,7 +7,7 @@ use super::program::{ENROLLED, TestDir, scenario_expecting, small_scenario};
 const HEADLINE: &str = "this run cannot end in PASS";
 
 #[test]
-fn check_rejects_an_update_without_a_release_and_a_run_says_so_first() {
+fn check_rejects_an_update_without_a_release_and_a_run_warns_first() {
     let dir = TestDir::with_scenario(&scenario_expecting(
         "updated = { to = '1.5.0', exactly = 'all' }",
     ));

@@ -345,7 +345,7 @@ fn file_of_an_earlier_run_is_moved_aside() {
 }
 
 #[test]
-fn commands_that_cannot_write_the_file_say_why() {
+fn commands_that_cannot_write_the_file_give_the_reason() {
     let dir = TestDir::with_scenario(&scenario_expecting(ENROLLED));
     dir.call(&["sim", "s.toml", "--requests"])
         .assert_usage_error(&["--trace FILE"]);

@@ -68,7 +68,7 @@ fn passing_steady_fits_one_screen() {
 }
 
 #[test]
-fn end_of_a_failure_says_what_failed_when_and_with_which_error() {
+fn end_of_a_failure_names_the_expectation_time_and_error() {
     for (protocol, outcome, endpoint) in [
         ("pbx", "ok", "sync"),
         ("check-in", "not_modified", "check-in"),

@@ -443,7 +443,7 @@ fn no_row_is_dropped_silently() {
 }
 
 #[test]
-fn compare_says_when_the_candidate_no_longer_passes() {
+fn compare_reports_a_candidate_that_no_longer_passes() {
     let dir = simulated(&[
         ("a", &[]),
         ("b", &["--seed=2"]),

@@ -302,7 +302,7 @@ fn earlier_document_with_the_same_generation_is_not_convergence() {
 }
 
 #[test]
-fn retries_without_a_success_say_so() {
+fn retries_without_a_success_are_reported() {
     let down = r#"at = "4m", do.inject = { name = "down", fault = "refuse", lasts = "20m" }"#;
     let limit = |from| format!(r#"retries = {{ at_most = 1.1, from = "{from}" }}"#);
     let none = "FAIL no request succeeded in ";
@@ -363,7 +363,7 @@ fn limit_per_period_grows_with_the_run() {
 }
 
 #[test]
-fn failed_count_says_if_duration_has_lengthened_its_range() {
+fn failed_count_notes_if_duration_has_lengthened_its_range() {
     for (keys, has_note) in [
         ("at_most_per_agent = 66", true),
         ("at_most_per_agent = 1, per = '1m'", false),

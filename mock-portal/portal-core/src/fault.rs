@@ -150,7 +150,7 @@ impl Portal {
         let context = FaultContext {
             site: FaultSite::Connection,
             // A node has not identified itself yet, so rules match its source address.
-            who: AgentIdentifiers {
+            subject: AgentIdentifiers {
                 node: Some(&from),
                 ..AgentIdentifiers::default()
             },
@@ -209,7 +209,7 @@ impl Portal {
     ) -> Option<RequestFaults> {
         let context = FaultContext {
             site: FaultSite::Request,
-            who: sender.identifiers(),
+            subject: sender.identifiers(),
             endpoint,
             step: None,
             at_ms: now.monotonic_ms,

@@ -163,7 +163,7 @@ impl<'de, K: Label, V: Deserialize<'de> + Default> Deserialize<'de> for ByLabel<
             type Value = ByLabel<K, V>;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                write!(f, "a map with a value for each {}", K::WHAT)
+                write!(f, "a map with a value for each {}", K::NOUN)
             }
 
             fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
@@ -174,7 +174,7 @@ impl<'de, K: Label, V: Deserialize<'de> + Default> Deserialize<'de> for ByLabel<
                     let Some(label) = K::from_label(&label) else {
                         return Err(de::Error::custom(format_args!(
                             "unknown {} `{label:.80}`: the file is from a newer version",
-                            K::WHAT
+                            K::NOUN
                         )));
                     };
                     table[label] = map.next_value()?;
@@ -189,7 +189,7 @@ impl<'de, K: Label, V: Deserialize<'de> + Default> Deserialize<'de> for ByLabel<
 
 impl<K: Label, V: JsonSchema> JsonSchema for ByLabel<K, V> {
     fn schema_name() -> std::borrow::Cow<'static, str> {
-        format!("{}_by_{}", V::schema_name(), K::WHAT.replace(' ', "_")).into()
+        format!("{}_by_{}", V::schema_name(), K::NOUN.replace(' ', "_")).into()
     }
 
     fn json_schema(generator: &mut SchemaGenerator) -> Schema {

@@ -230,7 +230,7 @@ fn no_agent_is_singled_out_by_chance() {
 }
 
 #[test]
-fn responses_above_the_scenarios_limit_are_no_recovery() {
+fn responses_above_the_scenarios_limit_are_not_a_recovery() {
     let portal = |at| match at {
         ..300 => Ms(100),
         300..500 => Ms(1_500),

@@ -155,12 +155,7 @@ pub(super) const EXTENDED_TESTS: &[ExtendedTest] = &[
         name: "live-herds",
         description: "1,000 live agents meet the same peak limits, allowing for random variation",
         workload: Workload::Live,
-        paths: &[
-            "agent/agent-core",
-            "loadgen/fleet",
-            "loadgen/live",
-            "loadgen/fleet",
-        ],
+        paths: &["agent/agent-core", "loadgen/fleet"],
         cases: Some(Cases {
             total: HERDS.len() as u64,
             per_part: 1,

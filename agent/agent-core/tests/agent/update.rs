@@ -849,7 +849,7 @@ fn upd_8_unfinished_download_yields_to_an_operation() {
 
 // rules UPD-8, FAIL-8
 #[test]
-fn upd_8_slow_download_is_no_problem_until_it_stalls() {
+fn upd_8_slow_download_fails_only_when_it_stalls() {
     let mut world = World::enrolled();
     world.node.block_on = Some("FetchProgram");
     world.offer_1_5_0();

@@ -634,7 +634,7 @@ async fn falls_back_to_http1_with_gzip_and_ignores_keep_alive() {
 }
 
 #[tokio::test]
-async fn default_client_accepts_only_identity_unless_the_user_says_otherwise() {
+async fn default_client_accepts_only_identity_unless_configured() {
     let server = Server::plain([ok("1"), ok("2")]).await;
     let mut connection = server.transport(TIMEOUTS).connection();
     send(&mut connection).await.unwrap();

@@ -50,7 +50,7 @@ pub struct Costs {
     /// From the API responding until the Deployments of `kube-system` are available.
     pub rollout_ms: u64,
     /// A scenario's overrides of the durations above.
-    pub said: TaskOverrides,
+    pub overrides: TaskOverrides,
 }
 
 /// A scenario's overrides of task durations and failure rates.
@@ -86,7 +86,7 @@ impl Default for Costs {
             fetch_ms: 20_000,
             stage_ms: 4_000,
             rollout_ms: 25_000,
-            said: TaskOverrides::default(),
+            overrides: TaskOverrides::default(),
         }
     }
 }
@@ -102,8 +102,8 @@ impl Costs {
         // A faulty new agent is rolled back first, and then another may be downloaded.
         let update_ms = limits.rollback_ms + 2 * self.fetch_program_ms + UPDATE_MARGIN_MS;
         let longest = |cost: &Cost| ms(cost.at(1.0));
-        let override_ms = self.said.steps.values().map(longest).sum::<u64>()
-            + TASKS_BEFORE_DOCUMENT_MAX * self.said.tasks.as_ref().map_or(0, longest);
+        let override_ms = self.overrides.steps.values().map(longest).sum::<u64>()
+            + TASKS_BEFORE_DOCUMENT_MAX * self.overrides.tasks.as_ref().map_or(0, longest);
         // Two starts are verified, and a third after an undo.
         let verification_ms = 3 * (restart_ms + 5 * limits.health_look_ms);
         restore_ms

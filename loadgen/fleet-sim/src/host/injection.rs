@@ -40,10 +40,10 @@ impl SimHost {
             return None;
         }
         let cost_model = match step(record) {
-            Some(step) => costs.said.steps.get(&step),
+            Some(step) => costs.overrides.steps.get(&step),
             // This task always lasts until the API responds.
             None if matches!(task, Task::WaitApi) => None,
-            None => costs.said.tasks.as_ref(),
+            None => costs.overrides.tasks.as_ref(),
         };
         cost_model.map(|cost| ms(cost.at(self.random_fraction())))
     }
@@ -57,7 +57,7 @@ impl SimHost {
     ) -> Option<InjectedTaskFault> {
         let step = step(record).filter(|_| !follows_step(task));
         let costs = Arc::clone(&self.server.costs);
-        let failing = step.and_then(|step| costs.said.failing.get(&step));
+        let failing = step.and_then(|step| costs.overrides.failing.get(&step));
         if failing.is_some_and(|share| self.random_fraction() < share.get()) {
             return Some(InjectedTaskFault::Fails("injected task failure".to_owned()));
         }

@@ -352,7 +352,7 @@ impl<O: Observer> Simulation<O> {
                 let latency_ms = response_ms;
                 let delivery = Delivery::of(faults.script(), encoded, false);
                 response_ms = response_ms.saturating_add(ms(delivery.later));
-                match delivery.heard {
+                match delivery.received {
                     Ok(bytes) => WireResponse::Bytes(bytes),
                     Err(_) if !is_alive => return,
                     Err(outcome) => {

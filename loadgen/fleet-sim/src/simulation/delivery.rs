@@ -19,7 +19,7 @@ const HEADERS_MAX: usize = 100;
 #[derive(Debug, PartialEq)]
 pub struct Delivery {
     /// The response that the agent receives, or the outcome of the failed call.
-    pub heard: Result<EncodedResponse, Outcome>,
+    pub received: Result<EncodedResponse, Outcome>,
     /// The delay that the faults add.
     pub later: Duration,
 }
@@ -30,7 +30,7 @@ impl Delivery {
     pub fn of(script: Option<Script>, response: EncodedResponse, _reused: bool) -> Self {
         let Some(script) = script else {
             return Self {
-                heard: Ok(response),
+                received: Ok(response),
                 later: Duration::ZERO,
             };
         };
@@ -56,7 +56,7 @@ impl Delivery {
             })
         });
         Self {
-            heard: received,
+            received,
             later: delay,
         }
     }
@@ -172,11 +172,11 @@ mod tests {
         };
         // The head, then each body byte after a pause.
         let delayed = Delivery {
-            heard: Ok(sample_response()),
+            received: Ok(sample_response()),
             later: Duration::from_secs(2),
         };
         assert_eq!(deliver(&[Fault::Slow(slow)]), delayed);
-        let received = |fault: Fault| deliver(&[fault]).heard;
+        let received = |fault: Fault| deliver(&[fault]).received;
         for (fault, outcome) in [
             (Fault::Reset(Cut::After), Outcome::Reset),
             (Fault::Reset(Cut::Byte(20)), Outcome::Reset),
@@ -210,7 +210,7 @@ mod tests {
             sample_response(),
             true,
         );
-        assert_eq!(reused.heard, Err(Outcome::Reset));
+        assert_eq!(reused.received, Err(Outcome::Reset));
         assert_eq!(
             received(Fault::Reset(Cut::Byte(1_000))),
             Ok(sample_response())
@@ -229,17 +229,20 @@ mod tests {
             Fault::FlipBit(Bit::Behind(share))
         };
         assert_eq!(
-            deliver(&[flip_bit_at("date")]).heard,
+            deliver(&[flip_bit_at("date")]).received,
             Err(Outcome::BrokenAnswer)
         );
-        assert_eq!(deliver(&[flip_bit_at("1970")]).heard, Ok(sample_response()));
-        let body = deliver(&[flip_bit_at("{}")]).heard.unwrap().body;
+        assert_eq!(
+            deliver(&[flip_bit_at("1970")]).received,
+            Ok(sample_response())
+        );
+        let body = deliver(&[flip_bit_at("{}")]).received.unwrap().body;
         assert_eq!(body, b"\xfb}");
         let cut = Fault::Close(Cut::Byte(bytes.len() as u64 - 1));
-        let result = deliver(&[flip_bit_at("{}"), cut.clone()]).heard;
+        let result = deliver(&[flip_bit_at("{}"), cut.clone()]).received;
         assert_eq!(result, Err(Outcome::ClosedEarly));
         // Chunks make it longer, so the same byte is no longer its last one.
         let chunked = Fault::Http(Http::Chunked);
-        assert_eq!(deliver(&[chunked, cut]).heard, Err(Outcome::ClosedEarly));
+        assert_eq!(deliver(&[chunked, cut]).received, Err(Outcome::ClosedEarly));
     }
 }

@@ -186,7 +186,7 @@ impl SimNode {
         }
         let crash_point = self.crash_point.take()?;
         self.next_crash_effects = Some((crash_point.leaves, crash_point.write));
-        Some(RandomFault::Crash(site, crash_point.moment))
+        Some(RandomFault::Crash(site, crash_point.timing))
     }
 
     /// The end of the freeze, if the agent is frozen.

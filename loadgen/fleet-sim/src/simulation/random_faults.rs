@@ -83,7 +83,7 @@ pub struct CrashPoint {
     /// The number of such actions to skip first.
     pub passes: u32,
     /// The timing relative to the action.
-    pub moment: CrashTiming,
+    pub timing: CrashTiming,
     /// The effect on the running task.
     pub leaves: Interruption,
     /// The effect on the write in flight.

@@ -122,7 +122,7 @@ fn upd_5_crash_at_any_update_point_leaves_working_binary() {
                                 CrashPoint {
                                     site,
                                     passes,
-                                    moment: timing,
+                                    timing,
                                     leaves: Interruption {
                                         effects,
                                         fall: scope,
@@ -210,7 +210,7 @@ fn upd_8_corrected_426_is_followed_after_any_crash() {
                 let point = CrashPoint {
                     site,
                     passes,
-                    moment: CrashTiming::After,
+                    timing: CrashTiming::After,
                     leaves,
                     write: InFlight::Lost,
                 };

@@ -71,7 +71,7 @@ enum TrialError {
 pub fn measure_resources(scenario: &Scenario, requirements: Requirements) -> ResourcePlan {
     let available = available_resources();
     let mut plan = fit_scenario(scenario, requirements, available);
-    plan.told
+    plan.messages
         .extend(forecast_cpu(scenario, requirements, available));
     plan
 }

@@ -118,13 +118,13 @@ pub(super) fn prepare_part(
         return Err(NotStarted::Preflight(resources.missing));
     }
     let cpu_forecast = forecast_cpu(&scenario, requirements, available);
-    resources.told.extend_from_slice(&cpu_forecast);
+    resources.messages.extend_from_slice(&cpu_forecast);
 
     let panics = PanicLog::default();
     let _attachment = panics.attach_temporarily();
     let runtime = agents_runtime().map_err(preflight_failed)?;
 
-    let mut messages = resources.told.clone();
+    let mut messages = resources.messages.clone();
     // A run against a Manager has its own message about addresses.
     let is_local_portal = target
         .as_ref()

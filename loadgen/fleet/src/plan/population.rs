@@ -366,7 +366,7 @@ fn costs(population: &Population) -> Costs {
         fetch_program_ms: scaled(real.fetch_program_ms),
         stage_ms: scaled(real.stage_ms),
         rollout_ms: scaled(real.rollout_ms),
-        said: TaskOverrides {
+        overrides: TaskOverrides {
             steps: model
                 .step_cost
                 .iter()

@@ -71,7 +71,7 @@ pub struct HostResources {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ResourcePlan {
     /// The lines to print before the run starts.
-    pub told: Vec<String>,
+    pub messages: Vec<String>,
     /// The unmet needs. Empty if the run can start.
     pub missing: Vec<String>,
     /// The number of agent processes. With 0, the agents run in this process.
@@ -198,7 +198,7 @@ impl ResourcePlan {
         };
 
         self.shards = shards;
-        self.told.push(match shards {
+        self.messages.push(match shards {
             0 => format!("open files: {files} needed, {} allowed", available.files),
             _ => format!(
                 "open files: {files} needed in each process ({}), {} allowed",
@@ -244,7 +244,7 @@ impl ResourcePlan {
     /// own address.
     fn check_ports(&mut self, requirements: Requirements) {
         if !requirements.loopback && requirements.agents > PORTS_PER_SOURCE {
-            self.told.push(format!(
+            self.messages.push(format!(
                 "source ports: {} connections from one address to one port; above 28,000 they may run out, which ends the run \
                  as OVERLOADED",
                 requirements.agents
@@ -294,7 +294,7 @@ mod tests {
             let plan = fit(Requirements { split, ..THOUSAND }, PLENTY);
             assert_eq!(plan.missing, Vec::<String>::new());
             assert_eq!(
-                plan.told,
+                plan.messages,
                 [
                     "open files: 2200 needed, 20000 allowed",
                     "memory: about 127 MiB needed, 8192 MiB free",

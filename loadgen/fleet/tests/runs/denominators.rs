@@ -165,7 +165,7 @@ fn the_agent_with_the_most_errors_comes_first() {
 }
 
 #[test]
-fn the_last_line_without_data_says_what_to_change() {
+fn last_line_without_data_names_the_remedy() {
     let save =
         "at = '1m', do.operation = { kind = 'snapshot.save', params.name = 'a', population = 'a' }";
     let document = document("1m", "2026.11.1", ", population = 'a'");

@@ -89,7 +89,7 @@ fn slower_tempo_never_blames_a_healthy_portal() {
 }
 
 #[test]
-fn slower_tempo_excuses_only_what_it_can_cause() {
+fn slower_tempo_excuses_only_failures_that_it_can_cause() {
     let fleet = scenario::shipped::find("check-in-fleet").unwrap().text;
     assert_eq!(simulate(&at_tempo(fleet, 1.0)).verdict, Verdict::NoData);
     for tempo in [0.1, 0.2] {

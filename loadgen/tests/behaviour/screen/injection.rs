@@ -166,7 +166,7 @@ fn quitting_summarizes_a_pasted_fault_and_hides_no_failure() {
 }
 
 #[test]
-fn mistakes_leave_the_run_unchanged() {
+fn invalid_input_leaves_the_run_unchanged() {
     let (dir, mut pty, running) = start_long_run();
     pty.wait_for_seconds(1);
     pty.press("e");

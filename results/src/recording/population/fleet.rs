@@ -255,7 +255,7 @@ impl From<&OperationKind> for Kind {
 }
 
 impl Label for Kind {
-    const WHAT: &'static str = "operation kind";
+    const NOUN: &'static str = "operation kind";
 
     fn all() -> &'static [Self] {
         &Self::ALL

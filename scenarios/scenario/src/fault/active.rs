@@ -111,7 +111,7 @@ enum DrawPurpose {
 pub struct FaultContext<'a> {
     pub site: FaultSite,
     /// The affected agent.
-    pub who: AgentIdentifiers<'a>,
+    pub subject: AgentIdentifiers<'a>,
     /// For a request, its endpoint, if it has one.
     pub endpoint: Option<Endpoint>,
     /// For a task, its operation step, if it is one.
@@ -341,16 +341,17 @@ impl FaultRules {
         context: &'a FaultContext<'a>,
         is_applicable: impl Fn(&Fault) -> bool,
     ) -> Option<impl Iterator<Item = Candidate<'a>>> {
-        let alias = (!self.aliases.is_empty()).then(|| self.aliases.get(&context.who.key()));
+        let alias = (!self.aliases.is_empty()).then(|| self.aliases.get(&context.subject.key()));
         let aliased = alias.flatten().map(|(cluster, node)| FaultContext {
-            who: AgentIdentifiers {
-                node: context.who.node.and(Some(node)),
+            subject: AgentIdentifiers {
+                node: context.subject.node.and(Some(node)),
                 cluster: Some(cluster),
-                ..context.who
+                ..context.subject
             },
             ..*context
         });
-        let version = (!self.versions.is_empty()).then(|| self.versions.get(&context.who.key()));
+        let version =
+            (!self.versions.is_empty()).then(|| self.versions.get(&context.subject.key()));
         let applies = move |active: &ActiveRule| {
             let versions = active.rule.when.agent_version.as_ref();
             (active.matches(context) || aliased.is_some_and(|aliased| active.matches(&aliased)))
@@ -363,7 +364,7 @@ impl FaultRules {
         if !self.rules.iter().any(applies) {
             return None;
         }
-        let target_key = aliased.unwrap_or(*context).who.key();
+        let target_key = aliased.unwrap_or(*context).subject.key();
         let counters = self.counters.entry(target_key).or_default();
         counters.resize(self.rules.len(), TargetCounters::default());
         let rules = self.rules.iter_mut().zip(counters);
@@ -481,19 +482,19 @@ impl FaultRule {
     /// `seed`.
     pub fn selects_node(&self, seed: u64, cluster: &str, node: &str) -> bool {
         let site = self.fault.site();
-        let who = AgentIdentifiers {
+        let subject = AgentIdentifiers {
             agent: None,
             node: (site != FaultSite::Api).then_some(node),
             cluster: Some(cluster),
         };
         let context = FaultContext {
             site,
-            who,
+            subject,
             endpoint: self.when.endpoint,
             step: self.when.step,
             at_ms: 0,
         };
-        let share_draw = draw(rule_seed(seed, self), DrawPurpose::Share, who.key(), 0);
+        let share_draw = draw(rule_seed(seed, self), DrawPurpose::Share, subject.key(), 0);
         self.when.matches(&context) && self.when.share.is_none_or(|share| share_draw < share.get())
     }
 }
@@ -509,7 +510,7 @@ impl When {
             agent,
             node,
             cluster,
-        } = context.who;
+        } = context.subject;
         let matches_name = |names: &Option<NamePatterns>, name: Option<&str>| {
             names
                 .as_ref()
@@ -583,7 +584,7 @@ mod tests {
     fn sync_request(node: &str, at_ms: u64) -> FaultContext<'_> {
         FaultContext {
             site: FaultSite::Request,
-            who: AgentIdentifiers {
+            subject: AgentIdentifiers {
                 node: Some(node),
                 cluster: Some("clu_a"),
                 agent: None,

@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_name_the_value_and_the_remedy() {
+    fn errors_name_the_value_and_the_remedy() {
         for (values, expected) in [
             (&[""][..], "expected one fault"),
             (&["503,10s"], "examples: 503,at=40s,lasts=10s"),

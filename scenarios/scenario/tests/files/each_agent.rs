@@ -174,7 +174,7 @@ fn real_time_stretches_every_time() {
 }
 
 #[test]
-fn capacity_search_says_that_it_ignores_it() {
+fn capacity_search_notes_that_it_ignores_it() {
     let scenario = parse(
         "each_agent = { after = 401, never = 'sync' }\n\
          [[expect]]\nshare = { endpoint = 'sync', outcome = 'success', at_least = 0.99 }",

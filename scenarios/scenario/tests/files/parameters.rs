@@ -168,7 +168,7 @@ fn every_spelling_of_the_table_is_removed() {
 }
 
 #[test]
-fn text_that_is_no_use_stays() {
+fn text_that_uses_no_parameter_is_unchanged() {
     let rows = [
         ("about = '${x}'", "${x}"),
         ("about = '${HOME}/bin'\nparameters.x = 1", "${HOME}/bin"),

@@ -175,7 +175,7 @@ impl Shared {
     pub(crate) fn has_recent_response(&self) -> bool {
         let elapsed_ms = |at| self.now.monotonic.since(at).as_millis();
         self.last_response_at
-            .is_some_and(|at| elapsed_ms(at) <= u128::from(self.facts.limits.heard_ms_max))
+            .is_some_and(|at| elapsed_ms(at) <= u128::from(self.facts.limits.response_age_ms_max))
     }
 
     /// The portal's time, advanced by the monotonic clock so that wall-clock changes do not affect

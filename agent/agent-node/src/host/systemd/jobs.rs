@@ -234,7 +234,7 @@ mod tests {
 
     // rule FAIL-10
     #[test]
-    fn unit_shows_what_became_of_a_job() {
+    fn unit_shows_the_outcome_of_a_job() {
         for (kind, before, after, expected) in [
             (Start, status("inactive", 1), status("active", 2), Done),
             (Start, status("active", 1), status("active", 1), Done),

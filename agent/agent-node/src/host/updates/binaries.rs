@@ -86,11 +86,11 @@ pub enum BinaryError {
     #[error("the binary has {0} bytes; the limit is {PROGRAM_BYTES_MAX}")]
     TooLarge(u64),
     /// The new binary does not report the expected version.
-    #[error("{}: `version` {said}, expected {expected}", .path.display())]
+    #[error("{}: `version` {outcome}, expected {expected}", .path.display())]
     Says {
         path: PathBuf,
         /// A description of the actual result.
-        said: String,
+        outcome: String,
         expected: AgentVersion,
     },
     /// Neither the running nor the downloaded binary has the expected hash.
@@ -153,7 +153,7 @@ impl AgentBinaries {
         let path = self.path(NEW);
         let version_error = |outcome: String| BinaryError::Says {
             path: path.clone(),
-            said: outcome,
+            outcome,
             expected: version.clone(),
         };
         let printed = printed_version(&path)

@@ -513,7 +513,7 @@ mod tests {
     }
 
     #[test]
-    fn workers_that_the_page_cannot_tell_apart_have_no_rates() {
+    fn indistinguishable_workers_have_no_rates() {
         let at = Micros::from_seconds;
         let reads = [1.0, 50.0, 2.0, 51.0, 3.0].map(|cpu| (cpu, 100.0));
         for (identity, sign) in [
@@ -527,7 +527,7 @@ mod tests {
     }
 
     #[test]
-    fn one_visit_to_another_worker_is_no_peak() {
+    fn one_read_from_another_worker_is_not_a_peak() {
         for reads in [
             ["a_total 1", "a_total 90", "a_total 2", "a_total 3"],
             ["a_total 90", "a_total 1", "a_total 91", "a_total 92"],
@@ -630,7 +630,7 @@ mod tests {
     }
 
     #[test]
-    fn name_of_a_pod_is_shown_unless_its_label_says_that_it_is_a_key() {
+    fn pod_name_is_shown_unless_its_label_suggests_a_key() {
         let name = "portal-api-server-7d9f8b6c5d-x2k4p";
         let page = format!(r#"a{{api_key="{name}",key="users",pod="{name}"}} 1"#);
         let target = observe(&["a"], [page]);

@@ -120,7 +120,7 @@ fn limit_is_inclusive_and_covers_only_its_range() {
 }
 
 #[test]
-fn counter_is_judged_by_its_rate_also_across_a_failed_read() {
+fn counter_is_evaluated_by_its_rate_even_across_a_failed_read() {
     let keys = "name = 'a', at_most = 5";
     let run = Run::new(keys, 60).reading(|at| format!("a_total {}", 1_000_000 + 4 * at));
     run.assert(
@@ -346,7 +346,7 @@ fn increase_counts_at_every_second_of_the_range_and_at_no_other() {
 }
 
 #[test]
-fn short_period_at_an_edge_is_no_peak() {
+fn short_period_at_an_edge_is_not_a_peak() {
     let page = |at: u64| format!("a_total {}", 10 * at.div_ceil(2));
     let run = Run::new("name = 'a', at_most = 5, from = '4s'", 15).reading(page);
     run.assert(Verdict::Pass, ": 5 per second");
@@ -413,7 +413,7 @@ fn repeated_or_infinite_series_never_passes() {
 }
 
 #[test]
-fn removed_series_is_no_restart() {
+fn removed_series_is_not_a_restart() {
     const START: &str = "process_start_time_seconds 1800000000";
     for (start, later, verdict) in [
         (START, "2.25", Verdict::Pass),

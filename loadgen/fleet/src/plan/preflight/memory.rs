@@ -139,7 +139,8 @@ impl ResourcePlan {
             .estimate(requirements, self.shards, available.cpus)
             .div_ceil(MIB);
         let Some(free) = available.memory_bytes.map(|bytes| bytes.div_ceil(MIB)) else {
-            self.told.push(format!("memory: about {needed} MiB needed"));
+            self.messages
+                .push(format!("memory: about {needed} MiB needed"));
             return;
         };
         let warning = if needed as f64 * MARGIN > free as f64 {
@@ -147,7 +148,7 @@ impl ResourcePlan {
         } else {
             ""
         };
-        self.told.push(format!(
+        self.messages.push(format!(
             "memory: about {needed} MiB needed, {free} MiB free{warning}"
         ));
         if needed as f64 > free as f64 * MARGIN && !check.is_skipped {
@@ -274,7 +275,11 @@ mod tests {
             };
             let mut plan = ResourcePlan::default();
             plan.check_memory(fleet(1_000), check, available);
-            assert_eq!(plan.told[0].contains("may be killed"), warns, "{plan:?}");
+            assert_eq!(
+                plan.messages[0].contains("may be killed"),
+                warns,
+                "{plan:?}"
+            );
             assert_eq!(
                 plan.missing.concat().contains("--skip-memory-check"),
                 refuses,

@@ -256,7 +256,7 @@ impl<S: Signer> AgentInterceptor<S> {
                 .record(|collector, index, _| collector.secrets_altered(index));
         }
         let Delivery {
-            heard: delivered,
+            received: delivered,
             later: transfer_time,
         } = Delivery::of(script.clone(), response, was_open);
         let is_altered = passage

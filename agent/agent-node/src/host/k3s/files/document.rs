@@ -482,7 +482,7 @@ mod tests {
 
     /// The agents abort at a panic.
     #[test]
-    fn no_typing_mistake_makes_the_parser_panic() {
+    fn parser_does_not_panic_on_typos() {
         let text =
             "%YAML 1.1\n---\na: [b, \"c\\x41\", {d: e}]\nf: &g !!str 'h'\ni:\n- *g\nj: |\n  k";
         for at in 0..=text.len() {

@@ -330,7 +330,7 @@ async fn enrollment_changes_nothing_while_it_cannot_see_the_settings_or_the_data
 
 // rule ENR-14
 #[tokio::test]
-async fn first_start_waits_only_for_what_cannot_be_undone() {
+async fn first_start_waits_only_for_irreversible_settings() {
     for (own, waits_for) in [
         (format!("token: {SECRET}"), Some("`token` in")),
         (format!("agent-token: {SECRET}"), Some("`agent-token` in")),
@@ -573,7 +573,7 @@ async fn restart_waits_while_k3s_would_reject_a_file() {
 
 // rule FILE-20
 #[tokio::test]
-async fn snapshots_are_overdue_by_the_portals_schedule_whatever_defeats_it() {
+async fn snapshots_are_overdue_by_the_portals_schedule_for_any_cause() {
     for (own, datastore) in [
         (
             r"etcd-snapshot-schedule-cron: 0 \* \* \* \*",

@@ -83,7 +83,7 @@ macro_rules! impl_keyword {
 
         impl_keyword!(
             $Type,
-            <Self as protocol::StringEnum>::WHAT,
+            <Self as protocol::StringEnum>::NOUN,
             $crate::format::form::leaf::labels(),
             $crate::format::form::leaf::documented_keywords_schema::<Self>
         );
@@ -121,12 +121,12 @@ macro_rules! impl_keyword {
 }
 pub(crate) use impl_keyword;
 
-impl_keyword!(Endpoint, <Endpoint as Label>::WHAT, labels());
+impl_keyword!(Endpoint, <Endpoint as Label>::NOUN, labels());
 impl_keyword!(ProblemCode, "problem code", labels());
-impl_keyword!(OperationEnd, <OperationEnd as Label>::WHAT, labels());
-impl_keyword!(HttpClient, <HttpClient as Label>::WHAT, labels());
+impl_keyword!(OperationEnd, <OperationEnd as Label>::NOUN, labels());
+impl_keyword!(HttpClient, <HttpClient as Label>::NOUN, labels());
 impl_keyword!(Gauge, "state", labels());
-impl_keyword!(Protocol, <Protocol as Label>::WHAT, labels());
+impl_keyword!(Protocol, <Protocol as Label>::NOUN, labels());
 impl_keyword!(ServerSelector, "server", ServerSelector::ALL.to_vec());
 impl_keyword!(Step, "step", labels());
 impl_keyword!(Weekday, "weekday", labels());

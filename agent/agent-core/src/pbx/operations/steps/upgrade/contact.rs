@@ -63,7 +63,7 @@ impl Failures {
 
 /// Whether a sync has succeeded recently.
 pub(in crate::pbx) fn may_reboot(shared: &Shared) -> bool {
-    let recent_ms = shared.facts.limits.heard_ms_max;
+    let recent_ms = shared.facts.limits.response_age_ms_max;
     shared
         .last_portal_time
         .is_some_and(|last| shared.now.monotonic <= last.received_at.plus_ms(recent_ms))
