@@ -119,7 +119,7 @@ STEPS = {
     "enroll-cluster": ("model-enrollment", "document.b1.0,enroll.a1.681700"),
     "events-gap": ("model-events", "queue.a1.0,gap.a1.0"),
     "events-other-agent": ("model-events", "queue.a1.0,sync.a1.0,misdirect.a2.0"),
-    "events-repeat": ("model-storage", "queue.a1.0,finish.a1.0,resend.a1.0"),
+    "events-repeat": ("model-events", "queue.a1.0,finish.a1.0,resend.a1.0"),
     "events-stored": ("model-storage", "queue.a1.0,progress.a1.20,inspect.a1.0"),
     "events-text": ("model-storage", "queue.a1.0,finish.a1.4,inspect.a1.0"),
     "manifest-content": ("model-releases", "manifest.a1.20"),
