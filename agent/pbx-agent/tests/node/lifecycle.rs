@@ -302,8 +302,8 @@ fn collect_crash_points(dir: &Path, points: &mut BTreeSet<String>) {
 fn lifecycle_survives_crash_at_every_point() {
     let mut points = BTreeSet::new();
     let crates = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
-    collect_crash_points(&crates.join("node/src"), &mut points);
-    collect_crash_points(&crates.join("drive/src"), &mut points);
+    collect_crash_points(&crates.join("agent-node/src"), &mut points);
+    collect_crash_points(&crates.join("agent-drive/src"), &mut points);
     // With a seed, a power cut may restart k3s instead of the agent, so some points are skipped.
     for visited in run_lifecycles(|seed| run_lifecycle(FaultKind::Crash, seed))
         .into_iter()
