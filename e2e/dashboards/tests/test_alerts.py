@@ -65,7 +65,7 @@ def assert_alert(start: Start, agent: str, *alerts: str) -> None:
         assert query(name), name
 
 
-def test_rules_fire_only_for_lasting_faults() -> None:
+def test_alert_lists_the_subjects_of_its_own_host() -> None:
     run(["promtool", "test", "rules", RULES.with_suffix(".test.yml")], check=True)
 
 
