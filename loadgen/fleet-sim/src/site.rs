@@ -99,7 +99,7 @@ impl SimSite {
         }
     }
 
-    /// Like [`Self::task_cost_ms`], multiplied by a population's `tempo`.
+    /// Like `Self::task_cost_ms`, multiplied by a population's `tempo`.
     pub fn scaled_task_cost_ms(task: &Task, tempo: f64) -> u64 {
         (Self::task_cost_ms(task) as f64 * tempo).round() as u64
     }
