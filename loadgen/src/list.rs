@@ -160,30 +160,30 @@ pub(crate) fn list(options: &ListOptions) -> Exit {
 }
 
 fn lines(layout: Layout) -> Vec<String> {
-    let name_lengths = scenario::shipped::shipped().iter().map(|it| it.name.len());
-    let name_width = name_lengths.max().unwrap_or(0);
-    let group_width = GROUPS.iter().map(|it| it.name.len()).max().unwrap_or(0);
+    const AGENTS_COLUMN: usize = 1;
+    let mut rows = Vec::new();
+    for name in GROUPS.iter().flat_map(|group| group.scenarios) {
+        let summary = ScenarioSummary::of(name);
+        let mut row = vec![
+            summary.name,
+            format!("{} agents", grouped(summary.agents)),
+            Micros((summary.duration_seconds * 1e6) as u64).to_string(),
+        ];
+        row.extend((layout == Layout::Column).then(|| summary.group.to_owned()));
+        row.push(summary.about);
+        rows.push(row);
+    }
+    let mut rows = report::aligned(rows, |column| column == AGENTS_COLUMN).into_iter();
+
     let mut lines = Vec::new();
     for group in GROUPS {
-        let column = match layout {
-            Layout::Headings => {
-                if !lines.is_empty() {
-                    lines.push(String::new());
-                }
-                lines.push(format!("{}:", group.heading));
-                String::new()
+        if layout == Layout::Headings {
+            if !lines.is_empty() {
+                lines.push(String::new());
             }
-            Layout::Column => format!("{:<group_width$}  ", group.name),
-        };
-        for name in group.scenarios {
-            let summary = ScenarioSummary::of(name);
-            let duration = Micros((summary.duration_seconds * 1e6) as u64).to_string();
-            let agents = grouped(summary.agents);
-            lines.push(format!(
-                "{name:<name_width$}  {agents:>7} agents  {duration:<11}  {column}{}",
-                summary.about
-            ));
+            lines.push(format!("{}:", group.heading));
         }
+        lines.extend(rows.by_ref().take(group.scenarios.len()));
     }
     lines
 }

@@ -56,6 +56,7 @@ pub mod intercept;
 mod keep_alive;
 mod meter;
 mod observe;
+pub mod own_process;
 mod race;
 pub mod secrets;
 mod tcp;

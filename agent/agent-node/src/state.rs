@@ -15,6 +15,7 @@ use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as 
 use std::path::{Path, PathBuf};
 
 use agent_drive::files::{Durability, Root, link, replace, set_aside};
+use procfs::LockType;
 use protocol::hash::Sha256Hex;
 use rustix::fs::{FallocateFlags, FlockOperation, fallocate, flock};
 use serde::de::DeserializeOwned;
@@ -133,14 +134,13 @@ impl StateDir {
         let Ok(state_dir) = fs::metadata(root.path(PATH)) else {
             return Some(false);
         };
-        // proc_locks(5): `1: FLOCK  ADVISORY  WRITE 10445 fe:00:10503719 0 EOF`. The inode follows
-        // the last colon.
-        let inode = format!(":{} ", state_dir.ino());
-        let is_ours = |lock: &str| lock.contains(" FLOCK ") && lock.contains(&inode);
+        let is_ours = |lock: &procfs::Lock| {
+            lock.lock_type == LockType::FLock && lock.inode == state_dir.ino()
+        };
         // The file takes several reads, and a line is skipped if another lock is released between
         // two of them.
         for _ in 0..LOCK_TABLE_READS {
-            if fs::read_to_string("/proc/locks").ok()?.lines().any(is_ours) {
+            if procfs::locks().ok()?.iter().any(is_ours) {
                 return Some(true);
             }
         }

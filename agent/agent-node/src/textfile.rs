@@ -1,6 +1,7 @@
 //! Metrics for node_exporter's textfile collector, in the Prometheus text format.
 
 use std::ffi::OsString;
+use std::fmt;
 use std::fs::{self, File, Permissions};
 use std::io::{self, ErrorKind};
 use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
@@ -8,6 +9,10 @@ use std::os::unix::fs::{FileExt as _, MetadataExt as _, PermissionsExt as _};
 use std::path::{self, Path, PathBuf};
 
 use agent_drive::files::{self, Durability};
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::{DescriptorEncoder, prometheus_text};
+use prometheus_client::metrics::MetricType;
+use prometheus_client::registry::Registry;
 use rustix::fs::{Mode, OFlags, open};
 
 /// node_exporter runs as another user.
@@ -21,9 +26,39 @@ const OPEN_FLAGS: OFlags = OFlags::NOFOLLOW
 const LOCATION: &str = "metrics-path";
 
 /// The gauges of one file.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct Textfile {
-    families: Vec<(&'static str, String)>,
+    families: Vec<Family>,
+}
+
+#[derive(Debug, Clone)]
+struct Family {
+    name: &'static str,
+    help: &'static str,
+    samples: Vec<Sample>,
+}
+
+#[derive(Debug, Clone)]
+struct Sample {
+    labels: Vec<(&'static str, String)>,
+    value: i64,
+}
+
+impl Collector for Textfile {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        for family in &self.families {
+            let mut encoder =
+                encoder.encode_descriptor(family.name, family.help, None, MetricType::Gauge)?;
+            for Sample { labels, value } in &family.samples {
+                if labels.is_empty() {
+                    encoder.encode_gauge(value)?;
+                } else {
+                    encoder.encode_family(labels)?.encode_gauge(value)?;
+                }
+            }
+        }
+        Ok(())
+    }
 }
 
 impl Textfile {
@@ -36,27 +71,29 @@ impl Textfile {
         labels: &[(&'static str, &str)],
         value: impl Into<i128>,
     ) {
-        let label = |(label, text): &(&str, &str)| {
-            let text = text.replace('\\', r"\\").replace('\n', r"\n");
-            format!("{label}=\"{}\"", text.replace('"', "\\\""))
+        let labels = labels
+            .iter()
+            .map(|(label, text)| (*label, (*text).to_owned()));
+        let sample = Sample {
+            labels: labels.collect(),
+            value: value.into().try_into().unwrap_or(i64::MAX),
         };
-        let labels: Vec<String> = labels.iter().map(label).collect();
-        let sample = if labels.is_empty() {
-            format!("{name} {}\n", value.into())
-        } else {
-            format!("{name}{{{}}} {}\n", labels.join(","), value.into())
-        };
-        match self.families.iter_mut().find(|(known, _)| *known == name) {
-            Some((_, text)) => text.push_str(&sample),
-            None => {
-                let text = format!("# HELP {name} {help}\n# TYPE {name} gauge\n{sample}");
-                self.families.push((name, text));
-            }
+        match self.families.iter_mut().find(|it| it.name == name) {
+            Some(family) => family.samples.push(sample),
+            None => self.families.push(Family {
+                name,
+                help,
+                samples: vec![sample],
+            }),
         }
     }
 
     pub(crate) fn text(&self) -> String {
-        self.families.iter().map(|(_, it)| it.as_str()).collect()
+        let mut registry = Registry::default();
+        registry.register_collector(Box::new(self.clone()));
+        let mut text = String::new();
+        prometheus_text::encode(&mut text, &registry).expect("writing to a String cannot fail");
+        text
     }
 
     /// Replaces `file`, whose name must end in `.prom`, atomically unless the disk is full.

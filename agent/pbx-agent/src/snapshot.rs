@@ -91,26 +91,19 @@ fn print_listing(listing: &Listing, json: bool) -> Result<(), Failure> {
 }
 
 fn table(listing: &Listing) -> String {
-    let names = listing
-        .snapshots
-        .iter()
-        .map(|copy| copy.name.as_str().len());
-    let width = names.max().unwrap_or_default().max("NAME".len());
-    let row = |name: &str, source: &str, taken: &str, size: &str| {
-        format!("{name:width$}  {source:6}  {taken:20}  {size:>10}")
-    };
-    let mut rows = vec![row("NAME", "SOURCE", "TAKEN", "BYTES")];
+    let headings = ["NAME", "SOURCE", "TAKEN", "BYTES"];
+    let mut rows = vec![headings.map(str::to_owned).to_vec()];
     for copy in &listing.snapshots {
-        let taken = copy.taken_at.map(|time| time.to_string());
-        let size = copy.size.map(|bytes| bytes.to_string());
-        rows.push(row(
-            copy.name.as_str(),
-            copy.source.as_str(),
-            taken.as_deref().unwrap_or(UNKNOWN),
-            size.as_deref().unwrap_or(UNKNOWN),
-        ));
+        rows.push(vec![
+            copy.name.to_string(),
+            copy.source.to_string(),
+            copy.taken_at
+                .map_or(UNKNOWN.to_owned(), |time| time.to_string()),
+            copy.size
+                .map_or(UNKNOWN.to_owned(), |bytes| bytes.to_string()),
+        ]);
     }
-    rows.join("\n")
+    report::aligned(rows, |column| headings[column] == "BYTES").join("\n")
 }
 
 /// `searched` is set if the user named no source, so that the bucket was checked only for lack of a

@@ -19,6 +19,7 @@
 //! s earlier (30 s for a timeout).
 
 mod charts;
+mod columns;
 pub mod compare;
 pub mod conformance;
 mod distribution;
@@ -38,6 +39,7 @@ mod text;
 
 use std::collections::BTreeMap;
 
+pub use columns::aligned;
 use results::{Conclusion, RunResult, Window};
 use serde_json::json;
 pub use spreadsheet::csv_report;

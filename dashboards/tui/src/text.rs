@@ -2,6 +2,7 @@
 
 use std::cell::Cell;
 
+use bytesize::ByteSize;
 use ratatui::buffer::Buffer;
 use ratatui::layout::Rect;
 use ratatui::style::Style;
@@ -272,14 +273,8 @@ pub(crate) fn flow(items: Vec<Span<'static>>, width: u16) -> Vec<Line<'static>> 
     rows
 }
 
-/// Formats a size in KiB, MiB or GiB.
 pub(crate) fn format_bytes(bytes: u64) -> String {
-    let (shift, unit) = match bytes >> 20 {
-        0 => (10, "KiB"),
-        1..10_240 => (20, "MiB"),
-        _ => (30, "GiB"),
-    };
-    format!("{:.1} {unit}", bytes as f64 / f64::from(1 << shift))
+    ByteSize(bytes).display().iec().to_string()
 }
 
 /// Formats a resource limit, where `u64::MAX` means unlimited.

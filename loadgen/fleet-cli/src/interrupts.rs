@@ -1,6 +1,6 @@
 //! Turns signals into interruptions of a run.
 
-use std::{fs, io};
+use std::io;
 
 use fleet::live::run::Interrupt;
 use tokio::runtime::Runtime;
@@ -36,7 +36,7 @@ impl Interrupts {
         Ok(Self {
             interrupt: signal(SignalKind::interrupt())?,
             terminate: signal(SignalKind::terminate())?,
-            hangup: if is_hangup_ignored() {
+            hangup: if fleet::usage::is_hangup_ignored() {
                 None
             } else {
                 Some(signal(SignalKind::hangup())?)
@@ -80,29 +80,6 @@ impl Interrupts {
     }
 }
 
-fn is_hangup_ignored() -> bool {
-    match fs::read_to_string("/proc/self/status") {
-        Ok(status) => ignores_hangup(&status),
-        Err(_) => child_survives_hangup(),
-    }
-}
-
-/// Whether a process with this `/proc` status ignores SIGHUP, the lowest bit of its mask.
-fn ignores_hangup(status: &str) -> bool {
-    let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    ignored
-        .and_then(|hex| u64::from_str_radix(hex.trim(), 16).ok())
-        .is_some_and(|ignored| ignored & 1 == 1)
-}
-
-/// Detects an ignored SIGHUP without procfs, using the fact that a child inherits ignored signals.
-fn child_survives_hangup() -> bool {
-    std::process::Command::new("sh")
-        .args(["-c", "kill -s HUP $$"])
-        .status()
-        .is_ok_and(|it| it.success())
-}
-
 fn escalate(interrupt: &watch::Sender<Interrupt>) {
     let next = match *interrupt.borrow() {
         Interrupt::No => Interrupt::Gently,
@@ -122,22 +99,4 @@ pub fn raise_interrupt(interrupt: &watch::Sender<Interrupt>, level: Interrupt) {
         Interrupt::AtOnce => "interrupted: reporting immediately",
         _ => "interrupted: waiting for requests in flight; interrupt again to report immediately",
     });
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn detects_ignored_hangup() {
-        let rows = [
-            ("Name:\tx\nSigIgn:\t0000000000000001\nSigCgt:\t0\n", true),
-            ("SigIgn:\t0000000000001003\n", true),
-            ("SigIgn:\t0000000000001000\n", false),
-            ("", false),
-        ];
-        for (status, ignores) in rows {
-            assert_eq!(ignores_hangup(status), ignores, "{status:?}");
-        }
-    }
 }

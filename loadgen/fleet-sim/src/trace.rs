@@ -428,7 +428,6 @@ fn stops_or_starts_k3s(task: &Task) -> bool {
         | Task::CheckHealth
         | Task::Commit { .. }
         | Task::Cordon(_)
-        | Task::Evict(_)
         | Task::Drain { .. }
         | Task::Uncordon(_)
         | Task::ConfirmGone { .. }

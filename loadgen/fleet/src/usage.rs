@@ -1,22 +1,27 @@
 //! The resource usage of this process (CPU time by thread group, memory, open files) and the
 //! resources of the machine.
 //!
-//! Values are read from procfs on demand, so they cost nothing between samples. An unreadable value
+//! Values are read on demand, so they cost nothing between samples. An unreadable value
 //! counts as zero, because a missing measurement must not end a run.
 
 mod cgroup;
 pub(crate) mod contention;
-mod portable;
 
 use std::fs;
 use std::io;
 use std::net::UdpSocket;
+use std::process::Command;
 use std::sync::{LazyLock, Mutex};
 
+use agent_drive::own_process;
+use nix::sys::resource::{UsageWho, getrusage};
+use procfs_core::process::{Schedstat, Status};
+use procfs_core::{FromRead as _, Meminfo};
 use results::HostInfo;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use rustix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize};
+use sysinfo::{MemoryRefreshKind, RefreshKind, System};
 
 /// A group of threads, identified by the prefix of their names. The kernel truncates thread names
 /// to 15 characters.
@@ -53,24 +58,20 @@ pub fn cpu_us(group: ThreadGroup) -> u64 {
             name.trim_end().starts_with(group.thread_name())
         })
         .map(|thread| {
-            let text = fs::read_to_string(thread.path().join("schedstat")).unwrap_or_default();
-            nanoseconds_on_cpu(&text) / 1_000
+            let times = Schedstat::from_file(thread.path().join("schedstat"));
+            times.map_or(0, |it| it.sum_exec_runtime / 1_000)
         })
         .sum()
 }
 
-/// The first field of `schedstat`.
-fn nanoseconds_on_cpu(schedstat: &str) -> u64 {
-    let first = schedstat.split_whitespace().next();
-    first.and_then(|text| text.parse().ok()).unwrap_or(0)
-}
-
 /// The highest resident memory of this process so far.
 pub fn rss_bytes_peak() -> u64 {
-    fs::read_to_string("/proc/self/status").map_or_else(
-        |_| portable::rss_bytes_peak(),
-        |status| kilobytes(&status, "VmHWM:") * 1024,
-    )
+    if cfg!(target_os = "linux") {
+        // `getrusage` would include the peak of the program that started this one.
+        status_bytes(|status| status.vmhwm)
+    } else {
+        getrusage(UsageWho::RUSAGE_SELF).map_or(0, |it| it.max_rss().unsigned_abs())
+    }
 }
 
 /// Lowers the peak of [`rss_bytes_peak`] to the current resident memory. Without procfs, the peak
@@ -141,44 +142,28 @@ pub fn process(count_files: bool) -> ProcessUsage {
     }
 }
 
-/// The current resident memory of this process, or its peak without procfs.
+/// The current resident memory of this process.
 pub fn rss_bytes() -> u64 {
-    fs::read_to_string("/proc/self/statm").map_or_else(
-        |_| portable::rss_bytes_peak(),
-        |statm| resident_pages(&statm) * rustix::param::page_size() as u64,
-    )
+    own_process::resident_bytes().unwrap_or(0)
 }
 
 /// The resident memory of this process that files back, mostly its code. All processes of a run
 /// share it, and the kernel can reclaim it.
 pub(crate) fn file_backed_bytes() -> u64 {
-    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
-    kilobytes(&status, "RssFile:") * 1024
-}
-
-/// The second field of `statm`.
-fn resident_pages(statm: &str) -> u64 {
-    let second = statm.split_whitespace().nth(1);
-    second.and_then(|text| text.parse().ok()).unwrap_or(0)
+    status_bytes(|status| status.rssfile)
 }
 
 /// The current number of open files of this process.
 pub fn open_files() -> u64 {
-    // Since Linux 6.2, the directory's size is the count. Listing it takes time in proportion to
-    // the connections.
-    match fs::metadata("/proc/self/fd").map_or(0, |it| it.len()) {
-        0 => portable::open_files(),
-        count => count,
-    }
+    own_process::open_files().unwrap_or(0)
 }
 
 /// The memory that is available without swapping and within the limits of this process's cgroups,
 /// if the kernel reports it.
 pub(crate) fn memory_bytes_available() -> Option<u64> {
-    let text = fs::read_to_string("/proc/meminfo").ok()?;
-    let on_machine = Some(kilobytes(&text, "MemAvailable:") * 1024).filter(|bytes| *bytes > 0);
+    let on_machine = Meminfo::from_file("/proc/meminfo").ok()?.mem_available;
     let read = |path: &str| fs::read_to_string(path).ok();
-    let own_bytes = kilobytes(&read("/proc/self/status").unwrap_or_default(), "RssAnon:") * 1024;
+    let own_bytes = status_bytes(|status| status.rssanon);
     on_machine
         .into_iter()
         .chain(cgroup::memory_bytes_available(own_bytes, &read))
@@ -208,18 +193,25 @@ pub(crate) fn cores_available() -> f64 {
     }
 }
 
-/// Parses the value of a `name: 123 kB` line.
-fn kilobytes(text: &str, name: &str) -> u64 {
-    let line = text.lines().find_map(|line| line.strip_prefix(name));
-    line.and_then(|rest| rest.split_whitespace().next()?.parse().ok())
-        .unwrap_or(0)
+/// A size from `/proc/self/status`.
+fn status_bytes(kibibytes: impl FnOnce(Status) -> Option<u64>) -> u64 {
+    own_status().and_then(kibibytes).unwrap_or(0) * 1024
+}
+
+fn own_status() -> Option<Status> {
+    Status::from_file("/proc/self/status").ok()
+}
+
+fn machine_memory_bytes() -> u64 {
+    let memory = RefreshKind::nothing().with_memory(MemoryRefreshKind::nothing().with_ram());
+    System::new_with_specifics(memory).map_or(0, |system| system.total_memory())
 }
 
 /// Raises the limit on open files as far as is possible without privileges, and returns the new
 /// limit.
 pub fn raise_files_limit() -> u64 {
     let maximum = getrlimit(Resource::Nofile).maximum;
-    portable::search_limit(files_limit(), maximum.unwrap_or(1 << 20), |limit| {
+    search_limit(files_limit(), maximum.unwrap_or(1 << 20), |limit| {
         setrlimit(
             Resource::Nofile,
             Rlimit {
@@ -232,6 +224,20 @@ pub fn raise_files_limit() -> u64 {
     let limit = files_limit();
     reserve_descriptors(limit);
     limit
+}
+
+/// Calls `set` with ever higher limits between `current` and `maximum`, and ends at the highest
+/// that it accepts. macOS rejects a limit above `kern.maxfilesperproc`, although it reports no
+/// maximum.
+fn search_limit(mut current: u64, mut maximum: u64, mut set: impl FnMut(u64) -> bool) {
+    while current < maximum {
+        let middle = current + (maximum - current).div_ceil(2);
+        if set(middle) {
+            current = middle;
+        } else {
+            maximum = middle - 1;
+        }
+    }
 }
 
 /// Grows the kernel's table of file descriptors in one step. Otherwise it doubles as connections
@@ -253,6 +259,15 @@ pub(crate) fn has_loopback_range() -> bool {
     *HAS_RANGE
 }
 
+/// Whether this process ignores SIGHUP, as under `nohup`. A child inherits that, and shows it on
+/// macOS too, which has no procfs.
+pub fn is_hangup_ignored() -> bool {
+    let child = Command::new("/bin/sh")
+        .args(["-c", "kill -s HUP $$"])
+        .status();
+    child.is_ok_and(|status| status.success())
+}
+
 /// How many files this process may have open.
 pub fn files_limit() -> u64 {
     // `None` means unlimited.
@@ -266,10 +281,7 @@ pub(crate) fn host_info() -> HostInfo {
 
     HostInfo {
         cpus: u32::try_from(runtime_threads()).unwrap_or(u32::MAX),
-        memory_bytes: fs::read_to_string("/proc/meminfo").map_or_else(
-            |_| portable::memory_bytes(),
-            |it| kilobytes(&it, "MemTotal:") * 1024,
-        ),
+        memory_bytes: machine_memory_bytes(),
         files_limit: files_limit(),
         kernel: format!("{} {}", text(system.sysname()), text(system.release())),
     }
@@ -278,19 +290,6 @@ pub(crate) fn host_info() -> HostInfo {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn parses_procfs_fields() {
-        assert_eq!(nanoseconds_on_cpu("123456789 42 7\n"), 123_456_789);
-        assert_eq!(nanoseconds_on_cpu(""), 0);
-        assert_eq!(
-            kilobytes("VmPeak:\t 9 kB\nVmHWM:\t  2048 kB\n", "VmHWM:"),
-            2048
-        );
-        assert_eq!(kilobytes("VmPeak:\t 9 kB\n", "VmHWM:"), 0);
-        assert_eq!(resident_pages("900 123 45 6 0 7 0\n"), 123);
-        assert_eq!(resident_pages(""), 0);
-    }
 
     #[test]
     fn reports_nonzero_usage_for_this_process() {
@@ -305,10 +304,21 @@ mod tests {
     }
 
     #[test]
+    fn finds_highest_accepted_limit() {
+        let mut limit = 256;
+        search_limit(limit, u64::MAX, |it| {
+            if it <= 61_440 {
+                limit = it;
+            }
+            limit == it
+        });
+        assert_eq!(limit, 61_440);
+    }
+
+    #[test]
     fn descriptor_table_has_its_size_before_connections_open() {
         let limit = raise_files_limit();
-        let status = fs::read_to_string("/proc/self/status").unwrap();
-        let size = kilobytes(&status, "FDSize:");
+        let size = u64::from(own_status().unwrap().fdsize);
         assert!(size >= limit.min(100_000), "{size} of {limit}");
     }
 }

@@ -1,9 +1,11 @@
 //! Finds the user at the other end of a loopback connection, in the kernel's socket tables.
 
 use std::fs::File;
-use std::io::{BufRead as _, BufReader};
-use std::net::{IpAddr, SocketAddr};
+use std::io::Read;
+use std::net::SocketAddr;
 
+use procfs_core::net::{TcpNetEntries, TcpNetEntry};
+use procfs_core::{ExplicitSystemInfo, FromReadSI as _};
 use tokio::sync::OnceCell;
 
 const TABLES: [&str; 2] = ["/proc/net/tcp", "/proc/net/tcp6"];
@@ -61,37 +63,28 @@ fn find_owner(client: SocketAddr, server: SocketAddr) -> Option<u32> {
     let tables = std::iter::repeat_n(TABLES, READS_MAX).flatten();
     tables
         .filter_map(|table| File::open(table).ok())
-        .flat_map(|table| BufReader::new(table).lines().map_while(Result::ok))
-        .find_map(|row| owner_in(&row, client, server))
+        .find_map(|table| owner_in(table, client, server))
 }
 
-/// The owner in a row, if that describes the client's end of the connection.
-fn owner_in(row: &str, client: SocketAddr, server: SocketAddr) -> Option<u32> {
-    let mut columns = row.split_ascii_whitespace().skip(1);
-    for expected in [client, server] {
-        if parse_address(columns.next()?)? != (expected.ip().to_canonical(), expected.port()) {
-            return None;
-        }
-    }
-    let user = columns.nth(4)?.parse().ok()?;
-    // A socket that its process has closed has no inode, and is listed as root's.
-    let inode = columns.nth(1)?;
-    (inode != "0").then_some(user)
-}
-
-/// Parses `ADDRESS:PORT` in hex. The address consists of 32-bit words in the machine's byte order.
-fn parse_address(text: &str) -> Option<(IpAddr, u16)> {
-    let (address, port) = text.split_once(':')?;
-    let mut bytes = Vec::new();
-    for start in (0..address.len()).step_by(8) {
-        let word = u32::from_str_radix(address.get(start..start + 8)?, 16).ok()?;
-        bytes.extend(word.to_ne_bytes());
-    }
-    let address = match <[u8; 4]>::try_from(bytes.as_slice()) {
-        Ok(v4) => IpAddr::from(v4),
-        Err(_) => IpAddr::from(<[u8; 16]>::try_from(bytes).ok()?),
+/// The owner of the client's end of the connection.
+fn owner_in(table: impl Read, client: SocketAddr, server: SocketAddr) -> Option<u32> {
+    // Addresses depend only on the byte order.
+    let system = ExplicitSystemInfo {
+        boot_time_secs: 0,
+        ticks_per_second: 0,
+        page_size: 0,
+        is_little_endian: cfg!(target_endian = "little"),
     };
-    Some((address.to_canonical(), u16::from_str_radix(port, 16).ok()?))
+    let canonical = |address: SocketAddr| (address.ip().to_canonical(), address.port());
+    let is_client = |socket: &&TcpNetEntry| {
+        [socket.local_address, socket.remote_address].map(canonical)
+            == [client, server].map(canonical)
+    };
+
+    let TcpNetEntries(sockets) = TcpNetEntries::from_read(table, &system).ok()?;
+    // A socket that its process has closed has no inode, and is listed as root's.
+    let open = sockets.iter().filter(is_client).find(|it| it.inode != 0)?;
+    Some(open.uid)
 }
 
 #[cfg(all(test, target_os = "linux"))]
@@ -116,10 +109,10 @@ mod tests {
     #[cfg(target_endian = "little")]
     fn reads_ipv4_client_with_ipv6_socket() {
         let mapped = "0000000000000000FFFF00000100007F";
-        let row = format!("0: {mapped}:9C40 {mapped}:2117 01 0:0 00:0 0 1000 0 4711 1");
+        let table = format!("headings\n0: {mapped}:9C40 {mapped}:2117 01 0:0 00:0 0 1000 0 4711 1");
         let client = "127.0.0.1:40000".parse().unwrap();
         let server = "127.0.0.1:8471".parse().unwrap();
-        assert_eq!(owner_in(&row, client, server), Some(1000));
-        assert_eq!(owner_in(&row, server, client), None);
+        assert_eq!(owner_in(table.as_bytes(), client, server), Some(1000));
+        assert_eq!(owner_in(table.as_bytes(), server, client), None);
     }
 }

@@ -922,9 +922,7 @@ impl Node {
                     .into(),
             },
             Task::Uncordon(_) => TaskOutput::Plain,
-            Task::Evict(_) | Task::Drain { .. } | Task::PreviewDrain(..) => {
-                TaskOutput::Evicted { left: Vec::new() }
-            }
+            Task::Drain { .. } | Task::PreviewDrain(..) => TaskOutput::Evicted { left: Vec::new() },
             Task::ConfirmGone { .. } => TaskOutput::Gone {
                 uid: self.gone_uid.clone(),
             },
@@ -1003,7 +1001,7 @@ pub(crate) fn task_name(task: &Task) -> &'static str {
         Task::CheckHealth => "CheckHealth",
         Task::Commit { .. } => "Commit",
         Task::Cordon(_) => "Cordon",
-        Task::Evict(_) | Task::Drain { .. } | Task::PreviewDrain(..) => "Evict",
+        Task::Drain { .. } | Task::PreviewDrain(..) => "Evict",
         Task::Uncordon(_) => "Uncordon",
         Task::ConfirmGone { .. } => "ConfirmGone",
         Task::DeleteNode { .. } => "DeleteNode",

@@ -6,6 +6,7 @@ use std::fs;
 
 use agent_core::checkin::ManagedService;
 use agent_drive::files::Root;
+use procfs::process::Process;
 use protocol::checkin::Service;
 use rustix::process::Pid;
 use serde::{Deserialize, Serialize};
@@ -15,9 +16,9 @@ use crate::host::systemd::{UnitError, Units};
 const PID_FILE: &str = "/run/nginx.pid";
 /// A master renames its PID file to this before it starts a master with a new binary.
 const OLD_PID_FILE: &str = "/run/nginx.pid.oldbin";
-const MASTER_TITLE: &[u8] = b"nginx: master process";
-const WORKER_TITLE: &[u8] = b"nginx: worker process";
-const OLD_WORKER_TITLE: &[u8] = b"nginx: worker process is shutting down";
+const MASTER_TITLE: &str = "nginx: master process";
+const WORKER_TITLE: &str = "nginx: worker process";
+const OLD_WORKER_TITLE: &str = "nginx: worker process is shutting down";
 
 /// The IDs of the processes in nginx's unit.
 #[derive(Debug, Default)]
@@ -37,14 +38,14 @@ impl NginxProcesses {
         let all = units.processes(unit).await?;
         let master = master_pid(root).filter(|pid| all.contains(pid));
         let has_old_master = read_pid(root, OLD_PID_FILE).is_some_and(|pid| all.contains(&pid));
-        let has_started = |pid| read_proc(root, pid, "cmdline").starts_with(MASTER_TITLE);
+        let has_started = |pid| title(root, pid).starts_with(MASTER_TITLE);
         let mut processes = Self {
             master,
             is_upgrading: has_old_master && !master.is_some_and(has_started),
             ..Self::default()
         };
         for pid in all {
-            let title = read_proc(root, pid, "cmdline");
+            let title = title(root, pid);
             if title.starts_with(OLD_WORKER_TITLE) {
                 processes.old_workers.push(pid);
             } else if title.starts_with(WORKER_TITLE) {
@@ -69,9 +70,15 @@ pub(super) fn to_pid(pid: u32) -> Option<Pid> {
     Pid::from_raw(pid.try_into().ok()?)
 }
 
-/// Empty if the process has exited, which a worker may do at any time.
-fn read_proc(root: &Root, pid: u32, file: &str) -> Vec<u8> {
-    fs::read(root.path(format!("/proc/{pid}/{file}"))).unwrap_or_default()
+/// `None` if the process has exited, which a worker may do at any time.
+pub(super) fn process(root: &Root, pid: u32) -> Option<Process> {
+    Process::new_with_root(root.path(format!("/proc/{pid}"))).ok()
+}
+
+/// Empty if the process has exited.
+fn title(root: &Root, pid: u32) -> String {
+    let words = process(root, pid).and_then(|it| it.cmdline().ok());
+    words.unwrap_or_default().join(" ")
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -86,11 +93,9 @@ impl OldWorkers {
         // A unit that is not loaded has no processes.
         let processes = NginxProcesses::find(root, units).await;
         let pids = processes.unwrap_or_default().old_workers;
-        let kibibytes = pids.iter().filter_map(|pid| {
-            let text = String::from_utf8(read_proc(root, *pid, "status")).ok()?;
-            let (_, rest) = text.split_once("\nRssAnon:")?;
-            rest.split_whitespace().next()?.parse::<u64>().ok()
-        });
+        let kibibytes = pids
+            .iter()
+            .filter_map(|pid| process(root, *pid)?.status().ok()?.rssanon);
         let memory_bytes = kibibytes.sum::<u64>() * 1024;
         Self { pids, memory_bytes }
     }

@@ -80,8 +80,6 @@ tasks! {
     Drain: [Operation(Drain)],
     PreviewDrain: [Operation(PreviewDrain)],
     Uncordon: [Operation(Uncordon)],
-    // The engine issues `Drain` instead.
-    Evict: [],
     ConfirmGone: [Operation(ForgetNode)],
     DeleteNode: [Operation(ForgetNode)],
 }

@@ -76,7 +76,7 @@ tasks! {
     WriteDropIns LookAtAddons LetGoOfManifests ApplyAddon EmptyPlatform DeleteAddon SaveSnapshot ConfirmSnapshot
     ResetRestore ForgetStaleNodes PromoteKeys FetchProgram CheckProgram KeepProgram ArmRollback SwapPrograms CommitProgram
     EnsureAccount RequestToken SealKubeconfig ListAccounts DeleteAccounts ListBucket CollectDiagnostics ClearDatastore
-    InspectNode FetchImage StageSlot Reboot CheckHealth Commit Cordon Uncordon Drain PreviewDrain Evict ConfirmGone DeleteNode
+    InspectNode FetchImage StageSlot Reboot CheckHealth Commit Cordon Uncordon Drain PreviewDrain ConfirmGone DeleteNode
     CheckK3s StartK3sAgain CommitDatastore UndoDatastore LeaveCluster
 }
 
@@ -640,7 +640,6 @@ fn remove_server<H: Host>(scenario: &mut Scenario<'_, H>) {
         Default::default(),
     ));
     scenario.expect_ok(Task::Cordon(own.clone()));
-    scenario.expect_ok(Task::Evict(own.clone()));
     scenario.expect_ok(Task::Drain {
         node: own.clone(),
         options: Default::default(),

@@ -72,29 +72,10 @@ impl RunTable {
 
     /// Aligned columns for a terminal. The last line of a suite is its verdict.
     pub fn lines(&self) -> Vec<String> {
-        let grid = self.grid();
-        let width = |column: usize| {
-            let lengths = grid.iter().map(|row| row[column].chars().count());
-            lengths.max().unwrap_or_default()
-        };
-        let widths: Vec<_> = (0..grid[0].len()).map(width).collect();
         let first_number = self.columns.distinguishing.len() + 1;
         let numbers = first_number..first_number + STATISTICS.len();
 
-        let mut lines = Vec::new();
-        for row in &grid {
-            let mut line = String::new();
-            for (column, (cell, &width)) in row.iter().zip(&widths).enumerate() {
-                // `format!` panics at a width beyond 65,535.
-                let padding = " ".repeat(width - cell.chars().count());
-                if numbers.contains(&column) {
-                    line += &format!("{padding}{cell}  ");
-                } else {
-                    line += &format!("{cell}{padding}  ");
-                }
-            }
-            lines.push(line.trim_end().to_owned());
-        }
+        let mut lines = crate::aligned(self.grid(), |column| numbers.contains(&column));
 
         lines.push(String::new());
         lines.extend(self.remarks());

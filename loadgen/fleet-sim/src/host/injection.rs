@@ -258,7 +258,6 @@ fn writes_files(task: &Task) -> bool {
         | Task::CheckHealth
         | Task::Commit { .. }
         | Task::Cordon(_)
-        | Task::Evict(_)
         | Task::Drain { .. }
         | Task::Uncordon(_)
         | Task::ConfirmGone { .. }

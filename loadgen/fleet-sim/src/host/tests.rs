@@ -807,7 +807,11 @@ fn drain_evicts_other_pods_and_reports_protected_pod() {
     fixture.cluster.lock().unwrap().guard_pod(&node, &pods[0]);
     let left = vec![pods[0].clone()];
     assert_eq!(
-        fixture.run(Task::Evict(node)),
+        fixture.run(Task::Drain {
+            node,
+            options: Default::default(),
+            grace_period_seconds: None
+        }),
         Ok(TaskOutput::Evicted { left })
     );
 }

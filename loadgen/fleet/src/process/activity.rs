@@ -6,6 +6,9 @@ use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use procfs_core::FromRead as _;
+use procfs_core::process::Schedstat;
+
 /// The times of each thread, by its directory in procfs.
 #[derive(Default)]
 pub struct Activity(BTreeMap<PathBuf, ThreadTimes>);
@@ -21,29 +24,23 @@ impl Activity {
     /// Reads a process and its descendants. Any of them may end meanwhile.
     pub(super) fn of(process: u32) -> Self {
         let mut threads = BTreeMap::new();
-        let mut pending = vec![u64::from(process)];
+        let mut pending = vec![process];
         while let Some(process) = pending.pop() {
             for thread in fs::read_dir(format!("/proc/{process}/task"))
                 .into_iter()
                 .flatten()
                 .flatten()
             {
-                let numbers = |name| {
-                    let text = fs::read_to_string(thread.path().join(name)).unwrap_or_default();
-                    text.split_whitespace()
-                        .flat_map(str::parse::<u64>)
-                        .collect::<Vec<_>>()
-                };
-                if let [running_ns, waiting_ns, ..] = numbers("schedstat")[..] {
-                    threads.insert(
-                        thread.path(),
-                        ThreadTimes {
-                            running_ns,
-                            waiting_ns,
-                        },
-                    );
+                if let Ok(stat) = Schedstat::from_file(thread.path().join("schedstat")) {
+                    let times = ThreadTimes {
+                        running_ns: stat.sum_exec_runtime,
+                        waiting_ns: stat.run_delay,
+                    };
+                    threads.insert(thread.path(), times);
                 }
-                pending.extend(numbers("children"));
+                let children =
+                    fs::read_to_string(thread.path().join("children")).unwrap_or_default();
+                pending.extend(children.split_whitespace().flat_map(str::parse::<u32>));
             }
         }
         Self(threads)

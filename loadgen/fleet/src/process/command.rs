@@ -204,6 +204,7 @@ pub fn quoted(argument: &str) -> String {
     if is_plain(argument) {
         argument.to_owned()
     } else {
-        format!("'{}'", argument.replace('\'', r"'\''"))
+        let quoted = shlex::Quoter::new().allow_nul(true).quote(argument);
+        quoted.expect("only a NUL is rejected").into_owned()
     }
 }

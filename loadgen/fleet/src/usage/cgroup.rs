@@ -2,6 +2,8 @@
 
 use std::path::Path;
 
+use procfs_core::{FromRead as _, ProcessCGroups};
+
 /// cgroup v1 shows the absence of a limit as a number near `i64::MAX`.
 const UNLIMITED: u64 = 1 << 62;
 
@@ -10,13 +12,15 @@ const UNLIMITED: u64 = 1 << 62;
 pub(super) fn directories(controller: &str, read: &impl Fn(&str) -> Option<String>) -> Vec<String> {
     let mounts = read("/proc/self/mountinfo").unwrap_or_default();
     let mut directories = Vec::new();
-    for line in read("/proc/self/cgroup").unwrap_or_default().lines() {
-        let [_, controllers, group] = line.splitn(3, ':').collect::<Vec<_>>()[..] else {
-            continue;
-        };
+    let groups = read("/proc/self/cgroup").unwrap_or_default();
+    for cgroup in ProcessCGroups::from_read(groups.as_bytes())
+        .into_iter()
+        .flatten()
+    {
+        let (controllers, group) = (cgroup.controllers, cgroup.pathname.as_str());
         let mount = if controllers.is_empty() {
             "/sys/fs/cgroup".to_owned()
-        } else if controllers.split(',').any(|it| it == controller) {
+        } else if controllers.iter().any(|it| it == controller) {
             format!("/sys/fs/cgroup/{controller}")
         } else {
             continue;

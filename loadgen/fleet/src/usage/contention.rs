@@ -26,26 +26,26 @@ pub(crate) struct Throttling {
 
 impl Contention {
     pub(crate) fn read() -> Self {
-        Self::from_files(|path| fs::read_to_string(path).ok())
+        let allowed = super::own_status().and_then(|status| status.cpus_allowed_list);
+        Self::from_files(&allowed.unwrap_or_default(), |path| {
+            fs::read_to_string(path).ok()
+        })
     }
 
-    fn from_files(read: impl Fn(&str) -> Option<String>) -> Self {
+    /// `allowed` has the first and the last core of each range.
+    fn from_files(allowed: &[(u32, u32)], read: impl Fn(&str) -> Option<String>) -> Self {
         let tick_us = 1_000_000 / rustix::param::clock_ticks_per_second().max(1);
-        let status = read("/proc/self/status").unwrap_or_default();
-        let allowed = field(&status, "Cpus_allowed_list:").unwrap_or_default();
         let mut sum = Self {
             throttling: Throttling::tightest(&read),
             ..Self::default()
         };
+        // `procfs` drops the cores' numbers, which have gaps if a core is offline.
         for line in read("/proc/stat").unwrap_or_default().lines() {
             if let Some(line) = line.strip_prefix("cpu").filter(|it| !it.starts_with(' '))
                 && let [core, user, nice, system, _, _, _, _, steal, ..] = numbers(line, ' ')[..]
                 && allowed
-                    .split(',')
-                    .any(|range| match numbers(range, '-')[..] {
-                        [first, last] => (first..=last).contains(&core),
-                        ref single => single == [core],
-                    })
+                    .iter()
+                    .any(|&(first, last)| (first.into()..=last.into()).contains(&core))
             {
                 sum.cores += 1;
                 sum.programs_us += (user + nice + system) * tick_us;
@@ -92,7 +92,9 @@ mod tests {
     use super::*;
 
     fn with(files: &[(&str, &str)]) -> Contention {
-        Contention::from_files(|path| Some(files.iter().find(|it| it.0 == path)?.1.to_owned()))
+        Contention::from_files(&[(0, 0), (2, 3)], |path| {
+            Some(files.iter().find(|it| it.0 == path)?.1.to_owned())
+        })
     }
 
     #[test]
@@ -101,10 +103,7 @@ mod tests {
             .map(|it| format!("cpu{it} 70 10 20 900 5 6 7 50 0 0\n"))
             .into_iter()
             .collect();
-        let sum = with(&[
-            ("/proc/stat", &stat),
-            ("/proc/self/status", "Cpus_allowed_list:\t0,2-3\n"),
-        ]);
+        let sum = with(&[("/proc/stat", &stat)]);
         assert_eq!(
             (sum.cores, sum.programs_us, sum.stolen_us),
             (3, 3_000_000, 1_500_000)

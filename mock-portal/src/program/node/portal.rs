@@ -1,24 +1,26 @@
 //! The control calls that register a node at a running portal.
 
+use std::iter::repeat_n;
 use std::path::PathBuf;
 
 use agent_drive::BaseUrl;
 use anyhow::{Context as _, anyhow};
+use backon::BlockingRetryable as _;
 use mock_portal::control_api::calls::ConnectionView;
 use mock_portal::tls::Certificate;
 use protocol::dialect::Dialect;
 use protocol::id::NodeName;
 use serde_json::{Value, json};
 
+use super::POLL_INTERVAL;
 use super::directory::NodeRecord;
-use super::pause;
 use crate::program::cli::LabOptions;
 use crate::program::client::{ApiError, Client};
 use crate::program::{Failure, read_dialect, read_file, usage};
 
-/// How often a refused connection is tried, so that a script can start the portal and the node
+/// How often a refused connection is tried again, so that a script can start the portal and the node
 /// together.
-const CONNECT_ATTEMPTS: u32 = 5;
+const CONNECT_RETRIES: usize = 4;
 /// Limits the search for a free name.
 const SAME_NAMES_MAX: u32 = 1_000;
 /// An add-on of the mock's first release that requires no other.
@@ -80,19 +82,19 @@ impl Portal {
 
     /// Gives a portal that is starting a few seconds. The error names `serve_command`.
     pub(super) fn wait_for_connection(&self, serve_command: &str) -> anyhow::Result<Connection> {
-        for attempt in 0..CONNECT_ATTEMPTS {
-            if attempt > 0 {
-                pause();
-            }
-            match self.connection() {
-                Err(error) if error.downcast_ref().is_some_and(reqwest::Error::is_connect) => {}
-                connection => return connection,
-            }
+        let is_refused =
+            |error: &anyhow::Error| error.downcast_ref().is_some_and(reqwest::Error::is_connect);
+        let result = (|| self.connection())
+            .retry(repeat_n(POLL_INTERVAL, CONNECT_RETRIES))
+            .when(is_refused)
+            .call();
+        match result {
+            Err(error) if is_refused(&error) => Err(anyhow!(
+                "no mock portal responds at {}; name yours with --lab-url, or start one in another terminal: {serve_command}",
+                self.lab_url
+            )),
+            result => result,
         }
-        Err(anyhow!(
-            "no mock portal responds at {}; name yours with --lab-url, or start one in another terminal: {serve_command}",
-            self.lab_url
-        ))
     }
 
     /// Fails unless an agent can use the portal.

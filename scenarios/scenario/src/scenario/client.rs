@@ -1,49 +1,21 @@
 //! The HTTP client of each population.
 
-use std::collections::BTreeMap;
-
 use protocol::client::HttpClient;
 
 use super::validated::Scenario;
-use crate::format::raw;
 use crate::setup::population::Population;
 
 pub(super) const CLIENT: &str = "--client";
 
-/// The `client` of each population that has one.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct ClientSettings {
-    by_population: BTreeMap<String, HttpClient>,
-}
-
-impl ClientSettings {
-    pub(super) fn of(raw: &raw::Scenario) -> Self {
-        let populations = raw.population.valid().into_iter().flat_map(|it| &it.value);
-        let by_population = populations
-            .filter_map(|population| {
-                let name = &population.value.name.valid()?.value.0;
-                Some((name.clone(), population.value.client.valid()?.value))
-            })
-            .collect();
-        Self { by_population }
-    }
-}
-
 impl Scenario {
     /// The client that the population's simulated agents use in a live run.
     pub fn client_of(&self, population: &Population) -> HttpClient {
-        let written = self.written_client(population);
-        self.spec.client.unwrap_or(written)
+        self.spec.client.unwrap_or(population.client)
     }
 
     /// Each population's client according to the file, whatever `--client` says.
     pub(super) fn written_clients(&self) -> impl Iterator<Item = HttpClient> {
-        self.populations.iter().map(|it| self.written_client(it))
-    }
-
-    fn written_client(&self, population: &Population) -> HttpClient {
-        let written = self.clients.by_population.get(&population.name);
-        written.copied().unwrap_or(HttpClient::Default)
+        self.populations.iter().map(|it| it.client)
     }
 
     /// The populations whose simulated agents use Go's client.

@@ -14,7 +14,6 @@ use results::run::Capability;
 use results::{Micros, Window};
 
 pub(super) use self::overrides::{AGENTS, DURATION, SEED, from_option, report_option};
-use super::client::ClientSettings;
 use super::run_spec::RunSpec;
 use super::written_times::WrittenTimes;
 use crate::checks::invariants::InvariantSet;
@@ -90,8 +89,6 @@ pub struct Scenario {
     pub(crate) slowed_from: Option<f64>,
     /// The parts that do not fit into `--duration`; see [`Self::parse_for_target`].
     pub(crate) overruns: Vec<Overrun>,
-    /// See [`Self::client_of`].
-    pub(crate) clients: ClientSettings,
     pub(crate) written_times: WrittenTimes,
     /// The names of the faults that were added by hand, in that order. Their steps are part of
     /// `text`.

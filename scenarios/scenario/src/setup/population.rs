@@ -5,6 +5,7 @@ mod index;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use protocol::client::HttpClient;
 use protocol::endpoint::Endpoint;
 use results::population::Protocol;
 
@@ -40,6 +41,8 @@ pub struct Population {
     pub wrong_keys: Share,
     /// The share of nodes that booted an image other than the one in their token.
     pub wrong_images: Share,
+    /// The client according to the file. `--client` replaces it.
+    pub client: HttpClient,
     pub node: NodeModel,
 }
 
@@ -146,6 +149,7 @@ impl Population {
             tempo: raw.tempo.optional()?.map_or(1.0, |ratio| ratio.0),
             wrong_keys: raw.wrong_keys.or(Share::NONE)?,
             wrong_images: raw.wrong_images.or(Share::NONE)?,
+            client: raw.client.or(HttpClient::Default)?,
             node: node?,
         })
     }

@@ -201,9 +201,8 @@ pub enum Task {
     Commit { entry: EntryName },
     /// Marks a node as unschedulable. Returns [`TaskOutput::Cordoned`] with its pods (OP-12).
     Cordon(NodeName),
-    /// Evicts the pods of a node that can be evicted. Returns [`TaskOutput::Evicted`] (OP-12).
-    Evict(NodeName),
-    /// [`Task::Evict`] with options. Each remaining pod is followed by the reason in parentheses.
+    /// Evicts the pods of a node that can be evicted. Returns [`TaskOutput::Evicted`], in which each
+    /// remaining pod is followed by the reason in parentheses (OP-12).
     Drain {
         node: NodeName,
         options: DrainOptions,
@@ -263,7 +262,6 @@ impl Task {
             | Self::DeleteAccounts(_)
             | Self::Cordon(_)
             | Self::Uncordon(_)
-            | Self::Evict(_)
             | Self::Drain { .. }
             | Self::PreviewDrain(..)
             | Self::ConfirmGone { .. }
@@ -359,7 +357,6 @@ impl Task {
             | Self::FetchImage(_)
             | Self::StageSlot { .. }
             | Self::Reboot { .. }
-            | Self::Evict(_)
             | Self::Drain { .. }
             | Self::StartK3sAgain
             | Self::CommitDatastore
@@ -444,7 +441,7 @@ pub enum TaskOutput {
         /// The pods to evict, as `namespace/name`.
         pods: Vec<String>,
     },
-    /// From [`Task::Evict`].
+    /// From [`Task::Drain`].
     Evicted {
         /// The pods that could not be evicted.
         left: Vec<String>,

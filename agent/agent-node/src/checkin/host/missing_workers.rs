@@ -1,17 +1,18 @@
 //! Gives nginx's master enough open files, and measures whether all of its workers run (SVC-19).
 
+use std::io;
 use std::time::Duration;
-use std::{fs, io};
 
 use agent_core::checkin::ManagedService;
 use agent_core::checkin::nginx::{IncompleteReload, MissingWorkers, WorkerCount};
+use procfs::process::LimitValue;
 use protocol::checkin::Service;
 use protocol::pbx::sync::UnitState;
 use rustix::process::{Resource, Rlimit, prlimit};
 use tokio::time::sleep;
 
 use super::{Host, POLL_INTERVAL, TaskError, Units, ports, remove_if_exists};
-use crate::checkin::workers::{NginxProcesses, to_pid};
+use crate::checkin::workers::{NginxProcesses, process, to_pid};
 use crate::run_file;
 
 const INCOMPLETE_RELOAD: &str = "/run/opensource-agent/incomplete-reload.json";
@@ -107,10 +108,11 @@ impl Host<'_> {
         let Some(limits) = self.file_limits(master) else {
             return Ok(None);
         };
-        let open_files = ports::open_files(master)?;
+        let open_files = ports::open_files(master).map_err(io::Error::other)?;
         Ok(Some(WorkerCount {
             master,
-            expected: ports::most_udp_sockets_on_one_address(&open_files)?,
+            expected: ports::most_udp_sockets_on_one_address(&open_files)
+                .map_err(io::Error::other)?,
             running: processes.workers.len() as u64,
             old: processes.old_workers.len() as u64,
             open_files: open_files.len() as u64,
@@ -120,13 +122,12 @@ impl Host<'_> {
 
     /// `None` if the process has exited.
     pub(super) fn file_limits(&self, pid: u32) -> Option<FileLimits> {
-        let limits = fs::read_to_string(self.path(&format!("/proc/{pid}/limits"))).ok()?;
-        let (_, soft_and_hard) = limits.split_once("Max open files")?;
-        let mut numbers = soft_and_hard.split_whitespace();
-        Some(FileLimits {
-            soft: numbers.next()?.parse().ok()?,
-            hard: numbers.next()?.parse().ok()?,
-        })
+        let limits = process(&self.0.root, pid)?.limits().ok()?.max_open_files;
+        // The kernel allows no unlimited number of files.
+        match (limits.soft_limit, limits.hard_limit) {
+            (LimitValue::Value(soft), LimitValue::Value(hard)) => Some(FileLimits { soft, hard }),
+            _ => None,
+        }
     }
 
     /// Raises the running master's limit to its hard limit, because a restart would drop all

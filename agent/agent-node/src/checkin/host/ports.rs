@@ -2,12 +2,13 @@
 //! the reload would fail. Also reads the sockets of nginx's master process.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, File};
-use std::io::{self, BufRead as _, BufReader, ErrorKind};
-use std::net::{Ipv4Addr, TcpListener, UdpSocket};
-use std::path::PathBuf;
+use std::io::ErrorKind;
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 
 use agent_drive::files::Root;
+use procfs::ProcResult;
+use procfs::net::{self, TcpState};
+use procfs::process::{FDTarget, Process};
 
 use crate::checkin::workers::master_pid;
 
@@ -34,64 +35,50 @@ pub(super) fn busy(required: &Ports, nginx_runs: bool) -> Ports {
         .collect()
 }
 
-/// The ports of the master process.
+/// The IPv4 ports of the master process.
 fn nginx_ports() -> Option<Ports> {
     let open_files = open_files(master_pid(&Root::new("/"))?).ok()?;
-    let mut ports = Ports::new();
-    for is_udp in [false, true] {
-        for address in listeners(&open_files, is_udp).ok()?.into_values() {
-            let (_, port) = address.split_once(':')?;
-            ports.insert((u16::from_str_radix(port, 16).ok()?, is_udp));
-        }
+    let inodes = socket_inodes(&open_files);
+    let tcp = net::tcp().ok()?.into_iter();
+    let listening = tcp.filter(|it| it.state == TcpState::Listen && inodes.contains(&it.inode));
+    let mut ports: Ports = listening
+        .map(|it| (it.local_address.port(), false))
+        .collect();
+    for address in udp_addresses(&open_files).ok()? {
+        ports.insert((address.port(), true));
     }
     Some(ports)
 }
 
 /// The target of each of a process's file descriptors.
-pub(super) fn open_files(pid: u32) -> io::Result<Vec<PathBuf>> {
-    let mut files = Vec::new();
-    for entry in fs::read_dir(format!("/proc/{pid}/fd"))? {
-        match fs::read_link(entry?.path()) {
-            // The master closes two sockets for each worker that exits.
-            Err(error) if error.kind() == ErrorKind::NotFound => {}
-            target => files.push(target?),
-        }
-    }
-    Ok(files)
+pub(super) fn open_files(pid: u32) -> ProcResult<Vec<FDTarget>> {
+    let files = Process::new(pid.cast_signed())?.fd()?;
+    files.map(|file| Ok(file?.target)).collect()
 }
 
 /// With `reuseport`, this is the number of workers in the configuration that the master has loaded.
-pub(super) fn most_udp_sockets_on_one_address(open_files: &[PathBuf]) -> io::Result<u64> {
+pub(super) fn most_udp_sockets_on_one_address(open_files: &[FDTarget]) -> ProcResult<u64> {
     let mut counts = BTreeMap::new();
-    for address in listeners(open_files, true)?.into_values() {
+    for address in udp_addresses(open_files)? {
         *counts.entry(address).or_insert(0) += 1;
     }
     Ok(counts.into_values().max().unwrap_or(0))
 }
 
-/// The local address of each listening IPv4 socket among the files, by inode (proc_net(5)).
-fn listeners(open_files: &[PathBuf], is_udp: bool) -> io::Result<BTreeMap<String, String>> {
-    const LISTEN: &str = "0A";
-    let open_files: BTreeSet<&str> = open_files.iter().filter_map(|it| it.to_str()).collect();
-    let table = if is_udp {
-        "/proc/net/udp"
-    } else {
-        "/proc/net/tcp"
+/// The local address of each IPv4 UDP socket among the files.
+fn udp_addresses(open_files: &[FDTarget]) -> ProcResult<Vec<SocketAddr>> {
+    // The table can repeat a row if other sockets open while it is read.
+    let mut unseen = socket_inodes(open_files);
+    let own = net::udp()?
+        .into_iter()
+        .filter(|it| unseen.remove(&it.inode));
+    Ok(own.map(|it| it.local_address).collect())
+}
+
+fn socket_inodes(open_files: &[FDTarget]) -> BTreeSet<u64> {
+    let inode = |file: &FDTarget| match file {
+        FDTarget::Socket(inode) => Some(*inode),
+        _ => None,
     };
-    let mut listeners = BTreeMap::new();
-    for line in BufReader::new(File::open(table)?).lines().skip(1) {
-        let line = line?;
-        let columns: Vec<&str> = line.split_whitespace().collect();
-        let [_, local, _, state, _, _, _, _, _, inode, ..] = columns[..] else {
-            return Err(io::Error::other(format!("{table} has an unknown format")));
-        };
-        // Listeners come before the connections, of which there may be many.
-        if !is_udp && state != LISTEN {
-            break;
-        }
-        if open_files.contains(format!("socket:[{inode}]").as_str()) {
-            listeners.insert(inode.to_owned(), local.to_owned());
-        }
-    }
-    Ok(listeners)
+    open_files.iter().filter_map(inode).collect()
 }

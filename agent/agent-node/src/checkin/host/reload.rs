@@ -10,7 +10,7 @@ use rustix::process::{Signal, kill_process};
 use tokio::time::sleep;
 
 use super::{Host, POLL_INTERVAL, POLLS_MAX, TaskError, Units};
-use crate::checkin::workers::{NginxProcesses, to_pid};
+use crate::checkin::workers::{NginxProcesses, process, to_pid};
 
 /// The log in which nginx explains a rejected configuration, and the limit for reading it.
 const ERROR_LOG: &str = "/var/log/nginx/error.log";
@@ -96,12 +96,8 @@ impl Host<'_> {
     /// The master process blocks its signals, except while it waits for one. SIGHUP is bit 0
     /// (proc_pid_status(5)).
     pub(super) fn is_reloading(&self, master: u32) -> bool {
-        let blocks_sighup = || {
-            let status = fs::read_to_string(self.path(&format!("/proc/{master}/status"))).ok()?;
-            let mask = status.lines().find_map(|it| it.strip_prefix("SigBlk:"))?;
-            Some(u64::from_str_radix(mask.trim(), 16).ok()? & 1 == 1)
-        };
-        blocks_sighup() == Some(true)
+        let status = process(&self.0.root, master).and_then(|it| it.status().ok());
+        status.is_some_and(|it| it.sigblk & 1 == 1)
     }
 }
 

@@ -9,12 +9,12 @@
 
 use std::time::Duration;
 
+use backon::Retryable as _;
 use http::header::{CONTENT_TYPE, RETRY_AFTER};
 use http::request::Parts;
 use http::{HeaderMap, Method, Request, Response, StatusCode};
 use kube::Client;
 use kube::client::Body;
-use tokio::time::sleep;
 
 /// The delay before each retry. Together with `Retry-After`, a request waits at most 12 s.
 const DELAYS_MS: [u64; 5] = [250, 500, 1_000, 2_000, 4_000];
@@ -30,21 +30,21 @@ pub(super) fn with_retries(client: Client) -> Client {
 
 async fn send(client: Client, request: Request<Body>) -> kube::Result<Response<Body>> {
     let (parts, body) = request.into_parts();
-    for delay in DELAYS_MS.map(Duration::from_millis) {
-        let Some(copy) = body.try_clone() else {
-            break;
-        };
-        let response = client
-            .send(Request::from_parts(parts.clone(), copy))
-            .await?;
-        if !may_retry(&parts, response.status()) {
-            return Ok(response);
+    let body = body.collect_bytes().await?;
+
+    // The error of an attempt is a response that may be retried.
+    let attempt = || async {
+        let request = Request::from_parts(parts.clone(), Body::from(body.clone()));
+        match client.send(request).await {
+            Ok(response) if may_retry(&parts, response.status()) => Err(response),
+            result => Ok(result),
         }
-        let delay = delay.max(retry_after(response.headers()));
-        drop(response);
-        sleep(delay).await;
-    }
-    client.send(Request::from_parts(parts, body)).await
+    };
+    attempt
+        .retry(DELAYS_MS.into_iter().map(Duration::from_millis))
+        .adjust(|response, delay| Some(delay?.max(retry_after(response.headers()))))
+        .await
+        .unwrap_or_else(Ok)
 }
 
 fn may_retry(request: &Parts, status: StatusCode) -> bool {

@@ -1,7 +1,10 @@
 //! Copies the settings of a Node, and applies them to its successor (OP-4).
 
 use std::collections::BTreeMap;
+use std::iter::repeat_n;
+use std::time::Duration;
 
+use backon::Retryable as _;
 use k8s_openapi::api::core::v1::{Node, NodeSpec, Taint};
 use kube::ResourceExt as _;
 use kube::api::ObjectMeta;
@@ -22,7 +25,7 @@ const STATE_TAINTS: [&str; 2] = [
 /// again.
 const UNINITIALIZED: &str = "node.cloudprovider.kubernetes.io/uninitialized";
 /// The kubelet and the controllers also write to a new Node.
-const PATCH_ATTEMPTS: u32 = 5;
+const PATCH_RETRIES: usize = 4;
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -170,12 +173,10 @@ impl Cluster {
         name: &NodeName,
         saved: &SavedNode,
     ) -> Vec<String> {
-        let mut result = self.patch_missing(name, saved).await;
-        for _ in 1..PATCH_ATTEMPTS {
-            if matches!(result, Err(ApiError::Status { code: 409, .. })) {
-                result = self.patch_missing(name, saved).await;
-            }
-        }
+        let result = (|| self.patch_missing(name, saved))
+            .retry(repeat_n(Duration::ZERO, PATCH_RETRIES))
+            .when(|error| matches!(error, ApiError::Status { code: 409, .. }))
+            .await;
         let lost = match result {
             Err(error) => format!(
                 "cannot restore the taints and labels of Node {name} ({}): {}",

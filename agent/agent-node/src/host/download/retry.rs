@@ -5,9 +5,9 @@ use std::io;
 use std::time::Duration;
 
 use agent_drive::error_chain;
+use backon::Retryable as _;
 use reqwest::StatusCode;
 use reqwest::header::{HeaderMap, RETRY_AFTER};
-use tokio::time::sleep;
 
 use super::{DownloadError, failed};
 use crate::trust::Rejection;
@@ -115,22 +115,19 @@ fn tls_error<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a rustls::Error> 
 pub(in crate::host) async fn with_retries<T, F: Future<Output = Result<T, Failure>>>(
     attempt: impl Fn() -> F,
 ) -> Result<T, DownloadError> {
-    let mut waits = WAITS.into_iter();
     let mut timeouts = 0;
-    loop {
-        let Failure { error, kind } = match attempt().await {
-            Ok(value) => return Ok(value),
-            Err(failure) => failure,
-        };
-        timeouts += u32::from(kind == Kind::Timeout);
-        let delay = match (kind, waits.next()) {
-            (Kind::Transient { retry_after }, Some(delay)) => {
-                delay.max(retry_after.min(RETRY_AFTER_MAX))
-            }
-            (Kind::Timeout, Some(delay)) if timeouts < TIMEOUTS_MAX => delay,
-            _ => return Err(error),
-        };
-        tracing::warn!("{error}; retrying in {delay:?}");
-        sleep(delay).await;
-    }
+    let adjust = |failure: &Failure, delay: Option<Duration>| match failure.kind {
+        Kind::Transient { retry_after } => Some(delay?.max(retry_after.min(RETRY_AFTER_MAX))),
+        Kind::Timeout => {
+            timeouts += 1;
+            delay.filter(|_| timeouts < TIMEOUTS_MAX)
+        }
+        Kind::Permanent | Kind::InvalidCertificate => None,
+    };
+    let result = attempt
+        .retry(WAITS.into_iter())
+        .adjust(adjust)
+        .notify(|failure, delay| tracing::warn!("{}; retrying in {delay:?}", failure.error))
+        .await;
+    Ok(result?)
 }

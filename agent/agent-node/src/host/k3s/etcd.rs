@@ -4,6 +4,7 @@
 mod grpc;
 
 use std::collections::BTreeSet;
+use std::iter::repeat_n;
 use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, io};
@@ -11,6 +12,7 @@ use std::{fs, io};
 use agent_core::pbx::k3s::token_hash;
 use agent_drive::files::Root;
 use agent_drive::tls::{Trust, client_config, parse_certificates, provider};
+use backon::Retryable as _;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use prost::Message;
@@ -21,7 +23,6 @@ use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use serde::{Deserialize, Serialize};
-use tokio::time::sleep;
 use zeroize::Zeroizing;
 
 use super::encryption::bootstrap_file;
@@ -33,7 +34,7 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 pub(in crate::host) const RETRY_DELAY: Duration =
     Duration::from_millis(if cfg!(test) { 1 } else { 2_000 });
 /// A read fails if the leader changes meanwhile.
-const READ_ATTEMPTS: u32 = 3;
+const READ_RETRIES: usize = 2;
 
 /// `etcdserverpb.Member`. k3s's `/db/info` and etcd's database have it as JSON.
 #[derive(Clone, PartialEq, Message, Serialize, Deserialize)]
@@ -219,15 +220,9 @@ impl Etcd {
     }
 
     async fn quorum_at(&self, url: &str) -> Result<Quorum> {
-        let attempts = async {
-            for _ in 1..READ_ATTEMPTS {
-                match self.confirmed_members(url).await {
-                    Err(EtcdError::Rejected { .. }) => sleep(RETRY_DELAY).await,
-                    result => return result,
-                }
-            }
-            self.confirmed_members(url).await
-        };
+        let attempts = (|| self.confirmed_members(url))
+            .retry(repeat_n(RETRY_DELAY, READ_RETRIES))
+            .when(|error| matches!(error, EtcdError::Rejected { .. }));
         let members = with_timeout(url, attempts).await??;
         Ok(Quorum {
             url: url.to_owned(),

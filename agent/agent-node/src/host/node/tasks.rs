@@ -11,7 +11,6 @@ use agent_core::pbx::task::{Secrets, StopReason};
 use agent_core::pbx::{Task, TaskOutput};
 use agent_drive::crash_point;
 use protocol::pbx::enroll::BootstrapSecrets;
-use protocol::pbx::operation::DrainOptions;
 use protocol::seal::{Sealed, seal};
 use tokio::time::sleep;
 
@@ -118,10 +117,6 @@ impl Node<'_> {
                 }
                 self.checkpoints().record_running_config().await?;
                 k3s.end_join(self.service().k3s_invocation().await?.as_deref())?;
-                // An operation that waits with this task does not verify its datastore further.
-                if operation(task).is_ok() {
-                    self.checkpoints().commit_datastore()?;
-                }
                 self.verification().watch_cluster().await;
             }
             Task::WriteSecrets(Secrets::Bootstrap) => {
@@ -228,15 +223,6 @@ impl Node<'_> {
             }
 
             Task::Cordon(node) => return self.drain().cordon(task, node).await,
-            Task::Evict(node) => {
-                let remaining = self
-                    .drain()
-                    .evict(task, node, DrainOptions::default(), None, log_line)
-                    .await?;
-                return Ok(TaskOutput::Evicted {
-                    left: remaining.into_keys().collect(),
-                });
-            }
             Task::PreviewDrain(node, options) => {
                 return self.drain().preview_drain(node, *options).await;
             }
@@ -443,7 +429,6 @@ impl Node<'_> {
             | Task::DeleteAccounts(..)
             | Task::CollectDiagnostics
             | Task::Cordon(..)
-            | Task::Evict(..)
             | Task::PreviewDrain(..)
             | Task::Drain { .. }
             | Task::Uncordon(..)

@@ -25,7 +25,7 @@ use crate::format::parameters::Parameters;
 use crate::format::raw;
 use crate::format::short_forms::LongForm;
 use crate::format::validation::{Origin, PendingError, Suggestion, ValidationErrors};
-use crate::scenario::client::{CLIENT, ClientSettings};
+use crate::scenario::client::CLIENT;
 use crate::scenario::ramp::{InvalidRamp, RAMP, RampChange};
 use crate::scenario::real_pace::{REAL_PACE, RealPace};
 use crate::scenario::run_spec::RunSpec;
@@ -230,7 +230,6 @@ impl Scenario {
     fn from_raw(raw: raw::Scenario, counts: &AgentCounts, reader: &mut Reader) -> Option<Self> {
         let duration = raw.duration.valid().map(|at| at.with_value(at.value.0));
         check_keys(&raw, reader);
-        let clients = ClientSettings::of(&raw);
         let schedule = Schedule::new(&raw.timeline, duration.as_ref(), reader);
         let warm_up = schedule.start_time(raw.warm_up, reader);
         if let (Some(warm_up), Some(duration)) = (warm_up.valid(), raw.duration.valid())
@@ -310,7 +309,6 @@ impl Scenario {
             spec: RunSpec::default(),
             slowed_from: None,
             overruns: std::mem::take(&mut reader.overruns),
-            clients,
             written_times: WrittenTimes::default(),
             added_faults: Vec::new(),
         })
