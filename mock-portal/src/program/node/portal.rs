@@ -18,8 +18,8 @@ use crate::program::cli::LabOptions;
 use crate::program::client::{ApiError, Client};
 use crate::program::{Failure, read_dialect, read_file, usage};
 
-/// How often a refused connection is tried again, so that a script can start the portal and the node
-/// together.
+/// How often a refused connection is tried again, so that a script can start the portal and the
+/// node together.
 const CONNECT_RETRIES: usize = 4;
 /// Limits the search for a free name.
 const SAME_NAMES_MAX: u32 = 1_000;

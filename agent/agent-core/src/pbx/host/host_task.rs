@@ -201,8 +201,8 @@ pub enum Task {
     Commit { entry: EntryName },
     /// Marks a node as unschedulable. Returns [`TaskOutput::Cordoned`] with its pods (OP-12).
     Cordon(NodeName),
-    /// Evicts the pods of a node that can be evicted. Returns [`TaskOutput::Evicted`], in which each
-    /// remaining pod is followed by the reason in parentheses (OP-12).
+    /// Evicts the pods of a node that can be evicted. Returns [`TaskOutput::Evicted`], in which
+    /// each remaining pod is followed by the reason in parentheses (OP-12).
     Drain {
         node: NodeName,
         options: DrainOptions,
