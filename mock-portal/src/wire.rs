@@ -114,7 +114,7 @@ impl Progress {
 
 /// A TCP or TLS stream that enforces timeouts and plays fault scripts.
 #[derive(Debug)]
-pub struct MonitoredStream<T> {
+pub(crate) struct MonitoredStream<T> {
     inner: T,
     progress: Arc<Progress>,
     timeouts: ConnectionTimeouts,
@@ -128,7 +128,7 @@ pub struct MonitoredStream<T> {
 }
 
 impl<T> MonitoredStream<T> {
-    pub fn new(inner: T, timeouts: ConnectionTimeouts, progress: Arc<Progress>) -> Self {
+    pub(crate) fn new(inner: T, timeouts: ConnectionTimeouts, progress: Arc<Progress>) -> Self {
         Self {
             inner,
             progress,

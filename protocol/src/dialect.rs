@@ -85,12 +85,12 @@ struct Compiled {
 /// An invalid dialect setting, with its key and the reason.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("invalid {member} = {value:?}: {why}")]
-pub struct InvalidDialectSetting {
+pub(crate) struct InvalidDialectSetting {
     /// The key in the dialect file.
-    pub member: &'static str,
-    pub value: String,
+    pub(crate) member: &'static str,
+    pub(crate) value: String,
     /// The requirement that the value violates.
-    pub why: &'static str,
+    pub(crate) why: &'static str,
 }
 
 impl Dialect {

@@ -55,7 +55,7 @@ impl<T, W> Deref for Recorded<T, W> {
 
 /// How to resume a step that is recorded as started but is not running.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Resume {
+pub(crate) enum Resume {
     /// Run the step, possibly for a second time.
     Run,
     /// Probe the node first.
@@ -74,7 +74,7 @@ pub(crate) fn resume_action(work: &Work) -> Resume {
 
 /// How to continue after probing the node for an interrupted step.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub enum AfterProbe<D> {
+pub(crate) enum AfterProbe<D> {
     /// The step has had no effect yet, so run it.
     Run,
     /// The step has completed, so continue with the next one.

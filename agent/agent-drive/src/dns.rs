@@ -82,7 +82,7 @@ async fn resolve_with_libc(name: &str) -> io::Result<Resolved> {
 
 /// [`lookup`] as the resolver of a `reqwest` client.
 #[derive(Debug, Clone, Copy)]
-pub struct Resolver;
+pub(crate) struct Resolver;
 
 impl Resolve for Resolver {
     fn resolve(&self, name: Name) -> Resolving {

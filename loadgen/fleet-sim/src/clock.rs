@@ -14,7 +14,7 @@ const NEAR_MS: u64 = 250;
 
 /// The current virtual time and the queue of future events.
 #[derive(Debug, Clone)]
-pub struct VirtualClock<T> {
+pub(crate) struct VirtualClock<T> {
     now: Monotonic,
     /// Most events are requests in flight, of which there are few at a time. They bypass the large
     /// heap of all agents' timers.
@@ -76,18 +76,18 @@ impl<T> Default for VirtualClock<T> {
 }
 
 impl<T> VirtualClock<T> {
-    pub fn now(&self) -> Monotonic {
+    pub(crate) fn now(&self) -> Monotonic {
         self.now
     }
 
     /// The time of the next event, if there is one.
-    pub fn next_at(&self) -> Option<Monotonic> {
+    pub(crate) fn next_at(&self) -> Option<Monotonic> {
         self.near.peek().max(self.far.peek()).map(QueuedEvent::at)
     }
 
     /// Schedules an event. A time in the past means now, after all events that are already
     /// scheduled for now.
-    pub fn schedule(&mut self, at: Monotonic, event: T) {
+    pub(crate) fn schedule(&mut self, at: Monotonic, event: T) {
         let at_ms = at.max(self.now).as_ms();
         let order = u128::from(at_ms) << 64 | u128::from(self.scheduled);
         self.scheduled += 1;

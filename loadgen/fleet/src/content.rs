@@ -136,7 +136,7 @@ struct AgentHistory {
 
 /// The parts of a response that were not checked before. Most syncs have none.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct NewContent {
+pub(crate) struct NewContent {
     pub(crate) document: bool,
     operation: bool,
 }

@@ -143,7 +143,7 @@ pub struct Program {
 
 /// A handle for sending commands to a worker.
 #[derive(Debug)]
-pub enum WorkerHandle<W> {
+pub(crate) enum WorkerHandle<W> {
     /// The worker runs in this process.
     Here(W),
     /// The worker runs in a subprocess.
@@ -152,7 +152,7 @@ pub enum WorkerHandle<W> {
 
 /// A worker's process.
 #[derive(Debug)]
-pub struct WorkerProcess {
+pub(crate) struct WorkerProcess {
     label: String,
     process: Child,
     commands: ChildStdin,
@@ -163,7 +163,7 @@ pub struct WorkerProcess {
 
 impl<W> WorkerHandle<W> {
     /// Sends a command, and waits for its response.
-    pub async fn send<C: Command<W>>(&mut self, command: C) -> Result<C::Response, WorkerLost>
+    pub(crate) async fn send<C: Command<W>>(&mut self, command: C) -> Result<C::Response, WorkerLost>
     where
         W: Service<Commands: From<C>>,
     {
@@ -174,7 +174,7 @@ impl<W> WorkerHandle<W> {
     }
 
     /// The resource usage of the worker's subprocess, or `None` for an in-process worker.
-    pub async fn process(&mut self, count_files: bool) -> Result<Option<ProcessUsage>, WorkerLost> {
+    pub(crate) async fn process(&mut self, count_files: bool) -> Result<Option<ProcessUsage>, WorkerLost> {
         match self {
             Self::Here(_) => Ok(None),
             Self::There(process) => process
@@ -186,7 +186,7 @@ impl<W> WorkerHandle<W> {
 
     /// Stops the worker. A subprocess is waited for, so that external tools attribute its resource
     /// usage to the run.
-    pub async fn end(self) {
+    pub(crate) async fn end(self) {
         if let Self::There(worker) = self {
             let WorkerProcess {
                 mut process,
@@ -237,7 +237,7 @@ fn environment(shards: usize, cores: usize) -> Vec<(&'static str, String)> {
 
 impl WorkerProcess {
     /// Starts the worker of shard `number`, which is one of `shards` on this machine.
-    pub async fn launch<S: Service>(
+    pub(crate) async fn launch<S: Service>(
         program: &Program,
         (number, shards): (usize, usize),
         setup: &S::Setup,

@@ -23,7 +23,7 @@ pub type Secrets = Vec<(String, Option<String>)>;
 
 /// The decrypted new content of a response.
 #[derive(Default)]
-pub struct DecryptedContent {
+pub(crate) struct DecryptedContent {
     pub(super) enrollment: Option<Secrets>,
     pub(super) document: Option<DecryptedDocument>,
     pub(super) operation: Option<DecryptedOffer>,
@@ -49,7 +49,7 @@ pub(super) struct DecryptedOffer {
 impl NewContent {
     /// Decrypts these parts of `body`. It is separate from the check so that it can run outside the
     /// collector's lock.
-    pub fn open(self, body: &ResponseBody, opener: Opener<'_>) -> DecryptedContent {
+    pub(crate) fn open(self, body: &ResponseBody, opener: Opener<'_>) -> DecryptedContent {
         match body {
             ResponseBody::Enroll(response) => {
                 let values = response.sealed_values().into_iter();

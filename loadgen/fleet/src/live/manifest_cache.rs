@@ -34,12 +34,12 @@ impl ManifestCache {
 /// A simulated node's connection to the portal. It applies network partitions, and deduplicates
 /// manifests.
 #[derive(Debug)]
-pub struct CachingPortal {
-    pub portal: HttpPortal<Node, AgentRecorder>,
+pub(crate) struct CachingPortal {
+    pub(crate) portal: HttpPortal<Node, AgentRecorder>,
     /// The node that sends the requests.
-    pub node: Node,
+    pub(crate) node: Node,
     /// The manifest cache.
-    pub manifest_cache: ManifestCache,
+    pub(crate) manifest_cache: ManifestCache,
 }
 
 impl Portal<Agent> for CachingPortal {

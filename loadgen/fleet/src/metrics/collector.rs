@@ -71,21 +71,21 @@ use crate::metrics::sites::SiteStatus;
 
 /// Collects the metrics of one part of a fleet.
 #[derive(Debug, Clone)]
-pub struct MetricsCollector {
+pub(crate) struct MetricsCollector {
     /// Request counters and histograms.
-    pub recorder: Recorder,
+    pub(crate) recorder: Recorder,
     /// Fleet statistics so far. [`Self::close`] adds those that are only known at the end.
-    pub fleet: Fleet,
+    pub(crate) fleet: Fleet,
     /// The current number of agents in each state.
-    pub gauges: ByLabel<Gauge, u64>,
+    pub(crate) gauges: ByLabel<Gauge, u64>,
     /// The operations that agents accepted, with their state at the agent.
-    pub operations: BTreeMap<OperationId, AcceptedOperation>,
+    pub(crate) operations: BTreeMap<OperationId, AcceptedOperation>,
     /// The problems that agents reported, such as failed operations and rejected documents.
-    pub complaints: AgentProblems,
+    pub(crate) complaints: AgentProblems,
     /// The invariant checkers, which observe every agent's events.
-    pub referees: InvariantCheckers,
-    pub content: Checker,
-    pub evidence: Store,
+    pub(crate) referees: InvariantCheckers,
+    pub(crate) content: Checker,
+    pub(crate) evidence: Store,
     has_release_keys: bool,
     agents: Vec<AgentState>,
     /// Each agent's handle to the invariant checkers.
@@ -93,8 +93,8 @@ pub struct MetricsCollector {
     window: Window,
     /// The time before which no wait for a document counts.
     convergence_from: Micros,
-    pub traffic: Traffic,
-    pub clients: Clients,
+    pub(crate) traffic: Traffic,
+    pub(crate) clients: Clients,
     breakdown: BreakdownRecorder,
     sent: SentRecorder,
     in_flight: InFlight,
@@ -108,7 +108,7 @@ pub struct MetricsCollector {
     stored_agents: BTreeMap<String, u64>,
     /// The IDs of the requests in flight, by agent.
     pub(crate) traces: BTreeMap<usize, RequestTrace>,
-    pub request_log: RequestLog,
+    pub(crate) request_log: RequestLog,
     /// Shared, so that the copy for the final report does not double their memory.
     histories: Arc<Histories>,
     /// The index and the formatted history of the agent that the dashboard follows.
@@ -129,10 +129,10 @@ pub(crate) struct CopyBuffer(Vec<AgentState>);
 
 /// An operation that an agent has accepted.
 #[derive(Debug, Clone)]
-pub struct AcceptedOperation {
-    pub kind: OperationKind,
+pub(crate) struct AcceptedOperation {
+    pub(crate) kind: OperationKind,
     /// The operation's state at the agent.
-    pub end: OperationEnd,
+    pub(crate) end: OperationEnd,
     /// When the operation entered that state.
     since: Micros,
     /// When a process first reported it as finished, which can precede its final event.
@@ -145,7 +145,7 @@ impl MetricsCollector {
     /// Creates an empty collector. It measures the requests that are due in `window` and in each of
     /// `excerpts`, and the recovery after each time in `recoveries`. It names the agents that meet
     /// a condition in `violation_conditions`.
-    pub fn new(
+    pub(crate) fn new(
         window: Window,
         excerpts: impl IntoIterator<Item = Window>,
         recoveries: impl IntoIterator<Item = Micros>,
@@ -198,7 +198,7 @@ impl MetricsCollector {
     }
 
     /// An empty collector for a scenario, limited to one population if `scope` names it.
-    pub fn for_scenario(scenario: &Scenario, scope: Option<&str>, context: Context) -> Self {
+    pub(crate) fn for_scenario(scenario: &Scenario, scope: Option<&str>, context: Context) -> Self {
         let mut collector = Self {
             scope: scope.map(str::to_owned),
             intent: Intent::from_scenario(scenario),
@@ -301,7 +301,7 @@ impl MetricsCollector {
 
     /// Registers an agent that has not started yet, and returns its index. The caller numbers the
     /// clusters.
-    pub fn register(
+    pub(crate) fn register(
         &mut self,
         cluster: ClusterId,
         node: NodeName,
@@ -376,12 +376,12 @@ impl MetricsCollector {
     }
 
     /// The agent's ID, if it has enrolled.
-    pub fn identity(&self, index: usize) -> Option<AgentId> {
+    pub(crate) fn identity(&self, index: usize) -> Option<AgentId> {
         self.agents[index].identity.clone()
     }
 
     /// The IDs of all agents that have enrolled.
-    pub fn identities(&self) -> impl Iterator<Item = &AgentId> {
+    pub(crate) fn identities(&self) -> impl Iterator<Item = &AgentId> {
         self.indexed_identities().map(|(identity, _)| identity)
     }
 
@@ -394,12 +394,12 @@ impl MetricsCollector {
     }
 
     /// The agent's cluster and node name.
-    pub fn name(&self, index: usize) -> AgentName {
+    pub(crate) fn name(&self, index: usize) -> AgentName {
         self.agents[index].name()
     }
 
     /// Whether the agent has started. Before that, a power cut does not affect its node.
-    pub fn has_begun(&self, index: usize) -> bool {
+    pub(crate) fn has_begun(&self, index: usize) -> bool {
         self.agents[index].state != Gauge::Waiting
     }
 }

@@ -24,19 +24,19 @@ use crate::metrics::sum::ShardReport;
 use crate::usage;
 
 /// The final report of one part of a fleet and its portal.
-pub struct PartReport {
-    pub shard: ShardReport,
+pub(crate) struct PartReport {
+    pub(crate) shard: ShardReport,
     /// Statistics of the operations that the timeline queued for this part.
-    pub operations: Fleet,
+    pub(crate) operations: Fleet,
     /// The counters of the part's embedded portal.
-    pub portal: Option<PortalCounters>,
+    pub(crate) portal: Option<PortalCounters>,
     /// The CPU time of that portal in microseconds, if it has its own threads.
-    pub portal_cpu_us: Option<u64>,
+    pub(crate) portal_cpu_us: Option<u64>,
     /// The status of each timeline step in this part. Empty if all parts share one timeline.
-    pub timeline: Vec<Step>,
-    pub notes: Vec<String>,
-    pub unchecked_content: bool,
-    pub details: Details,
+    pub(crate) timeline: Vec<Step>,
+    pub(crate) notes: Vec<String>,
+    pub(crate) unchecked_content: bool,
+    pub(crate) details: Details,
 }
 
 /// How often to check whether all agents have stopped.
@@ -106,7 +106,7 @@ pub fn redacted_tags(tags: &BTreeMap<String, String>) -> BTreeMap<String, String
 }
 
 /// Builds the result of a run from its parts, which may be added in any order.
-pub struct ResultMerger {
+pub(crate) struct ResultMerger {
     /// Has no metrics or statistics until [`Self::finish`] fills them in.
     pub(crate) result: RunResult,
     recorded: RequestMetrics,
@@ -118,7 +118,7 @@ pub struct ResultMerger {
 
 impl ResultMerger {
     /// Starts from a result that has no parts yet.
-    pub fn new(result: RunResult) -> Self {
+    pub(crate) fn new(result: RunResult) -> Self {
         Self {
             result,
             recorded: RequestMetrics::default(),
@@ -128,7 +128,7 @@ impl ResultMerger {
         }
     }
 
-    pub fn add(&mut self, part: PartReport) {
+    pub(crate) fn add(&mut self, part: PartReport) {
         let PartReport {
             shard,
             operations,
@@ -162,7 +162,7 @@ impl ResultMerger {
     }
 
     /// Completes the result, after all parts have been added.
-    pub fn finish(mut self) -> RunResult {
+    pub(crate) fn finish(mut self) -> RunResult {
         self.result.fill(self.recorded, self.fleet);
         let attribution = Attribution::of(&self.result);
         let mut found: Vec<_> = self.problems.notes(Some(&attribution)).collect();

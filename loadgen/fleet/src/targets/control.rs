@@ -33,7 +33,7 @@ pub type ControlResult<T = ()> = Result<T, ControlError>;
     async_fn_in_trait,
     reason = "only this workspace uses it, with concrete types"
 )]
-pub trait PortalControl {
+pub(crate) trait PortalControl {
     async fn set_documents(
         &mut self,
         request: SetClusterDocuments,

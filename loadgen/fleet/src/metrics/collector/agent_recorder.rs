@@ -21,7 +21,7 @@ use super::{MetricsCollector, lock, run_time};
 
 /// One live agent's handle to its collector. It implements the agent's `Meter` and `Watch`.
 #[derive(Debug, Clone)]
-pub struct AgentRecorder {
+pub(crate) struct AgentRecorder {
     collector: Arc<Mutex<MetricsCollector>>,
     index: usize,
     clock: SystemClock,
@@ -43,7 +43,7 @@ struct BodyBytes {
 
 impl AgentRecorder {
     /// Creates the recorder for the agent at `index` in `collector`.
-    pub fn new(collector: &Arc<Mutex<MetricsCollector>>, index: usize, clock: SystemClock) -> Self {
+    pub(crate) fn new(collector: &Arc<Mutex<MetricsCollector>>, index: usize, clock: SystemClock) -> Self {
         Self {
             collector: Arc::clone(collector),
             index,
@@ -71,7 +71,7 @@ impl AgentRecorder {
     }
 
     /// Updates the collector; `update` also gets the agent's index and the current time.
-    pub fn record(&self, update: impl FnOnce(&mut MetricsCollector, usize, Micros)) {
+    pub(crate) fn record(&self, update: impl FnOnce(&mut MetricsCollector, usize, Micros)) {
         update(
             &mut self.collector(),
             self.index,

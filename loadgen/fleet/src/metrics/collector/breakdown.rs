@@ -36,7 +36,7 @@ impl MetricsCollector {
             self.breakdown.sources.record_connection(times, call.ended);
         }
     }
-    pub fn breakdown(&self) -> Breakdown {
+    pub(crate) fn breakdown(&self) -> Breakdown {
         let mut breakdown = self.breakdown.sources.clone();
         for pace in &self.breakdown.paces {
             breakdown.record_agent(*pace);

@@ -15,7 +15,7 @@ use super::{AcceptedOperation, MetricsCollector};
 
 impl MetricsCollector {
     /// Computes the statistics that are only known after all agents have stopped.
-    pub fn close(&mut self, at: Micros) {
+    pub(crate) fn close(&mut self, at: Micros) {
         for index in 0..self.agents.len() {
             self.list_pending_error(index);
             self.stop_expecting_syncs(index, at);

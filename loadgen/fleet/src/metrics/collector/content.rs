@@ -79,7 +79,7 @@ impl MetricsCollector {
 
     /// Records that the portal has confirmed the revocation of these agents, which may belong to
     /// other collectors.
-    pub fn revoked(&mut self, identities: &BTreeSet<AgentId>, at: Micros) {
+    pub(crate) fn revoked(&mut self, identities: &BTreeSet<AgentId>, at: Micros) {
         for index in 0..self.agents.len() {
             let identity = self.agents[index].identity.as_ref();
             if identity.is_some_and(|it| identities.contains(it)) {

@@ -85,7 +85,7 @@ impl MetricsCollector {
     }
 
     /// The sum of the collectors' current values.
-    pub fn export(collectors: &[Arc<Mutex<Self>>]) -> Exposition {
+    pub(crate) fn export(collectors: &[Arc<Mutex<Self>>]) -> Exposition {
         let mut total = Exposition::default();
         // The counters are hundreds of series, each of which is found by its labels. Summing them
         // first does that only once.

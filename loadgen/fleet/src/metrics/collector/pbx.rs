@@ -19,13 +19,13 @@ use super::{AcceptedOperation, MetricsCollector, run_time};
 
 impl MetricsCollector {
     /// Records that the agent's engine boots from `durable`.
-    pub fn boot(&mut self, index: usize, now: Now, durable: &Durable) {
+    pub(crate) fn boot(&mut self, index: usize, now: Now, durable: &Durable) {
         self.handle_boot(index, durable, run_time(now.monotonic));
         self.checker_handles[index].boot(now, durable, &mut self.referees);
     }
 
     /// Records an input before the engine handles it.
-    pub fn on_input(&mut self, index: usize, now: Now, input: &Input<Agent>) {
+    pub(crate) fn on_input(&mut self, index: usize, now: Now, input: &Input<Agent>) {
         if let Input::Reply(_, Ok(Reply::Done(response))) = input {
             self.handle_response(index, response, run_time(now.monotonic));
         }
@@ -35,12 +35,12 @@ impl MetricsCollector {
         self.effects.on_input(index, input);
         self.checker_handles[index].on_input(now, input, &mut self.referees);
     }
-    pub fn on_datastore(&mut self, index: usize, now: Now, event: DatastoreEvent) {
+    pub(crate) fn on_datastore(&mut self, index: usize, now: Now, event: DatastoreEvent) {
         self.checker_handles[index].on_datastore(now, event, &mut self.referees);
     }
 
     /// Records an action that the engine requested.
-    pub fn on_action(&mut self, index: usize, now: Now, action: &Action<Agent>) {
+    pub(crate) fn on_action(&mut self, index: usize, now: Now, action: &Action<Agent>) {
         match action {
             Action::Call(_, call) => self.handle_request(index, &call.request, now.monotonic),
             Action::Note(event) => self.handle_log_event(index, event, run_time(now.monotonic)),
@@ -56,7 +56,7 @@ impl MetricsCollector {
     }
 
     /// Records the engine's next wake-up.
-    pub fn wake(&mut self, index: usize, now: Now, wake: Option<Wake>) {
+    pub(crate) fn wake(&mut self, index: usize, now: Now, wake: Option<Wake>) {
         self.handle_wake(index, wake);
         self.checker_handles[index].wake(now, wake, &mut self.referees);
     }

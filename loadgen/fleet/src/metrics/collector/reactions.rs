@@ -345,7 +345,7 @@ impl MetricsCollector {
 
     /// The reactions up to `at`. Unless `is_final`, an agent with a request in flight may have
     /// reacted already.
-    pub fn reactions(&self, at: Micros, is_final: bool) -> Vec<Reactions> {
+    pub(crate) fn reactions(&self, at: Micros, is_final: bool) -> Vec<Reactions> {
         let at = at.min(self.window.until);
         let observe = |index: usize| {
             let agent = &self.agents[index];

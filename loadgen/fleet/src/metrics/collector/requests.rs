@@ -20,7 +20,7 @@ use crate::metrics::GRACE;
 
 impl MetricsCollector {
     /// Records the start of a request.
-    pub fn started(&mut self, index: usize, endpoint: Endpoint, at: Micros) {
+    pub(crate) fn started(&mut self, index: usize, endpoint: Endpoint, at: Micros) {
         self.list_pending_error(index);
         let agent = &mut self.agents[index];
         agent.interference = Interference::default();
@@ -32,7 +32,7 @@ impl MetricsCollector {
     }
 
     /// Records the end of a request.
-    pub fn ended(&mut self, index: usize, call: &Sample) {
+    pub(crate) fn ended(&mut self, index: usize, call: &Sample) {
         // A request that is aborted after the whole grace period counts as a timeout, so that the
         // end of the run cannot hide a slow or silent target.
         let exceeded_grace = call.outcome == Outcome::Aborted

@@ -130,7 +130,7 @@ impl MetricsCollector {
     }
 
     /// Sets the population of the agent that was registered last.
-    pub fn set_population(&mut self, index: usize, name: &str) {
+    pub(crate) fn set_population(&mut self, index: usize, name: &str) {
         self.sent.set_population(index, name);
         self.effects.set_population(index, name);
         self.reactions.register(index, name);
@@ -140,10 +140,10 @@ impl MetricsCollector {
     pub(crate) fn count_stored_agent(&mut self, population: &str) {
         *self.stored_agents.entry(population.to_owned()).or_default() += 1;
     }
-    pub fn wrong_responses(&self) -> WrongResponses {
+    pub(crate) fn wrong_responses(&self) -> WrongResponses {
         self.sent.wrong_responses()
     }
-    pub fn waiting(&self, now: Micros) -> Waiting {
+    pub(crate) fn waiting(&self, now: Micros) -> Waiting {
         self.in_flight.waiting(now)
     }
 

@@ -95,7 +95,7 @@ impl MetricsCollector {
         let previous = std::mem::replace(&mut self.agents[index].connected, connected);
         adjust_gauge(&mut self.gauges[Gauge::Connected], previous, connected);
     }
-    pub fn is_in_flight(&self, index: usize) -> bool {
+    pub(crate) fn is_in_flight(&self, index: usize) -> bool {
         self.agents[index].in_flight
     }
 

@@ -10,7 +10,7 @@ use super::MetricsCollector;
 
 impl MetricsCollector {
     /// The version in the agent's latest request.
-    pub fn version(&self, index: usize) -> Option<String> {
+    pub(crate) fn version(&self, index: usize) -> Option<String> {
         self.histories.version(index).map(ToString::to_string)
     }
 
@@ -26,7 +26,7 @@ impl MetricsCollector {
     }
 
     /// Selects the one agent whose history [`Self::followed`] returns.
-    pub fn follow(&mut self, target: Option<(usize, AgentName)>) {
+    pub(crate) fn follow(&mut self, target: Option<(usize, AgentName)>) {
         self.followed = target.map(|(index, name)| {
             let events = VecDeque::new();
             let mut log = AgentLog { name, events };
@@ -38,18 +38,18 @@ impl MetricsCollector {
     }
 
     /// The history of the followed agent.
-    pub fn followed(&self) -> Option<&AgentLog> {
+    pub(crate) fn followed(&self) -> Option<&AgentLog> {
         self.followed.as_ref().map(|(_, log)| log)
     }
 
     /// The agent's state, and the reason if it is idle.
-    pub fn state(&self, index: usize) -> (Gauge, Option<IdleWhy>) {
+    pub(crate) fn state(&self, index: usize) -> (Gauge, Option<IdleWhy>) {
         let agent = &self.agents[index];
         (agent.state, agent.idle)
     }
 
     /// The agent's row in the dashboard.
-    pub fn row(&self, index: usize, clock_offset_ms: i64, at: Micros) -> AgentRow {
+    pub(crate) fn row(&self, index: usize, clock_offset_ms: i64, at: Micros) -> AgentRow {
         let agent = &self.agents[index];
         AgentRow {
             name: agent.name(),

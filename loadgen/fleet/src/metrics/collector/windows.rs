@@ -10,7 +10,7 @@ use super::agent::SyncCoverage;
 impl MetricsCollector {
     /// Discards the statistics of the previous measurement window. With `after_outage`, recovery is
     /// measured from its start.
-    pub fn restart_window(&mut self, window: Window, after_outage: bool) {
+    pub(crate) fn restart_window(&mut self, window: Window, after_outage: bool) {
         self.window = window;
         self.recorder.restart_window(window);
         self.cohorts
@@ -31,7 +31,7 @@ impl MetricsCollector {
     }
 
     /// Moves the end of the measurement window.
-    pub fn end_window(&mut self, until: Micros) {
+    pub(crate) fn end_window(&mut self, until: Micros) {
         self.window.until = until;
         self.recorder.end_window(until);
         self.cohorts.iter_mut().for_each(|it| it.end_window(until));
@@ -46,7 +46,7 @@ impl MetricsCollector {
     }
 
     /// Takes an agent out of all fleet statistics until it boots again.
-    pub fn pause(&mut self, index: usize, at: Micros) {
+    pub(crate) fn pause(&mut self, index: usize, at: Micros) {
         self.set_state(index, Gauge::Waiting, at);
         self.end_gap(index, at, None);
         self.set_enrolled(index, false);
