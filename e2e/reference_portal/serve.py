@@ -97,7 +97,7 @@ def serve_json(
 
     class Handler(BaseHTTPRequestHandler):
         protocol_version = "HTTP/1.1"
-        disable_nagle_algorithm = True
+        disable_nagle_algorithm = listener.family != socket.AF_UNIX
         wbufsize = -1  # One write for each response.
 
         def handle(self) -> None:

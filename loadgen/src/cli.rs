@@ -305,6 +305,9 @@ pub(crate) struct LiveRunOptions {
     pub suite: SuiteArgs,
     #[command(flatten)]
     pub faults: FaultOptions,
+    /// Number of a suite's runs that go side by side, each with its own mock portal.
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=256), help_heading = heading::SCENARIO)]
+    pub jobs: u16,
     /// Stop as soon as the run can no longer pass.
     #[arg(long, env = "LOADGEN_ABORT_ON_FAILURE", value_parser = yes_or_no(), help_heading = heading::SCENARIO)]
     pub abort_on_failure: bool,
@@ -365,7 +368,7 @@ pub(crate) struct SimOptions {
     #[command(flatten)]
     pub faults: FaultOptions,
     /// Run once for each seed in this inclusive range, and print a command that repeats each
-    /// failure.
+    /// failure. In a suite, every run gets every seed.
     #[arg(long, value_name = "A..B", conflicts_with = "trace")]
     pub seeds: Option<Seeds>,
     /// How messages travel between agents and portal. More realistic modes are slower.

@@ -4,10 +4,11 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
+use clap::ValueEnum;
 use fleet_cli::Usage;
 use fleet_cli::options::yes_or_no;
+use fleet_cli::output::print_wrapped_line;
 use fleet_cli::output::{one_line, print_diagnostic, print_line};
-use fleet_cli::run::print_verdict;
 use report::compare::{
     BaselineComparison, ComparedRun, Difference, Limits, LoadComparison, Statistic,
 };
@@ -21,6 +22,7 @@ pub(crate) const EXAMPLES: &str = "\
 Examples:
   loadgen compare before after
   loadgen compare before after --threshold 20
+  loadgen compare before after --threshold 20 --format markdown >> \"$GITHUB_STEP_SUMMARY\"
   loadgen compare baselines/*.json after --threshold 40 --min-change 5ms --fail-on p1,errors
 
 Exit codes:
@@ -49,9 +51,20 @@ pub(crate) struct Options {
     /// default is all but p1, which varies least on a shared machine.
     #[arg(long, value_name = "LIST", value_parser = statistic, value_delimiter = ',', requires = "threshold", env = "LOADGEN_FAIL_ON")]
     fail_on: Vec<Statistic>,
+    /// Print the comparison as plain text, or as Markdown for a pull request.
+    #[arg(long, value_enum, default_value_t, conflicts_with = "json")]
+    format: Format,
     /// Print JSON.
     #[arg(long, env = "LOADGEN_JSON", value_parser = yes_or_no())]
     json: bool,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, ValueEnum)]
+enum Format {
+    #[default]
+    Text,
+    #[value(alias = "md")]
+    Markdown,
 }
 
 pub(crate) fn percent(text: &str) -> Result<f64, &'static str> {
@@ -115,10 +128,10 @@ pub(crate) fn compare(options: &Options) -> Result<Exit, Usage> {
         output["candidate_verdict"] = json!(result.verdict);
         print_line(&output.to_string());
     } else {
-        print(&compared);
+        let mut remarks = Vec::new();
         if !unjudged.is_empty() && decision.as_ref().is_some_and(|it| it.exit == Exit::Passed) {
             let rows = unjudged.join(", ");
-            print_line(&format!(
+            remarks.push(format!(
                 "not judged, because noise could hide a regression: {rows}"
             ));
         }
@@ -126,9 +139,15 @@ pub(crate) fn compare(options: &Options) -> Result<Exit, Usage> {
         if lost_pass.is_some() {
             let conclusion = result.details.conclusion.as_ref();
             let reason = conclusion.map_or(&result.reason, |it| &it.sentence);
-            print_line(&format!("candidate: {reason}"));
+            remarks.push(format!("candidate: {reason}"));
         }
-        print_last_line(decision.as_ref(), lost_pass);
+        // Without `--threshold` there is no verdict, so only a lost pass is printed.
+        let verdict = decision.as_ref().and_then(Decision::line);
+        let last_line = verdict
+            .into_iter()
+            .chain(lost_pass)
+            .reduce(|one, other| format!("{one}; {other}"));
+        print(options.format, &compared, &remarks, last_line.as_deref());
     }
     Ok(decision.map_or(Exit::Passed, |it| it.exit))
 }
@@ -151,19 +170,6 @@ fn lost_pass(baselines: &[Verdict], candidate: Verdict) -> Option<String> {
     Some(format!("{subject} passed, but the candidate {outcome}"))
 }
 
-/// Without `--threshold` there is no verdict, so only a lost pass is printed.
-fn print_last_line(decision: Option<&Decision>, lost_pass: Option<String>) {
-    match (decision, lost_pass) {
-        (Some(decision), Some(lost_pass)) => print_verdict(&Decision {
-            exit: decision.exit,
-            reason: format!("{}; {lost_pass}", decision.reason),
-        }),
-        (Some(decision), None) => print_verdict(decision),
-        (None, Some(lost_pass)) => print_line(&lost_pass),
-        (None, None) => {}
-    }
-}
-
 pub(crate) fn compare_load(baseline: &RunInfo, candidate: &RunInfo) -> LoadComparison {
     match load_differences(baseline, candidate) {
         Ok(parts) => LoadComparison::Differences(parts),
@@ -171,72 +177,21 @@ pub(crate) fn compare_load(baseline: &RunInfo, candidate: &RunInfo) -> LoadCompa
     }
 }
 
-fn print(compared: &BaselineComparison) {
-    let comparison = &compared.comparison;
-    for reason in &comparison.incomparable {
-        print_diagnostic(&one_line(&format!(
-            "warning: the runs are not comparable: {reason}"
-        )));
+fn print(
+    format: Format,
+    compared: &BaselineComparison,
+    remarks: &[String],
+    last_line: Option<&str>,
+) {
+    if format == Format::Markdown {
+        let page = compared.markdown(last_line.unwrap_or("Comparison with the baseline"), remarks);
+        return page.lines().for_each(print_line);
     }
-    for warning in &comparison.warnings {
-        print_diagnostic(&one_line(&format!("warning: {warning}")));
+    for warning in compared.warnings() {
+        print_diagnostic(&one_line(&warning));
     }
-    let has_ranges = compared.baselines > 1;
-    HEADINGS.print(has_ranges);
-    for (index, row) in comparison.rows.iter().enumerate() {
-        let [lowest, highest] = compared.ranges[index];
-        let [baseline_mark, candidate_mark] =
-            compared.approximate[index].map(|is_approximate| if is_approximate { "~" } else { "" });
-        let change = if row.statistic == "errors" {
-            format!("{:+.1} pp", row.change)
-        } else if row.change.is_finite() {
-            format!("{:+.1} %", row.change)
-        } else {
-            "from 0".to_owned()
-        };
-        let line = TableLine {
-            endpoint: row.endpoint.label(),
-            statistic: row.statistic,
-            baseline: &format!("{baseline_mark}{}", row.baseline),
-            candidate: &format!("{candidate_mark}{}", row.candidate),
-            change: &change,
-            assessment: row.assessment.label(),
-            range: &format!("{lowest} to {highest}"),
-        };
-        line.print(has_ranges);
+    for line in compared.lines().iter().chain(remarks) {
+        print_line(line);
     }
-}
-
-struct TableLine<'a> {
-    endpoint: &'a str,
-    statistic: &'a str,
-    baseline: &'a str,
-    candidate: &'a str,
-    change: &'a str,
-    assessment: &'a str,
-    range: &'a str,
-}
-
-const HEADINGS: TableLine<'static> = TableLine {
-    endpoint: "endpoint",
-    statistic: "statistic",
-    baseline: "baseline",
-    candidate: "candidate",
-    change: "change",
-    assessment: "assessment",
-    range: "range of baselines",
-};
-
-impl TableLine<'_> {
-    fn print(&self, has_range: bool) {
-        let assessment = if has_range {
-            format!("{:<17}{}", self.assessment, self.range)
-        } else {
-            self.assessment.to_owned()
-        };
-        print_line(&format!(
-            "{:<11}{:<11}{:>10}{:>11}{:>12}  {assessment}",
-            self.endpoint, self.statistic, self.baseline, self.candidate, self.change
-        ));
-    }
+    last_line.into_iter().for_each(print_wrapped_line);
 }

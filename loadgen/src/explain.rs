@@ -203,10 +203,11 @@ fn load(scenario: &Scenario, forecast: &Forecast) -> Vec<String> {
             window.until
         ),
         format!(
-            "nodes power on within {}, peaking at {} per second at {}; each agent starts after its node boots",
+            "nodes power on within {}, peaking at {} per second at {}; each agent starts after its node has booted for {} (node.boot_time)",
             Micros((arrival.seconds * 1e6) as u64),
             grouped(arrival.peak_per_second),
-            Micros::from_seconds(arrival.peak_at_second)
+            Micros::from_seconds(arrival.peak_at_second),
+            scenario.boot_time_text()
         ),
         format!(
             "during ramp-up, requests peak at about {}",

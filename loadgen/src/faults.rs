@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use fleet::outlook;
+use results::run::{CommandRun, CommandStatus};
 use results::run::{Step, StepStatus};
 use results::{Micros, RunResult};
 use scenario::Scenario;
@@ -29,6 +30,7 @@ pub(crate) fn outline(scenario: &Scenario) -> tui::Outline {
         | Action::Clear(_)
         | Action::Crash { .. }
         | Action::ResetPortal
+        | Action::Command(_)
         | Action::RestartPortal { .. } => false,
     };
     let entries = scenario.timeline.iter().enumerate();
@@ -87,6 +89,7 @@ impl FaultTracker {
             };
             let name = match &entry.action {
                 Action::Inject(injection) => injection.rule.name.clone(),
+                Action::Command(name) => format!("command {}", entry.name.as_ref().unwrap_or(name)),
                 action => action.text(),
             };
             steps.insert((name, at), FaultStep { index, took_effect });
@@ -116,6 +119,14 @@ impl FaultTracker {
                         fault.step = Some(index);
                         None
                     }
+                    Action::Command(_) => {
+                        let command = CommandRun::all_in(&timeline[index..=index]).next()?;
+                        fault.effect = command.to_string().replace('`', "");
+                        fault.summary.clone_from(&fault.name);
+                        fault.has_unknown_end = command.status == CommandStatus::Running;
+                        fault.step = Some(index);
+                        None
+                    }
                     _ => None,
                 },
                 None => profile.iter().find(|it| it.rule.name == fault.name),
@@ -125,7 +136,7 @@ impl FaultTracker {
                 fault.effect = injection.rule.description().replace('`', "");
                 fault.summary = injection.rule.summary().replace('`', "");
                 fault.agents = self.selected_agents(injection);
-                fault.is_estimate = injection.rule.when.share.is_some();
+                fault.is_estimate = injection.rule.is_share_by_chance();
             }
             Some(fault)
         };
@@ -199,7 +210,7 @@ mod tests {
             details.collect::<Vec<_>>(),
             [
                 ("old", 40.0, Some(11), false, Some(0)),
-                ("dark", 50.0, Some(10), true, Some(1)),
+                ("dark", 50.0, Some(10), false, Some(1)),
             ]
         );
     }

@@ -93,10 +93,11 @@ fn run(mut options: RunOptions, goal: Goal, program: Program) -> Result<Exit, Us
         .job
         .into_options(|| run_name(&scenario.name, &run_id()));
     let token_command = TokenCommand::default();
-    let (fleet, external) = options.live.into_options(
-        fleet_options(VERSION, COMMIT, program),
-        token_command.clone(),
-    );
+    let base = fleet_options(VERSION, COMMIT, program);
+    let converted = options.live.into_options(base, token_command.clone());
+    let (fleet, external) = converted.map_err(|error| match error {
+        NotStarted::Usage(lines) | NotStarted::Preflight(lines) => Usage(lines.join("\n")),
+    })?;
     let stores_identities = fleet
         .portal
         .as_ref()

@@ -28,6 +28,7 @@ const GROUPS: &[Group] = &[
             "steady",
             "playground",
             "portal-outage",
+            "deploy",
             "clock-skew",
             "storm-426",
         ],
@@ -121,7 +122,7 @@ impl ScenarioSummary {
             .expect("a test finds the group of every shipped scenario");
         Self {
             agents: scenario.agents(),
-            virtual_time: true,
+            virtual_time: scenario.commands().is_empty(),
             duration_seconds: scenario.duration.as_secs_f64(),
             name: scenario.name,
             about: scenario.about,

@@ -75,7 +75,7 @@ pub(crate) fn merge(options: Options) -> Result<Exit, Usage> {
         fleet::live::distributed::merge_shards(shards).map_err(|it| Usage(it.to_string()))?;
     let tags = parse_tags(&options.tags, &result.details.parameters)?;
     result.details.tags.extend(redacted_tags(&tags));
-    let out = match create_result_directory(options.out, &directory_name(&result.run.scenario)) {
+    let out = match create_result_directory(options.out, &result.run.scenario) {
         Ok(out) => out,
         Err(error) => return Ok(not_started(vec![error], options.json)),
     };
@@ -95,9 +95,4 @@ pub(crate) fn replaced_input<'a>(out: &Path, inputs: &'a [PathBuf]) -> Option<&'
             (has_suite && file.starts_with(&out)) || replaced.contains(&Some(file))
         })
     })
-}
-
-/// A result can come from anywhere, so its name must not choose a path.
-pub(crate) fn directory_name(scenario: &str) -> String {
-    scenario.replace(|c: char| !c.is_ascii_alphanumeric() && c != '_', "-")
 }

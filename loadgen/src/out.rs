@@ -7,6 +7,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
 use clap::CommandFactory as _;
+use fleet_cli::PassedRuns;
 use fleet_cli::options::OutputArgs;
 use fleet_cli::reserve_out;
 use fleet_cli::run::not_started;
@@ -25,8 +26,21 @@ pub(crate) fn reserve(command: &Command) -> Option<Exit> {
         Command::Merge(options) => options.output(),
         _ => None,
     }?;
-    let error = reserve_out(Some(out)).err()?;
+    let only_failed = match command {
+        Command::Run(options) => options.suite.only_failed,
+        Command::Sim(options) => options.suite.only_failed,
+        _ => false,
+    };
+    let error = reserve_out(Some(out), passed_runs(only_failed)).err()?;
     Some(not_started(vec![error.to_string()], json))
+}
+
+fn passed_runs(only_failed: bool) -> PassedRuns {
+    if only_failed {
+        PassedRuns::Kept
+    } else {
+        PassedRuns::SetAside
+    }
 }
 
 fn out_and_json(output: &OutputArgs) -> Option<(&Path, bool)> {
@@ -58,7 +72,10 @@ pub(crate) fn set_aside_after_usage_error() {
     };
     if would_store_result {
         // A directory that another run is using has that run's files.
-        let _ = reserve_out(Some(&out));
+        let _ = reserve_out(
+            Some(&out),
+            passed_runs(others.contains(&"--only-failed".into())),
+        );
     }
 }
 

@@ -27,7 +27,6 @@ use fleet_cli::run::{
 };
 use fleet_cli::summary::print_summary;
 use fleet_sim::simulation::Wire;
-use results::run::Unavailable;
 use results::{Decision, Exit, Micros};
 use scenario::{PortalKind, Scenario};
 use tokio::runtime::Runtime;
@@ -104,7 +103,7 @@ pub(crate) fn load(options: &SimOptions, source: &str) -> Result<(Scenario, Vec<
 
 /// The lines to print before a run starts.
 pub(crate) fn warnings(scenario: &Scenario) -> Vec<String> {
-    let obstacles = scenario.obstacles(PortalKind::Embedded, &Unavailable::new());
+    let obstacles = scenario.obstacles(PortalKind::Embedded, &scenario.unavailable_in_simulation());
     let mut lines = obstacles.announcement();
     lines.extend(scenario.tempo_warning().map(|it| format!("warning: {it}")));
     lines

@@ -7,11 +7,13 @@
 //! - `arguments`: the options, and whether they describe a suite.
 //! - `sources`: finds and reads the scenario files.
 //! - `plan`: makes a run for each scenario and combination of values; `names` names them.
+//! - `earlier`: finds the results that `--only-failed` keeps.
 //! - `live` and `virtual_time`: perform the runs.
 //! - `outcome`: what remains of a finished run.
 //! - `ledger`: the suite's directory, rows and last line.
 
 mod arguments;
+mod earlier;
 mod ledger;
 pub(crate) mod live;
 mod names;

@@ -9,6 +9,7 @@ use agent_drive::files::{Durability, replace};
 use agent_drive::secrets::{add_own_path, scrub};
 use fleet_cli::Usage;
 use fleet_cli::reports::{HTML, JUNIT};
+use report::runs::ScenarioFacts;
 use report::runs::{Parsers, Run, RunTable};
 use results::{Exit, SUITE_FILE, Suite, SuiteRun, Verdict};
 use scenario::Scenario;
@@ -208,9 +209,12 @@ impl Reader<'_> {
         }
 
         // The table notes a scenario that this version cannot read, if its text differs.
-        let added_steps = Scenario::of_run(&result.run).map(|it| it.added_step_texts());
+        let facts = Scenario::of_run(&result.run).map(|it| ScenarioFacts {
+            added_steps: it.added_step_texts(),
+            about: it.about,
+        });
         let name = shown.display().to_string();
-        let mut run = Run::of_result(name, &result, &added_steps.unwrap_or_default());
+        let mut run = Run::of_result(name, &result, facts.unwrap_or_default());
 
         let is_run_directory = file.ends_with(fleet_cli::run::RESULT);
         if is_run_directory && file.with_file_name(HTML).is_file() {

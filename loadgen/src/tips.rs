@@ -44,7 +44,14 @@ pub(crate) const TIPS: &[Tip] = &[
         text: "`run`, `sim` and `explain` can add a fault: loadgen run steady --fault 503,at=40s,lasts=10s",
     },
     Tip {
-        guesses: &["-o", "--output", "--summary-export"],
+        guesses: &[
+            "-o",
+            "--output",
+            "--summary-export",
+            "--report",
+            "--junit",
+            "--html",
+        ],
         text: "to write result.json and the reports into a directory: loadgen run steady --out DIR",
     },
     Tip {
@@ -58,6 +65,25 @@ pub(crate) const TIPS: &[Tip] = &[
     Tip {
         guesses: &["-q", "--quiet"],
         text: "for plain lines in place of the dashboard: loadgen run steady --screen off",
+    },
+    Tip {
+        guesses: &["-j", "--jobs", "--parallel", "--workers"],
+        text: "`sim` uses all CPUs; to run a live suite side by side: loadgen run tests/ --jobs 4",
+    },
+    Tip {
+        guesses: &[
+            "--failed",
+            "--last-failed",
+            "--rerun",
+            "--rerun-failed",
+            "--retry",
+            "--retries",
+        ],
+        text: "to repeat the runs of a suite that did not pass: loadgen sim tests/ --out out --only-failed",
+    },
+    Tip {
+        guesses: &["--repeat", "--times"],
+        text: "to repeat a scenario with several seeds: loadgen sim steady --seeds 1..20",
     },
     Tip {
         guesses: &["new", "init"],

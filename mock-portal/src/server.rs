@@ -37,7 +37,7 @@ use crate::latency::Latencies;
 use crate::proxy::{Proxy, Upstream};
 use crate::serve::{self, BindError, ConnectionFaults, Connections, ListenerConfig, Phase};
 use crate::store::{self, Data, DataError, PersistError, Store};
-use crate::tap::Tap;
+use crate::tap::{ConnectionState, Tap};
 use crate::tls::{Certificate, TlsError};
 use crate::wire::{ConnectionTimeouts, Progress};
 use scenario::fault::profile::Profile;
@@ -573,14 +573,18 @@ impl AgentService {
         let service = move |progress: Arc<Progress>| {
             let api = Arc::clone(&api);
             let proxied = proxy.as_ref().map(Proxy::accept);
-            let tap = tap.clone();
+            // The service, and so this `Arc`, lives as long as its connection.
+            let tap = tap.clone().map(|tap| (tap, Arc::new(())));
             service_fn(move |mut request: Request<Incoming>| {
                 let content_length_line = progress.request_begins();
                 if let Some(peer) = progress.peer() {
                     request.extensions_mut().insert(Peer(peer.ip()));
                 }
-                if let Some(tap) = &tap {
+                if let Some((tap, connection)) = &tap {
                     request.extensions_mut().insert(Arc::clone(tap));
+                    request
+                        .extensions_mut()
+                        .insert(ConnectionState(Arc::downgrade(connection)));
                 }
                 let api = Arc::clone(&api);
                 let progress = Arc::clone(&progress);

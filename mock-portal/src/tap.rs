@@ -3,7 +3,7 @@
 
 mod service;
 
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::Bytes;
 use http::HeaderMap;
@@ -52,4 +52,15 @@ pub struct Messages {
     pub faults: Vec<Fault>,
     /// Whether [`Tap::rewrite`] changed the response, but not `content`.
     pub is_rewritten: bool,
+    pub connection: ConnectionState,
+}
+
+/// Shows whether the connection of a request is still open.
+#[derive(Clone, Default)]
+pub struct ConnectionState(pub(crate) Weak<()>);
+
+impl ConnectionState {
+    pub fn is_open(&self) -> bool {
+        self.0.strong_count() > 0
+    }
 }

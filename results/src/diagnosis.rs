@@ -19,6 +19,7 @@ mod server_timing;
 
 use std::collections::BTreeMap;
 
+use crate::recording::run::CommandRun;
 use protocol::endpoint::Endpoint;
 use protocol::string_enum;
 use protocol::time::Timestamp;
@@ -119,6 +120,8 @@ pub struct Observed<'a> {
     /// Further ways in which the scenario explains incidents. Unlike `causes`, they do not disturb
     /// trends.
     pub side_effects: &'a [Cause],
+    /// The user's commands. They excuse no incident, but an incident names the one that it met.
+    pub commands: &'a [&'a CommandRun],
     pub failed_expectations: &'a [FailedExpectation],
     /// The times before and after which response times are not comparable, for example because the
     /// document differs.

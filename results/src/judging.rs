@@ -14,6 +14,7 @@ pub(crate) mod declarations;
 pub(crate) mod evaluation;
 pub(crate) mod failed_checks;
 pub mod invariant;
+pub(crate) mod measured_value;
 pub(crate) mod statistics;
 pub(crate) mod titles;
 pub(crate) mod verdict;

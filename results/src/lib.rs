@@ -40,6 +40,7 @@ pub use crate::judging::failed_checks::{
     CheckCounts, ERRORS_FILE, ExchangeGroup, ExchangePool, FailedCheck, GROUPS_PER_KIND,
     GROUPS_PER_TOPIC, StalledOperations, Topic,
 };
+pub use crate::judging::measured_value::MeasuredValue;
 pub use crate::judging::statistics::{Distribution, EndpointStatistics, Peak, SUSPECT_SHARE};
 pub use crate::judging::titles::{Title, Titles};
 pub use crate::presenting::columns::is_built_in_column;
@@ -50,7 +51,7 @@ pub use crate::result_file::details::{Details, Traffic};
 pub use crate::result_file::result::VIRTUAL_START;
 pub use crate::result_file::result::{Generator, HostInfo, RunInfo, VIOLATION_EXAMPLES_MAX};
 pub use crate::result_file::shard::{SHARDS_MAX, ShardId, ShardInfo};
-pub use crate::result_file::suite::{SUITE_FILE, Suite, SuiteRun};
+pub use crate::result_file::suite::{SEED_PARAMETER, SUITE_FILE, Suite, SuiteRun};
 pub use judging::{capacity, invariant};
 pub use presenting::{exposition, replay, requests, snapshot, summary};
 

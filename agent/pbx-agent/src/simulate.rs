@@ -53,7 +53,9 @@ impl ArrangeHeadings for Command {
 pub(crate) fn simulate(options: Options, log: &str, format: LogFormat) -> ExitCode {
     options.summary.apply();
     let output = &options.live.output;
-    if let Err(error) = fleet_cli::reserve_out(output.out.as_deref()) {
+    if let Err(error) =
+        fleet_cli::reserve_out(output.out.as_deref(), fleet_cli::PassedRuns::SetAside)
+    {
         return exit_code(Ok(not_started(vec![error.to_string()], output.json)));
     }
     let args = ["--log", log, "--log-format", format.as_str(), "worker"];

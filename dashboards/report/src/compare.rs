@@ -11,12 +11,14 @@ mod baselines;
 #[cfg(test)]
 mod error_rates;
 mod limits;
+mod measured;
 mod outliers;
 mod run;
 mod selection;
 pub(crate) mod setup;
 mod significance;
 mod steps;
+mod tables;
 
 use protocol::endpoint::Endpoint;
 use results::{Histogram, Micros, Quantity, RunResult, Verdict, requests};
@@ -24,6 +26,7 @@ use serde::Serialize;
 
 pub use self::baselines::BaselineComparison;
 pub use self::limits::{Limits, Statistic};
+pub use self::measured::MeasuredChange;
 pub use self::run::{ComparedRun, LoadComparison};
 use self::significance::{Assessment, Measured, Proportion, Sample};
 use crate::distribution;
@@ -50,6 +53,8 @@ pub struct Comparison {
     pub warnings: Vec<String>,
     /// One row per endpoint and statistic.
     pub rows: Vec<Difference>,
+    /// One row per expectation that both runs measured.
+    pub measured: Vec<MeasuredChange>,
     /// The endpoint with the most requests. A PASS must have judged it.
     #[serde(skip)]
     main_endpoint: Option<Endpoint>,
@@ -115,6 +120,17 @@ pub(crate) struct Estimate {
 }
 
 impl Estimate {
+    pub(crate) fn exact(quantity: Quantity) -> Self {
+        let value = quantity.number();
+        Self {
+            quantity,
+            value,
+            low: value,
+            high: value,
+            is_approximate: false,
+        }
+    }
+
     fn is_throughput(&self) -> bool {
         matches!(self.quantity, Quantity::PerSecond(_))
     }
@@ -239,6 +255,8 @@ fn measure_endpoint(
     let times = distribution::successes(result, Some(endpoint));
     let mut measured = measure(statistic, times, errors, result.run.window.length())?;
     measured.is_burst = matches!(measured.sample, Sample::Times(_)) && is_burst(result, endpoint);
+    measured.can_drift =
+        !result.is_virtual() && matches!(measured.estimate.quantity, Quantity::Micros(_));
     Some(measured)
 }
 

@@ -1,13 +1,15 @@
 //! The exchanges of the failed checks and the unexplained errors, as values for the HTML template
 //! and as a table.
 
+use results::population::{AGENT_REQUESTS_FILE, ProcessEvidence};
 use results::traffic::{RecordedExchange, RecordedMessage};
 use results::{Details, ERRORS_FILE};
 use serde_json::{Value, json};
 
 use crate::tables::{Table, or_dash};
 
-/// One entry for each failed check that has exchanges, and one for the unexplained errors.
+/// One entry for each failed check that has exchanges, one for the unexplained errors, and one for
+/// each failed agent process.
 pub(crate) fn by_check(details: &Details) -> Vec<Value> {
     let mut entries = Vec::new();
     for (index, check) in details.failures.iter().enumerate() {
@@ -45,7 +47,20 @@ pub(crate) fn by_check(details: &Details) -> Vec<Value> {
             "exchanges": exchanges,
         }));
     }
+    entries.extend(details.processes.iter().map(of_process));
     entries
+}
+
+fn of_process(process: &ProcessEvidence) -> Value {
+    let command = process.command.iter().map(|it| format!("$ {it}"));
+    let lines: Vec<_> = command.chain(process.log.iter().cloned()).collect();
+    let exchanges = process.exchanges.iter().map(|it| exchange(it, false));
+    json!({
+        "name": format!("The command, the last output and the requests of {}", process.agent),
+        "file": AGENT_REQUESTS_FILE,
+        "details": lines.join("\n"),
+        "exchanges": Vec::from_iter(exchanges),
+    })
 }
 
 pub(crate) fn exchange(recorded: &RecordedExchange, is_open: bool) -> Value {

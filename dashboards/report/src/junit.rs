@@ -11,6 +11,9 @@ use crate::{findings, tables, text};
 
 /// The name of the test for a run's verdict.
 const VERDICT: &str = "verdict";
+/// Precedes the key of a measured value, in a property and in a heading of CSV.
+pub(crate) const MEASURED: &str = "measured.";
+
 /// The template for the lines before the first suite.
 const HEAD: &str = r#"<?xml version="1.0" encoding="UTF-8"?>
 <testsuites name="{{ name }}" {{ totals | safe }}>"#;
@@ -31,8 +34,8 @@ pub(crate) struct Cases {
     durations: Vec<Duration>,
     /// Further lines for the first test.
     output: Vec<String>,
-    /// The run's tags and parameters.
-    properties: BTreeMap<String, String>,
+    /// The run's tags, parameters and measured values.
+    pub(crate) properties: BTreeMap<String, String>,
 }
 
 impl Cases {
@@ -47,6 +50,14 @@ impl Cases {
         let verdict = (VERDICT.to_owned(), result.verdict, result.reason.clone());
         let mut properties = details.parameters.clone();
         properties.extend(details.tags.clone());
+        for measured in result.expectations.iter().flat_map(|it| &it.measured) {
+            let name = format!("{MEASURED}{}", measured.key());
+            properties.insert(format!("{name}.limit"), measured.limit.limit().stored());
+            if let Some(agent) = &measured.worst_agent {
+                properties.insert(format!("{name}.worst_agent"), agent.node.clone());
+            }
+            properties.insert(name, measured.stored());
+        }
         Self {
             tests: std::iter::once(verdict).chain(checks).collect(),
             durations: vec![result.run.window.until.into()],

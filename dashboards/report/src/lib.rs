@@ -40,7 +40,9 @@ mod text;
 use std::collections::BTreeMap;
 
 pub use columns::aligned;
+use results::run::CommandRun;
 use results::{Conclusion, RunResult, Window};
+use serde_json::Value;
 use serde_json::json;
 pub use spreadsheet::csv_report;
 
@@ -53,9 +55,11 @@ pub struct FaultBand {
     pub window: Window,
 }
 
-/// The report as one HTML page. `descriptions` has the text of each fault, by its name.
+/// The report as one HTML page. `purpose` says what the scenario tests, and `descriptions` has the
+/// text of each fault, by its name.
 pub fn html_report(
     result: &RunResult,
+    purpose: &str,
     faults: &[FaultBand],
     descriptions: &BTreeMap<String, String>,
 ) -> String {
@@ -72,6 +76,7 @@ pub fn html_report(
             "verdict": result.verdict,
             "reason": sentence,
             "remarks": remarks,
+            "purpose": purpose,
             "overview": time_charts.overview(),
             "about": tables::about(result),
             "settings": settings(result),
@@ -80,6 +85,7 @@ pub fn html_report(
             "omitted_observed": details.observed.omitted_targets,
             "findings": findings::for_html(details),
             "responses": time_charts.by_endpoint(),
+            "commands": Vec::from_iter(CommandRun::all_in(&result.timeline).map(command)),
             "histories": histories::by_expectation(result),
             "evidence": evidence::by_check(details),
             "problems": tables::problems(result),
@@ -94,6 +100,10 @@ pub fn html_report(
             "script": script::with_hash(),
         }),
     )
+}
+
+fn command(run: &CommandRun) -> Value {
+    json!({"title": run.to_string(), "has_failed": run.has_failed(), "output": run.output.join("\n")})
 }
 
 /// The report as Markdown.

@@ -8,7 +8,9 @@ mod chart;
 mod columns;
 mod differences;
 mod formats;
+mod grid;
 mod page;
+mod plotted;
 mod run;
 
 use std::time::Duration;
@@ -25,6 +27,14 @@ use crate::compare::LoadComparison;
 pub struct Parsers {
     pub compare_load: fn(&RunInfo, &RunInfo) -> LoadComparison,
     pub duration: fn(&str) -> Option<Duration>,
+}
+
+/// What the caller has read from the scenario of a result.
+#[derive(Debug, Clone, Default)]
+pub struct ScenarioFacts {
+    pub about: String,
+    /// Descriptions of the steps of `--fault` and of the dashboard.
+    pub added_steps: Vec<String>,
 }
 
 /// The runs in the given order, with the columns that distinguish them.
@@ -67,6 +77,12 @@ impl RunTable {
         self.rows.iter().any(|row| !row.notes.is_empty())
     }
 
+    /// Whether all response times are simulated, and so say nothing about a portal.
+    fn is_virtual(&self) -> bool {
+        let mut stored = self.runs().filter_map(|run| run.stored.as_ref()).peekable();
+        stored.peek().is_some() && stored.all(|stored| stored.is_virtual)
+    }
+
     /// The plural of the requests that the statistics describe.
     fn requests(&self) -> &'static str {
         let has = |endpoint| self.runs().any(|run| run.endpoint() == Some(endpoint));
@@ -81,13 +97,21 @@ impl RunTable {
     fn remarks(&self) -> Vec<String> {
         let requests = self.requests();
         let mut remarks = vec![format!(
-            "The numbers cover the {requests} after the warm-up. The rate and the response times \
-             count only successful {requests}; errors is the share that failed."
+            "{requests}/s and the response times cover the successful {requests} after the warm-up; \
+             errors is the share that failed."
         )];
-
-        let mut stored = self.runs().filter_map(|run| run.stored.as_ref()).peekable();
-        if stored.peek().is_some() && stored.all(|stored| stored.is_virtual) {
-            remarks.push("The runs were in virtual time, so the times are simulated.".to_owned());
+        if self.is_virtual() {
+            remarks = vec![
+                format!(
+                    "{requests}/s counts the successful {requests} after the warm-up; errors is the share that failed."
+                ),
+                "The runs were in virtual time, so the times are simulated.".to_owned(),
+            ];
+        }
+        if let Some(jobs) = self.runs().map(|run| run.jobs).max().filter(|it| *it > 1) {
+            remarks.push(format!(
+                "Up to {jobs} runs shared the machine, which can make their response times longer."
+            ));
         }
         if !self.columns.common.is_empty() {
             remarks.push(format!("All runs have {}.", self.columns.common.join(", ")));

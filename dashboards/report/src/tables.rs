@@ -185,7 +185,9 @@ fn checks_for(reader: Reader, result: &RunResult, details: &Details) -> Vec<Chec
 /// The measured value and its period, with the duty and the details of a violation.
 fn describe_evaluation(expectation: &Evaluation, shown_value: Option<String>) -> String {
     let value = shown_value.or_else(|| expectation.formatted_value());
-    let value = value.as_deref().unwrap_or("no data");
+    let value = value.map_or("no data".to_owned(), |it| {
+        expectation.with_measured_text(it)
+    });
     let mut text = format!("{value} ({})", expectation.place);
     if let Some(duty) = expectation.violated_duty() {
         text = format!("{duty}: {text}");

@@ -62,6 +62,19 @@ pub(crate) fn markdown(text: &str) -> String {
         .collect()
 }
 
+/// The first row has the headings.
+pub(crate) fn markdown_table(rows: &[Vec<String>]) -> String {
+    let mut table = String::new();
+    for (index, row) in rows.iter().enumerate() {
+        let cells: Vec<_> = row.iter().map(|cell| markdown(cell)).collect();
+        table += &format!("| {} |\n", cells.join(" | "));
+        if index == 0 {
+            table += &format!("|{}\n", "---|".repeat(cells.len()));
+        }
+    }
+    table
+}
+
 /// Whether GitHub could find a URL, a mail address, a user or an issue in the text.
 fn may_become_link(text: &str) -> bool {
     let mut after_hashes = text.split('#').skip(1);

@@ -22,6 +22,8 @@ pub struct Fault {
     pub agents: Option<u64>,
     /// Whether `agents` is the expected size of a random selection.
     pub is_estimate: bool,
+    /// Whether it is a command that still runs, whose `window` lasts to the end of the run.
+    pub has_unknown_end: bool,
     /// The index of the timeline step that injected the fault.
     pub step: Option<usize>,
 }
@@ -36,6 +38,7 @@ impl Fault {
             summary: String::new(),
             agents: None,
             is_estimate: false,
+            has_unknown_end: false,
             step: None,
         }
     }
@@ -54,7 +57,9 @@ impl Fault {
 
     /// Such as `25 s left`.
     pub(crate) fn time_left(&self, now: &Snapshot) -> String {
-        if self.window.until >= now.duration {
+        if self.has_unknown_end {
+            "running".to_owned()
+        } else if self.window.until >= now.duration {
             "until the end".to_owned()
         } else {
             format!("{} left", countdown(self.window.until, now.at))

@@ -50,6 +50,7 @@ fn evaluation(text: &str, verdict: Verdict, measured: Option<Quantity>) -> Evalu
         }),
         place: "whole run".to_owned(),
         broke: None,
+        measured: None,
     }
 }
 

@@ -154,8 +154,9 @@ def test_failures_come_first_and_text_stays_text(loadgen, browser):
     browser.check_layouts()
     suite = ElementTree.fromstring(reports["junit"])[0]
     assert int(suite.get("failures")) == len(suite.findall("*/failure")) == 2
-    assert suite[0].find("system-out").text.startswith(f"finding (slow part): {HOSTILE[:50]}")
-    assert suite[2].get("name").startswith(HOSTILE[:50])
+    cases = suite.findall("testcase")
+    assert cases[0].find("system-out").text.startswith(f"finding (slow part): {HOSTILE[:50]}")
+    assert cases[2].get("name").startswith(HOSTILE[:50])
     rows = list(csv.reader(reports["csv"].splitlines()))
     assert {len(row) for row in rows} == {4}
     assert {cell[:5] for row in rows for cell in row if "1+1" in cell} == {"'=1+1"}

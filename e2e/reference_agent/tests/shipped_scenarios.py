@@ -21,6 +21,7 @@ SCENARIOS = {path.stem: tomllib.loads(path.read_text()) for path in sorted(DIREC
 del SCENARIOS["soak"]  # It takes thirty days.
 del SCENARIOS["overnight"]  # It takes eight hours.
 del SCENARIOS["playground"]  # It waits thirty minutes for faults from the dashboard.
+del SCENARIOS["deploy"]  # It tests a command of the portal's owner.
 RUNS_MAX = 26
 AGENTS = 6
 PASS, FAIL, USAGE, OVERLOADED, NO_DATA = 0, 1, 2, 3, 5

@@ -253,3 +253,28 @@ def test_preflight_names_what_needs_a_simulated_node(lab):
 def test_command_comes_only_from_the_command_line(lab):
     assert "command" in run(lab, MIXED.replace("count = 2", 'count = 2, command = "true"'), "--command=true", exits=2)
     assert "at most 100" in lab.call("run", "steady", "--command=true", exits=2)[1]
+
+
+STALLED = """
+name = "stalled"
+duration = "14s"
+generator.lateness_p99_at_most = "10s"
+population = [{ name = "real", count = 1, tempo = 0.1, node.boot_time = "0s" }]
+timeline = [{ at = "0s", do.inject = { name = "cable", fault.hang = "after", when = { endpoint = "sync", from = 2 } } }]
+expect = [{ staleness.at_most = "6s" }]
+"""
+
+
+def test_failed_run_leaves_what_a_ticket_needs(lab):
+    (lab.directory / "s.toml").write_text(STALLED)
+    output, _ = lab.call("run", "s.toml", "--out=out", *lab.pbx_agent("DB_PASSWORD=canary-hunter22"), exits=1)
+    assert "sync: still waiting for the response" in output
+    assert "timed_out" not in output
+
+    files = {path.name: path.read_text() for path in (lab.directory / "out").iterdir()}
+    assert "{binary} run" in files["report.html"]
+    assert "enrolled as" in files["failed-agent.log"]
+    enrollment, *_, held = json.loads(files["failed-agent.har"])["log"]["entries"]
+    assert enrollment["request"]["url"].endswith("/enroll")
+    assert held["response"]["_error"] == "a fault held back the response"
+    assert not [name for name, text in files.items() if "canary-hunter22" in text]

@@ -153,7 +153,7 @@ def selection(name):
 
 def edited_portal(lab, old, new, more=()):
     paths = Path(__file__).parent.parent.glob("*.py")
-    other_portals = ("_defects", "slow_portal", "fastapi_portal")
+    other_portals = ("_defects", "slow_portal", "fastapi_portal", "replicas")
     sources = {path.name: path.read_text() for path in paths if not path.stem.endswith(other_portals)}
     for before, after in {old: new, **dict(more)}.items():
         assert sum(text.count(before) for text in sources.values()) == 1

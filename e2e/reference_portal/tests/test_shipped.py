@@ -14,6 +14,7 @@ def portal_scenarios(lab):
 def test_shipped_scenarios_pass(lab, pytestconfig):
     names = portal_scenarios(lab) if pytestconfig.getoption("shipped") else ["enrollment-storm"]
     target = [*lab.reference("--workers=3").controlled, "--agents", pytestconfig.getoption("agents")]
+    target += ["--step-command", "deploy=sleep 5"]
 
     def problem(name):
         done = lab.call("loadgen", "run", name, f"--out={name}", *target)

@@ -109,6 +109,14 @@ def test_slow_portal(check):
     check(tutorial, has_exact_numbers=False, prelude=f'python() {{ exec {shlex.quote(sys.executable)} "$@"; }}')
 
 
+def test_deploy(check, tmp_path):
+    prelude = f'python() {{ exec {shlex.quote(sys.executable)} "$@"; }}'
+    check(blocks("docs/deploy.md", "(?:sh|console)"), has_exact_numbers=False, prelude=prelude)
+    # nginx itself has counted the requests that the second run reports as lost.
+    lost = (tmp_path / "killed/requests.csv").read_text().count(",502,")
+    assert lost == (tmp_path / "access.log").read_text().count('" 502 ') > 0
+
+
 def test_first_scenario(check):
     check(blocks("docs/first-scenario.md", "(?:sh|console)"), has_exact_numbers=True)
 

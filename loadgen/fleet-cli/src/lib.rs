@@ -23,7 +23,7 @@ use std::process::ExitCode;
 
 use results::Exit;
 
-pub use crate::result_directory::reserve_out;
+pub use crate::result_directory::{PassedRuns, reserve_out};
 pub use crate::tags::parse_tags;
 
 /// A usage error, with one line of text per problem. The exit code is 2.

@@ -9,6 +9,7 @@ pub(crate) mod live;
 pub(crate) mod output;
 pub(crate) mod processes;
 pub(crate) mod scenario;
+mod step_command;
 pub(crate) mod target;
 
 use std::time::Duration;
@@ -16,6 +17,7 @@ use std::time::Duration;
 use clap::builder::FalseyValueParser;
 use clap::{Args, ValueEnum};
 use fleet::setup::options::{Options, Sharding};
+use fleet::setup::step_commands::StepCommands;
 use fleet::worker::Program;
 
 pub use self::connection::{ClientArgs, ConnectionArgs};
@@ -72,6 +74,7 @@ pub fn in_process_options((name, version): (&str, &str)) -> Options {
         versions: [(name.to_owned(), version.to_owned())].into(),
         commit: None,
         shards: None,
+        step_commands: StepCommands::default(),
     }
 }
 

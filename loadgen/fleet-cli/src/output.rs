@@ -3,6 +3,7 @@
 //!
 //! The state is global, because logs come from every thread.
 
+use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::io::{self, Write};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -71,10 +72,24 @@ pub fn one_line(text: &str) -> String {
     text.chars().map(replace_control).collect()
 }
 
+thread_local! {
+    static LABEL: RefCell<Option<String>> = const { RefCell::new(None) };
+}
+
+/// Makes this thread's diagnostics start with the name of its run, which shares stderr with others.
+pub fn set_diagnostic_label(label: Option<String>) {
+    LABEL.set(label);
+}
+
+pub(crate) fn diagnostic_label() -> Option<String> {
+    LABEL.with_borrow(Clone::clone)
+}
+
 /// Prints a diagnostic line to stderr, or buffers it. Write errors are ignored, because they cannot
 /// be reported.
 pub fn print_diagnostic(line: &str) {
-    let line = &escape_controls_in_lines(&mask_urls(&scrub(line)));
+    let label = diagnostic_label().map_or_else(String::new, |label| format!("{label}: "));
+    let line = &escape_controls_in_lines(&mask_urls(&scrub(&format!("{label}{line}"))));
     match &mut *lock_buffer() {
         Some(buffer) => buffer.push(line),
         None => {
@@ -158,7 +173,7 @@ pub fn print_line(line: &str) {
 }
 
 /// Like [`print_line`], wrapped between words in a terminal.
-pub(crate) fn print_wrapped_line(line: &str) {
+pub fn print_wrapped_line(line: &str) {
     for row in Layout::of_stream(io::stdout()).rows(line, WRAP_INDENT) {
         print_line(&row);
     }

@@ -75,7 +75,9 @@ pub enum LoadError {
 pub fn known_unavailable(has_control: bool) -> Unavailable {
     Capability::all()
         .iter()
-        .filter(|capability| !has_control && **capability != Capability::ReleaseKey)
+        .filter(|capability| {
+            !has_control && !matches!(capability, Capability::ReleaseKey | Capability::Command)
+        })
         .map(|capability| (*capability, "needs --control".to_owned()))
         .collect()
 }

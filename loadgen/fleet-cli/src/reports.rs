@@ -8,9 +8,11 @@ use agent_drive::files::{Durability, replace};
 use agent_drive::secrets::{add_own_path, scrub};
 use clap::ValueEnum;
 use report::FaultBand;
+use results::population::{AGENT_LOG_FILE, AGENT_REQUESTS_FILE, ProcessEvidence};
 use results::traffic::har;
 use results::{ERRORS_FILE, RunResult};
 use scenario::Scenario;
+use scenario::timeline::Action;
 
 /// The HTML report's file name.
 pub const HTML: &str = "report.html";
@@ -60,19 +62,19 @@ impl Format {
 
 /// The HTML report, with the scenario's faults as bands.
 pub(crate) fn html_report(result: &RunResult) -> String {
-    let (bands, descriptions) = Scenario::of_run(&result.run)
-        .map(|it| (fault_bands(&it, result), descriptions(&it)))
+    let (bands, descriptions, about) = Scenario::of_run(&result.run)
+        .map(|it| (fault_bands(&it, result), descriptions(&it), it.about))
         .unwrap_or_default();
-    report::html_report(result, &bands, &descriptions)
+    report::html_report(result, &about, &bands, &descriptions)
 }
 
-/// Writes the reports, and a HAR file for each failed check and for the unexplained errors. Adds
-/// the paths of those to `har_files`.
+/// Writes the reports, and the evidence for each failed check, for the unexplained errors and for
+/// failed agent processes. Adds the paths of the evidence to `evidence_files`.
 pub(crate) fn write(
     result: &RunResult,
     directory: &Path,
     junit: Junit,
-    har_files: &mut Vec<PathBuf>,
+    evidence_files: &mut Vec<PathBuf>,
 ) -> io::Result<()> {
     let write = |name: &str, text: String| {
         let file = directory.join(name);
@@ -86,14 +88,16 @@ pub(crate) fn write(
     for (index, check) in result.details.failures.iter().enumerate() {
         add_own_path(Path::new(&check.file_name(index)));
     }
-    add_own_path(Path::new(ERRORS_FILE));
+    for name in [ERRORS_FILE, AGENT_REQUESTS_FILE, AGENT_LOG_FILE] {
+        add_own_path(Path::new(name));
+    }
     if junit == Junit::Own {
         write(JUNIT, Format::Junit.render(result))?;
     }
     write(HTML, Format::Html.render(result))?;
     for (index, check) in result.details.failures.iter().enumerate() {
         if !check.exchanges.is_empty() {
-            har_files.push(write(
+            evidence_files.push(write(
                 &check.file_name(index),
                 scrub(&har(&check.message, &check.exchanges)),
             )?);
@@ -102,9 +106,31 @@ pub(crate) fn write(
     let errors = &result.details.unexplained_errors;
     if !errors.is_empty() {
         let text = har("Errors that no fault explains", errors);
-        har_files.push(write(ERRORS_FILE, scrub(&text))?);
+        evidence_files.push(write(ERRORS_FILE, scrub(&text))?);
+    }
+    let processes = &result.details.processes;
+    if !processes.is_empty() {
+        let exchanges: Vec<_> = processes
+            .iter()
+            .flat_map(|it| it.exchanges.clone())
+            .collect();
+        let text = har(&result.reason, &exchanges);
+        evidence_files.push(write(AGENT_REQUESTS_FILE, scrub(&text))?);
+        evidence_files.push(write(AGENT_LOG_FILE, scrub(&agent_logs(processes)))?);
     }
     Ok(())
+}
+
+fn agent_logs(processes: &[ProcessEvidence]) -> String {
+    let log = |process: &ProcessEvidence| {
+        let command = process.command.as_deref().unwrap_or("started by hand");
+        format!(
+            "# {}: {command}\n{}\n",
+            process.agent,
+            process.log.join("\n")
+        )
+    };
+    processes.iter().map(log).collect()
 }
 
 fn fault_bands(scenario: &Scenario, result: &RunResult) -> Vec<FaultBand> {
@@ -118,7 +144,7 @@ fn fault_bands(scenario: &Scenario, result: &RunResult) -> Vec<FaultBand> {
     bands.collect()
 }
 
-/// The effect of each rule by name. A name that is used for different rules gets all their
+/// The effect of each rule and command by name. A name that is used for different rules gets all their
 /// descriptions.
 fn descriptions(scenario: &Scenario) -> BTreeMap<String, String> {
     let mut texts = BTreeMap::<String, Vec<String>>::new();
@@ -126,6 +152,17 @@ fn descriptions(scenario: &Scenario) -> BTreeMap<String, String> {
         let texts = texts.entry(injection.rule.name.clone()).or_default();
         texts.push(injection.rule.description());
         texts.dedup();
+    }
+    for step in scenario
+        .timeline
+        .iter()
+        .filter(|it| matches!(it.action, Action::Command(_)))
+    {
+        let name = format!("command {}", step.name.as_deref().unwrap_or_default());
+        texts.insert(
+            name,
+            vec!["your own command, from `--step-command`".to_owned()],
+        );
     }
     texts
         .into_iter()

@@ -10,6 +10,8 @@ use std::{fs, io};
 
 use agent_drive::files::{Durability, replace, set_aside};
 use agent_drive::secrets::add_own_path;
+use results::Exit;
+use results::population::{AGENT_LOG_FILE, AGENT_REQUESTS_FILE};
 use results::run::REQUESTS_FILE;
 use results::{ERRORS_FILE, FailedCheck, SUITE_FILE, Suite};
 
@@ -42,19 +44,28 @@ pub enum DirectoryError {
     InUse(PathBuf),
 }
 
+/// What happens to the runs that passed in an earlier suite.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PassedRuns {
+    SetAside,
+    /// For `--only-failed`.
+    Kept,
+}
+
 /// Reserves `out` until the process ends, and renames an earlier run's files. A command calls this
 /// first, so that none of its errors leaves an earlier verdict in place.
 ///
 /// # Errors
 /// If another run is using the directory, which then stays as it is.
-pub fn reserve_out(out: Option<&Path>) -> Result<(), DirectoryError> {
+pub fn reserve_out(out: Option<&Path>, passed_runs: PassedRuns) -> Result<(), DirectoryError> {
     let Some(out) = out else { return Ok(()) };
     RESERVED.get_or_init(|| out.to_owned());
     if out.is_dir() {
         lock_if_reserved(out)?;
         // Otherwise the run's own check reports the problem.
         if check_writable(out).is_ok() {
-            set_result_aside(out);
+            set_files_aside(out, passed_runs);
+            rename_requests(out);
         }
     }
     Ok(())
@@ -130,6 +141,8 @@ fn check_writable(directory: &Path) -> Result<(), DirectoryError> {
 /// Creates the first unused numbered directory. Creation is atomic, so concurrent runs get
 /// different ones.
 fn create_numbered_directory(name: &str) -> io::Result<PathBuf> {
+    // The name can come from a result file, and should need no quotes in a shell.
+    let name = name.replace(|it: char| !it.is_ascii_alphanumeric() && it != '_', "-");
     fs::create_dir_all(RESULTS)?;
     let mut number = 1;
     loop {
@@ -144,11 +157,19 @@ fn create_numbered_directory(name: &str) -> io::Result<PathBuf> {
 /// Renames an earlier run's files, so that they cannot be mistaken for this run's.
 pub(crate) fn set_result_aside(out: &Path) {
     set_reports_aside(out);
+    rename_requests(out);
+}
+
+fn rename_requests(out: &Path) {
     rename(out, REQUESTS_FILE, &format!("{REQUESTS_FILE}.before"));
 }
 
 /// Like [`set_result_aside`], for the files that a run writes only at its end.
 pub(crate) fn set_reports_aside(out: &Path) {
+    set_files_aside(out, PassedRuns::SetAside);
+}
+
+fn set_files_aside(out: &Path, passed_runs: PassedRuns) {
     // The JUnit file loses its extension, because CI systems collect `*.xml`.
     let fixed = [
         (RESULT, PREVIOUS_RESULT),
@@ -160,7 +181,10 @@ pub(crate) fn set_reports_aside(out: &Path) {
         .flatten()
         .flatten()
         .filter_map(|it| it.file_name().into_string().ok())
-        .filter(|it| FailedCheck::is_file_name(it) || it == ERRORS_FILE);
+        .filter(|it| {
+            FailedCheck::is_file_name(it)
+                || [ERRORS_FILE, AGENT_REQUESTS_FILE, AGENT_LOG_FILE].contains(&it.as_str())
+        });
     let mut renames: Vec<_> = har_files
         .map(|name| (name.clone(), name + ".before"))
         .collect();
@@ -177,8 +201,18 @@ pub(crate) fn set_reports_aside(out: &Path) {
     if has_page {
         redirect_links(&out.join(PREVIOUS_HTML), &renames);
     }
-    let runs = suite.into_iter().flat_map(|suite| suite.runs);
-    set_runs_aside(out, runs.filter_map(|run| run.directory));
+    for run in suite.into_iter().flat_map(|suite| suite.runs) {
+        let Some(directory) = run.directory.and_then(|it| run_directory(out, &it)) else {
+            continue;
+        };
+        let is_kept = passed_runs == PassedRuns::Kept && run.exit == Exit::Passed;
+        // The earlier page of the suite links to the copy.
+        if !is_kept
+            || fs::copy(directory.join(reports::HTML), directory.join(PREVIOUS_HTML)).is_err()
+        {
+            set_result_aside(&directory);
+        }
+    }
 }
 
 /// Points the links of a renamed page at the renamed files, because a later run takes their names.
@@ -211,25 +245,33 @@ fn redirect_links(page: &Path, renames: &[(String, String)]) {
 
 /// Makes room for a suite whose runs use these subdirectories of `out`, after
 /// `set_result_aside`. It also renames the results of the previous suite's other runs, which
-/// `out/*` would match.
-pub fn set_suite_aside<'a>(out: &Path, directories: impl IntoIterator<Item = &'a str>) {
-    let previous = read_suite(&out.join(PREVIOUS_SUITE)).unwrap_or_default();
-    set_runs_aside(out, directories.into_iter().map(str::to_owned));
-    set_runs_aside(
-        out,
-        previous.runs.into_iter().filter_map(|run| run.directory),
-    );
+/// `out/*` would match, except those that are `kept`.
+pub fn set_suite_aside(out: &Path, directories: &[&str], kept: &[&str]) {
+    let previous = previous_suite(out).unwrap_or_default();
+    let of_previous = previous
+        .runs
+        .iter()
+        .filter_map(|run| run.directory.as_deref());
+    let all = directories.iter().copied().chain(of_previous);
+    for directory in all
+        .filter(|it| !kept.contains(it))
+        .filter_map(|it| run_directory(out, it))
+    {
+        set_result_aside(&directory);
+    }
     rename(out, SUITE_FILE, PREVIOUS_SUITE);
 }
 
-fn set_runs_aside(out: &Path, directories: impl Iterator<Item = String>) {
-    for directory in directories {
-        let components: Vec<_> = Path::new(&directory).components().collect();
-        let path = out.join(&directory);
-        if matches!(components[..], [Component::Normal(_)]) && path.is_dir() {
-            set_result_aside(&path);
-        }
-    }
+/// `None` unless it is an existing subdirectory of `out`.
+fn run_directory(out: &Path, directory: &str) -> Option<PathBuf> {
+    let components: Vec<_> = Path::new(directory).components().collect();
+    let path = out.join(directory);
+    (matches!(components[..], [Component::Normal(_)]) && path.is_dir()).then_some(path)
+}
+
+/// The suite that `out` had before this command.
+pub fn previous_suite(out: &Path) -> Option<Suite> {
+    read_suite(&out.join(PREVIOUS_SUITE))
 }
 
 fn read_suite(file: &Path) -> Option<Suite> {

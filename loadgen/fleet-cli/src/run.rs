@@ -37,8 +37,8 @@ use crate::output::{
 pub use crate::preparation::{prepare, unless_interrupted};
 use crate::read::load_for_live_run;
 use crate::reports::{self, Junit};
-pub use crate::result_directory::set_suite_aside;
 use crate::result_directory::{self, DirectoryError, set_result_aside};
+pub use crate::result_directory::{previous_suite, set_suite_aside};
 use crate::result_redaction::without_credentials;
 use crate::summary::print_summary;
 use crate::{Usage, findings};
@@ -172,10 +172,15 @@ impl LiveRun {
         let mode = self.mode;
         let token_command = TokenCommand::default();
         let base = fleet_options(frontend.version, frontend.commit, frontend.program);
-        let (fleet_options, external) = self.options.into_options(base, token_command.clone());
+        let (fleet_options, external) = self
+            .options
+            .into_options(base, token_command.clone())
+            .map_err(NoResult::NotStarted)?;
 
         let clusters = external.clusters.clone();
+        let label = output::diagnostic_label();
         let starting = move || {
+            output::set_diagnostic_label(label);
             start(
                 self.preparer,
                 mode,

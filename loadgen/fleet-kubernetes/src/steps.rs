@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use fleet::live::distributed::{Peers, Progress};
 use protocol::label::Label as _;
 use scenario::Scenario;
-use scenario::timeline::Condition;
+use scenario::timeline::FleetCondition;
 use serde::{Deserialize, Serialize};
 
 use crate::parts;
@@ -23,9 +23,9 @@ pub(crate) struct Steps {
 
 /// Names what a step's condition counts. Many steps share one counter.
 fn counter(scenario: &Scenario, step: usize) -> Option<String> {
-    Some(match scenario.timeline[step].once? {
-        Condition::Agents(it) => it.state.label().to_owned(),
-        Condition::Requests(it) => {
+    Some(match scenario.timeline[step].once.as_ref()?.on_fleet()? {
+        FleetCondition::Agents(it) => it.state.label().to_owned(),
+        FleetCondition::Requests(it) => {
             format!("{}/{}", it.endpoint.map_or("", |it| it.label()), it.outcome)
         }
     })

@@ -8,6 +8,7 @@
 //! | `evidence` | capturing and redacting the exchanges that explain a failure |
 //! | `content` | comparing the data that agents receive and the portal stores with the data that the run set |
 //! | `process` | agents that are real processes, and the checks of their requests |
+//! | `process_tree` | starting a shell command so that nothing of it outlives the run |
 //! | `request_file` | the rows of `requests.csv`, and the thread that writes them |
 //! | `metrics` | collecting and merging measurements |
 //! | `targets` | the portal-control interface, the embedded portal, and access to an external one |
@@ -30,6 +31,7 @@ pub mod panics;
 pub mod plan;
 #[cfg(feature = "portal")]
 pub mod process;
+mod process_tree;
 mod request_file;
 pub mod setup;
 pub mod targets;

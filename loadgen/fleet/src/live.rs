@@ -20,6 +20,7 @@ pub mod run;
 pub(crate) mod shard;
 mod shard_handle;
 mod shared_worker;
+mod step_command;
 mod user_requests;
 
 pub use crate::live::calibration::measure_resources;

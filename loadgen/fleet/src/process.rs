@@ -11,6 +11,7 @@ pub mod monitor;
 pub mod node;
 mod output;
 mod placeholders;
+pub(crate) mod recent;
 pub mod releases;
 pub mod stalls;
 pub mod storage;

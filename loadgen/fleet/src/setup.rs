@@ -5,4 +5,5 @@ pub(crate) mod dialect;
 pub mod external;
 pub(crate) mod host_addresses;
 pub mod options;
+pub mod step_commands;
 mod writes;

@@ -416,6 +416,7 @@ impl<'a> RunTotals<'a> {
     fn evaluate(self, partitions: usize) -> outcome::SimulationOutcome {
         let digest = Digest::of_parts(self.digests.values().copied());
         let mut result = self.merger.finish();
+        result.unavailable = self.scenario.unavailable_in_simulation();
         result.details.parameters = self.scenario.parameters.clone();
         result.details.written_load = self.scenario.written_load.clone();
         result.details.tags = redacted_tags(&self.scenario.spec.tags);

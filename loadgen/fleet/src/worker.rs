@@ -163,7 +163,10 @@ pub(crate) struct WorkerProcess {
 
 impl<W> WorkerHandle<W> {
     /// Sends a command, and waits for its response.
-    pub(crate) async fn send<C: Command<W>>(&mut self, command: C) -> Result<C::Response, WorkerLost>
+    pub(crate) async fn send<C: Command<W>>(
+        &mut self,
+        command: C,
+    ) -> Result<C::Response, WorkerLost>
     where
         W: Service<Commands: From<C>>,
     {
@@ -174,7 +177,10 @@ impl<W> WorkerHandle<W> {
     }
 
     /// The resource usage of the worker's subprocess, or `None` for an in-process worker.
-    pub(crate) async fn process(&mut self, count_files: bool) -> Result<Option<ProcessUsage>, WorkerLost> {
+    pub(crate) async fn process(
+        &mut self,
+        count_files: bool,
+    ) -> Result<Option<ProcessUsage>, WorkerLost> {
         match self {
             Self::Here(_) => Ok(None),
             Self::There(process) => process

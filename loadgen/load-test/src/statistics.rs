@@ -77,16 +77,8 @@ impl Expectation {
                 }
                 results::Verdict::Aborted => Verdict::Aborted,
             },
-            value: evaluation.figure.map(number),
-            limit: number(evaluation.bound.limit()),
+            value: evaluation.figure.map(Quantity::number),
+            limit: evaluation.bound.limit().number(),
         }
-    }
-}
-
-fn number(quantity: Quantity) -> f64 {
-    match quantity {
-        Quantity::Micros(time) => time.as_seconds(),
-        Quantity::Count(count) => count as f64,
-        Quantity::Share(value) | Quantity::PerSecond(value) | Quantity::Ratio(value) => value,
     }
 }

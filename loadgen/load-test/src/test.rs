@@ -1,5 +1,6 @@
 //! A scenario with its adjustments, and its runs.
 
+use std::collections::BTreeMap;
 use std::panic::resume_unwind;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -7,6 +8,7 @@ use std::{fmt, thread};
 
 use fleet::live::run::{PreparedRun, prepare_run};
 use fleet::setup::options::Options;
+use fleet::setup::step_commands::StepCommands;
 use fleet::virtual_time::{self, Processors, Progress, simulate_scenario};
 use fleet_cli::options::in_process_options;
 use fleet_sim::simulation::Wire;
@@ -34,6 +36,7 @@ pub struct LoadTest {
     ramp: Option<Duration>,
     tempo: Option<f64>,
     declarations: Option<PathBuf>,
+    step_commands: BTreeMap<String, String>,
     aborts_on_failure: bool,
 }
 
@@ -98,6 +101,7 @@ impl LoadTest {
             ramp: None,
             tempo: None,
             declarations: None,
+            step_commands: BTreeMap::new(),
             aborts_on_failure: false,
         }
     }
@@ -197,6 +201,18 @@ impl LoadTest {
         self
     }
 
+    /// Supplies the shell command for the steps with `do.command = "NAME"`, as
+    /// `loadgen run --step-command` does.
+    ///
+    /// ```
+    /// let test = load_test::LoadTest::shipped("deploy")?.step_command("deploy", "./deploy.sh");
+    /// # Ok::<(), load_test::Error>(())
+    /// ```
+    pub fn step_command(mut self, name: impl Into<String>, command: impl Into<String>) -> Self {
+        self.step_commands.insert(name.into(), command.into());
+        self
+    }
+
     /// Stops a live run as soon as it can no longer pass.
     ///
     /// ```
@@ -270,6 +286,7 @@ impl LoadTest {
         let options = Options {
             portal,
             owns_target: target.is_owned(),
+            step_commands: StepCommands::Given(self.step_commands.clone()),
             // The calling program cannot be started again as a worker.
             ..in_process_options((NAME, VERSION))
         };

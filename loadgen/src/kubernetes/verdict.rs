@@ -11,8 +11,6 @@ use fleet_cli::run::{
 use fleet_kubernetes::Outcome;
 use results::{Decision, Exit, RunResult};
 
-use crate::merge::directory_name;
-
 /// How the command ends.
 pub(super) enum Verdict {
     Evaluated {
@@ -45,7 +43,7 @@ impl Verdict {
             };
         };
 
-        let out = match create_result_directory(out, &directory_name(&first.run.scenario)) {
+        let out = match create_result_directory(out, &first.run.scenario) {
             Ok(out) => out,
             Err(error) => return Self::Aborted(vec![error]),
         };

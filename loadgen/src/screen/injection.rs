@@ -47,7 +47,11 @@ pub(super) fn preview(scenario: &Scenario, text: String, now: Micros) -> Option<
     let rule = &injection.rule;
 
     let share = rule.when.share.unwrap_or(Share::ALL);
-    let about = if share == Share::ALL { "" } else { "about " };
+    let about = if rule.is_share_by_chance() {
+        "about "
+    } else {
+        ""
+    };
     let share = match count_selected_agents(&changed, injection) {
         Some(count) => {
             let all = pluralize(changed.agents(), "agent");

@@ -12,6 +12,7 @@ use fleet::virtual_time::outcome::SimulationOutcome;
 use fleet::virtual_time::{Options, Processors, Progress, simulate_scenario};
 use fleet_cli::output::{self, one_line, print_diagnostic, print_line};
 use fleet_cli::run::{Interrupts, SavedResult, create_result_directory, decision_json};
+use fleet_cli::summary::conclusion;
 use fleet_cli::summary::print_conclusion;
 use results::{Conclusion, Decision, Exit, RunResult, grouped, pluralize};
 use scenario::Scenario;
@@ -170,6 +171,11 @@ impl Sweep<'_> {
             ),
             Err(decision) => (decision, Vec::new(), None),
         };
+        let last_line = result.as_ref().map(|it| conclusion(it, &decision).sentence);
+        let brief = Decision {
+            exit: decision.exit,
+            reason: last_line.unwrap_or_else(|| decision.reason.clone()),
+        };
         // Store the result of the first failing seed only.
         let file = result
             .filter(|_| decision.exit != Exit::Passed && !self.has_result)
@@ -178,7 +184,7 @@ impl Sweep<'_> {
             let output = decision_json(&decision, file.as_deref());
             print_seed_json(output, self.options, seed);
         } else if decision.exit != Exit::Passed {
-            let line = decision.line().unwrap_or_default();
+            let line = brief.line().unwrap_or_default();
             let repeat = repeat_command(self.options, seed);
             print_line(&format!("seed {seed}: {line}; again: {repeat}"));
         }
@@ -187,7 +193,7 @@ impl Sweep<'_> {
             self.first_qualified
                 .get_or_insert_with(|| format!("seed {seed}: {}", caveats.join("; ")));
         }
-        self.decisions.add(seed, &decision);
+        self.decisions.add(seed, &brief);
     }
 
     /// Writes the result of a seed and returns its path.

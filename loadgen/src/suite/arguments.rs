@@ -87,12 +87,16 @@ pub(crate) struct SuiteArgs {
     /// combinations, up to 1,000 runs. `agents` and `tempo` need no declaration.
     #[arg(long, value_name = "NAME=VALUE,…", help_heading = heading::SCENARIO)]
     pub each: Vec<Each>,
+    /// Keep the runs of the suite in --out that passed, and repeat the others. A run is also
+    /// repeated if its scenario or options have changed.
+    #[arg(long, requires = "out", help_heading = heading::SCENARIO)]
+    pub only_failed: bool,
 }
 
 impl SuiteArgs {
     /// All scenario arguments, or `None` if the command is a single run.
     pub(crate) fn of_suite(&self, first: &ScenarioArgs) -> Result<Option<Vec<String>>, Usage> {
-        if self.each.is_empty() {
+        if self.each.is_empty() && !self.only_failed {
             self.scenarios.of_suite(first)
         } else {
             self.scenarios.all(first).map(Some)

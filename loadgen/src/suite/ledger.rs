@@ -8,6 +8,7 @@ use std::path::PathBuf;
 
 use agent_drive::files::{Durability, replace};
 use agent_drive::secrets::{add_own_path, scrub};
+use fleet::process::command::quoted;
 use fleet_cli::output::{one_line, print_diagnostic, print_line};
 use fleet_cli::reports::{FILE_MODE, HTML};
 use fleet_cli::run::{
@@ -16,6 +17,7 @@ use fleet_cli::run::{
 use results::{Exit, SUITE_FILE, Suite, SuiteRun};
 use serde_json::{Value, json};
 
+use super::earlier::{self, Target};
 use super::outcome::Outcome;
 use super::plan::PlannedRun;
 use crate::table::{KnownRuns, write_suite_reports};
@@ -56,12 +58,39 @@ impl<'a> Ledger<'a> {
         }
     }
 
-    /// Creates the suite's directory and its files.
-    pub(super) fn open(&mut self, out: Option<PathBuf>) -> Result<(), String> {
+    /// Creates the suite's directory and its files. With a target to `resume` for, it keeps the
+    /// earlier results that passed.
+    pub(super) fn open(
+        &mut self,
+        out: Option<PathBuf>,
+        resume: Option<Target<'_>>,
+    ) -> Result<(), String> {
         self.out = create_result_directory(out, DIRECTORY_STEM)?;
-        set_suite_aside(&self.out, self.runs.iter().map(|it| it.directory.as_str()));
+        if let Some(target) = resume {
+            match earlier::outcomes(&self.out, self.runs, target) {
+                Some(outcomes) => self.outcomes = outcomes,
+                None => print_diagnostic(
+                    "note: --only-failed: --out has no earlier suite, so every run starts",
+                ),
+            }
+        }
+        let directories = |is_kept: bool| {
+            let runs = self.runs.iter().zip(&self.outcomes);
+            Vec::from_iter(
+                runs.filter(|(_, outcome)| outcome.is_some() == is_kept)
+                    .map(|(run, _)| run.directory.as_str()),
+            )
+        };
+        set_suite_aside(&self.out, &directories(false), &directories(true));
         let written = self.write_files();
         written.map_err(|error| format!("{}: cannot write: {error}", self.out.display()))
+    }
+
+    /// The runs that have no outcome yet, in order.
+    pub(super) fn pending(&self) -> Vec<usize> {
+        (0..self.runs.len())
+            .filter(|it| self.outcomes[*it].is_none())
+            .collect()
     }
 
     /// Reports a problem that keeps all runs from starting.
@@ -123,10 +152,15 @@ impl<'a> Ledger<'a> {
         while let Some(Some(outcome)) = self.outcomes.get(self.printed) {
             if !self.json {
                 print_line(&format!(
-                    "{:verdict_width$} {:label_width$}   {}",
+                    "{:verdict_width$} {:label_width$}   {}{}",
                     verdict(outcome),
                     row_label(&self.runs[self.printed]),
-                    outcome.conclusion.sentence
+                    outcome.conclusion.sentence,
+                    if outcome.is_earlier {
+                        " (earlier attempt)"
+                    } else {
+                        ""
+                    }
                 ));
             }
             self.printed += 1;
@@ -168,6 +202,17 @@ impl<'a> Ledger<'a> {
                 self.print_notes(index, &[format!("to repeat: {}", self.commands[index])]);
             }
         }
+        let mut outcomes = self.outcomes.iter().flatten();
+        let passed = outcomes
+            .clone()
+            .filter(|it| it.decision.exit == Exit::Passed)
+            .count();
+        if passed > 0 && outcomes.any(|it| it.decision.exit != Exit::Passed) {
+            let out = quoted(&self.out.to_string_lossy());
+            print_diagnostic(&format!(
+                "to repeat only the runs that did not pass, add: --only-failed --out {out}"
+            ));
+        }
     }
 
     fn print_json(&self) {
@@ -178,6 +223,9 @@ impl<'a> Ledger<'a> {
             object["name"] = json!(run.name);
             object["parameters"] = json!(run.scenario.parameters);
             object["seed"] = json!(run.scenario.seed);
+            if outcome.is_earlier {
+                object["earlier_attempt"] = json!(true);
+            }
             object["command"] = json!(self.commands[index]);
             objects.push(object);
         }
@@ -187,7 +235,7 @@ impl<'a> Ledger<'a> {
     fn entry(&self, index: usize) -> SuiteRun {
         let run = &self.runs[index];
         let outcome = self.outcomes[index].as_ref();
-        let parameters = run.scenario.parameters.iter();
+        let parameters = run.values.iter();
         let has_result = outcome.is_some_and(|it| it.file.is_some());
         SuiteRun {
             name: scrub(&run.name),
@@ -197,6 +245,7 @@ impl<'a> Ledger<'a> {
             exit: outcome.map_or(Exit::Interrupted, |it| it.decision.exit),
             reason: scrub(outcome.map_or(UNRECORDED, |it| &it.conclusion.sentence)),
             is_qualified: outcome.is_some_and(|it| it.conclusion.is_qualified),
+            is_earlier: outcome.is_some_and(|it| it.is_earlier),
             directory: has_result.then(|| run.directory.clone()),
         }
     }
@@ -231,7 +280,7 @@ pub(super) fn verdict(outcome: &Outcome) -> &'static str {
 /// The name, and after two spaces the values.
 fn row_label(run: &PlannedRun) -> String {
     let mut label = run.name.clone();
-    for (position, (name, value)) in run.scenario.parameters.iter().enumerate() {
+    for (position, (name, value)) in run.values.iter().enumerate() {
         let gap = if position == 0 { "  " } else { " " };
         label += &format!("{gap}{name}={value}");
     }

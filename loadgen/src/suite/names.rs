@@ -47,13 +47,19 @@ pub(super) struct Directories {
 impl Directories {
     /// The name does not depend on the run's position, so that `compare` finds the same run in
     /// two suites.
-    pub(super) fn assign(&mut self, scenario: &str, values: &[Assignment]) -> String {
+    pub(super) fn assign(
+        &mut self,
+        scenario: &str,
+        values: &[Assignment],
+        seed: Option<u64>,
+    ) -> String {
         // Without a dot, the name is neither `..` nor one of the suite's own files.
         let mut stem = portable(scenario).replace('.', "_");
         for value in values {
             stem += &format!("-{}={}", portable(value.name()), portable(value.value()));
         }
         stem.truncate(DIRECTORY_CHARS_MAX);
+        stem.extend(seed.map(|seed| format!("-seed={seed}")));
 
         let mut directory = stem.clone();
         let mut number = 1;
@@ -102,7 +108,7 @@ mod tests {
         let mut directories = Directories::default();
         let mut assign = |name: &str, values: &[&str]| {
             let values = values.iter().map(|it| Assignment::new("by", it).unwrap());
-            directories.assign(name, &values.collect::<Vec<_>>())
+            directories.assign(name, &values.collect::<Vec<_>>(), None)
         };
         assert_eq!(assign("skew", &["0.5"]), "skew-by=0.5");
         assert_eq!(assign("skew", &["../ü x"]), "skew-by=..___x");

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use fleet::plan::NotStarted;
 use fleet_cli::run::{SavedResult, decision_json};
 use fleet_cli::summary::conclusion;
+use results::Exit;
 use results::{Conclusion, Decision, RunResult};
 use serde_json::{Value, json};
 use verdict::Ending;
@@ -20,19 +21,36 @@ pub(super) struct Outcome {
     pub notes: Vec<String>,
     /// The object that the run alone would print for `--json`.
     pub json: Value,
+    pub is_earlier: bool,
 }
 
 impl Outcome {
     pub(super) fn of_result(result: &RunResult, saved: &SavedResult, decision: Decision) -> Self {
-        let decision = saved.report_failure(decision);
-        let mut json = decision_json(&decision, saved.path());
+        Self::of_file(result, saved.path(), saved.report_failure(decision))
+    }
+
+    /// A PASS that `--only-failed` keeps.
+    pub(super) fn of_earlier(result: &RunResult, file: PathBuf) -> Self {
+        let decision = Decision {
+            exit: Exit::Passed,
+            reason: result.reason.clone(),
+        };
+        Self {
+            is_earlier: true,
+            ..Self::of_file(result, Some(&file), decision)
+        }
+    }
+
+    fn of_file(result: &RunResult, file: Option<&Path>, decision: Decision) -> Self {
+        let mut json = decision_json(&decision, file);
         if !result.details.findings.is_empty() {
             json["findings"] = json!(result.details.findings);
         }
         let notes = result.notes.difference(&result.details.routine_notes);
         Self {
             conclusion: conclusion(result, &decision),
-            file: saved.path().map(Path::to_owned),
+            file: file.map(Path::to_owned),
+            is_earlier: false,
             notes: notes.map(|note| format!("note: {note}")).collect(),
             decision,
             json,
@@ -43,6 +61,7 @@ impl Outcome {
         Self {
             conclusion: Conclusion::of(&decision),
             file: None,
+            is_earlier: false,
             notes: Vec::new(),
             json: decision_json(&decision, None),
             decision,

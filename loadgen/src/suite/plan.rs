@@ -4,12 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use fleet_cli::Usage;
 use fleet_cli::options::ScenarioArgs;
+use results::SEED_PARAMETER;
 use results::grouped;
 use scenario::{Assignment, Scenario};
 
 use super::arguments::Each;
 use super::names::{Directories, Identity, run_names};
 use super::sources::{self, Source, Unusable};
+use crate::cli::Seeds;
 
 /// The help of `--each` and the manual state this number.
 const RUNS_MAX: u64 = 1_000;
@@ -27,6 +29,8 @@ pub(super) struct PlannedRun {
     pub scenario: Scenario,
     pub notes: Vec<String>,
     pub name: String,
+    /// The values that the suite lists: the parameters, and the seed of `--seeds`.
+    pub values: BTreeMap<String, String>,
     /// Within the suite's directory.
     pub directory: String,
 }
@@ -39,11 +43,12 @@ pub(super) fn plan(
     names: &[String],
     common: &ScenarioArgs,
     each: &[Each],
+    seeds: Option<Seeds>,
     load: impl Fn(&ScenarioArgs, &str) -> Result<Loaded, Usage>,
 ) -> Result<Vec<PlannedRun>, Usage> {
     reject_repeated_names(&common.set, each)?;
     let sources = sources::read_all(names);
-    reject_too_many(&sources, each)?;
+    reject_too_many(&sources, each, seeds)?;
 
     let mut errors = sources::undeclared(&sources, "--set", &common.set);
     let first_values = each.iter().filter_map(|each| each.values.first());
@@ -69,13 +74,9 @@ pub(super) fn plan(
             let mut arguments = source.arguments(common);
             arguments.set.extend_from_slice(values);
             match load(&arguments, &source.text) {
-                Ok(Loaded { scenario, notes }) => runs.push(PlannedRun {
-                    name: scenario.name.clone(),
-                    directory: directories.assign(&scenario.name, values),
-                    arguments,
-                    scenario,
-                    notes,
-                }),
+                Ok(loaded) => runs.extend(with_seeds(&loaded, &arguments, seeds, |seed| {
+                    directories.assign(&loaded.scenario.name, values, seed)
+                })),
                 Err(Usage(errors)) => failures.extend(errors.lines().map(|error| Failure {
                     values,
                     error: error.to_owned(),
@@ -94,6 +95,34 @@ pub(super) fn plan(
 
     make_names_unique(&mut runs);
     Ok(runs)
+}
+
+/// A run for each seed, or one with the scenario's own. `directory` names the directory of each.
+fn with_seeds(
+    loaded: &Loaded,
+    arguments: &ScenarioArgs,
+    seeds: Option<Seeds>,
+    mut directory: impl FnMut(Option<u64>) -> String,
+) -> Vec<PlannedRun> {
+    let seeds = seeds.map_or(vec![None], |it| (it.first..=it.last).map(Some).collect());
+    let run = |seed: Option<u64>| {
+        let mut scenario = loaded.scenario.clone();
+        let mut values = scenario.parameters.clone();
+        if let Some(seed) = seed {
+            scenario.seed = seed;
+            scenario.spec.seed = Some(seed);
+            values.insert(SEED_PARAMETER.to_owned(), seed.to_string());
+        }
+        PlannedRun {
+            name: scenario.name.clone(),
+            directory: directory(seed),
+            arguments: arguments.clone(),
+            notes: loaded.notes.clone(),
+            values,
+            scenario,
+        }
+    };
+    seeds.into_iter().map(run).collect()
 }
 
 /// Counts the scenarios of a suite that does not start.
@@ -138,10 +167,15 @@ fn reject_repeated_names(set: &[Assignment], each: &[Each]) -> Result<(), Usage>
 }
 
 /// Counts the runs without making them.
-fn reject_too_many(sources: &[Result<Source, Unusable>], each: &[Each]) -> Result<(), Usage> {
+fn reject_too_many(
+    sources: &[Result<Source, Unusable>],
+    each: &[Each],
+    seeds: Option<Seeds>,
+) -> Result<(), Usage> {
+    let seeds = seeds.map_or(1, |it| it.last - it.first + 1);
     let runs_of = |source| {
         let counts = varied(source, each).map(|each| each.values.len() as u64);
-        counts.fold(1, u64::saturating_mul)
+        counts.fold(seeds, u64::saturating_mul)
     };
     let counts = sources.iter().flatten().map(runs_of);
     let runs = counts.fold(0, u64::saturating_add);
@@ -153,8 +187,8 @@ fn reject_too_many(sources: &[Result<Source, Unusable>], each: &[Each]) -> Resul
         _ => grouped(runs),
     };
     Err(Usage(format!(
-        "a suite can have at most {} runs, and this one would have {count}; use fewer scenarios \
-         or fewer --each values",
+        "a suite can have at most {} runs, and this one would have {count}; use fewer scenarios, \
+         --each values or seeds",
         grouped(RUNS_MAX)
     )))
 }
@@ -213,7 +247,7 @@ fn make_names_unique(runs: &mut [PlannedRun]) {
         .map(|run| Identity {
             file: &run.arguments.name,
             name: &run.name,
-            parameters: &run.scenario.parameters,
+            parameters: &run.values,
         })
         .collect();
     let names = run_names(&identities);

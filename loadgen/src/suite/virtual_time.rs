@@ -16,6 +16,7 @@ use results::Exit;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 use super::arguments::{Restriction, enforce};
+use super::earlier::Target;
 use super::ledger::Ledger;
 use super::outcome::Outcome;
 use super::plan::{Loaded, PlannedRun, plan};
@@ -33,25 +34,37 @@ pub(crate) fn run(names: &[String], options: &SimOptions) -> Result<Exit, Usage>
         notes.extend(sim::warnings(&scenario));
         Ok(Loaded { scenario, notes })
     };
-    let runs = plan(names, &options.scenario, &options.suite.each, load)?;
+    let runs = plan(
+        names,
+        &options.scenario,
+        &options.suite.each,
+        options.seeds,
+        load,
+    )?;
 
     let repeat = |run: &PlannedRun| sim::repeat_command(&alone(&run.arguments), run.scenario.seed);
     let commands = runs.iter().map(repeat).collect();
     let mut ledger = Ledger::new(&runs, commands, options.output.json);
-    let opened = create_listener()
-        .and_then(|listener| ledger.open(options.output.out.clone()).map(|()| listener));
+    let resume = options.suite.only_failed.then_some(Target::VirtualTime);
+    let opened = create_listener().and_then(|listener| {
+        ledger
+            .open(options.output.out.clone(), resume)
+            .map(|()| listener)
+    });
     let (mut interrupts, runtime) = match opened {
         Ok(listener) => listener,
         Err(problem) => return Ok(ledger.abort(problem)),
     };
-    for (index, run) in runs.iter().enumerate() {
-        ledger.print_notes(index, &run.notes);
+    let pending = ledger.pending();
+    for &index in &pending {
+        ledger.print_notes(index, &runs[index].notes);
     }
 
     let queue = Queue {
         runs: &runs,
         directories: ledger.directories(),
         progress: runs.iter().map(|_| Progress::default()).collect(),
+        pending,
         next: AtomicUsize::new(0),
         options: Options {
             processors: Processors::default(),
@@ -75,13 +88,8 @@ pub(crate) fn run(names: &[String], options: &SimOptions) -> Result<Exit, Usage>
     })
 }
 
-fn restrictions(options: &SimOptions) -> [Restriction; 3] {
+fn restrictions(options: &SimOptions) -> [Restriction; 2] {
     [
-        Restriction {
-            option: "--seeds",
-            is_violated: options.seeds.is_some(),
-            reason: "it repeats one run; give it one scenario, without --each",
-        },
         Restriction {
             option: "--trace",
             is_violated: options.trace.is_some(),
@@ -125,23 +133,21 @@ async fn follow(
     }
 }
 
-/// The data that the workers share. Each list has an item for each run.
+/// The data that the workers share. Each list but `pending` has an item for each run.
 struct Queue<'a> {
     runs: &'a [PlannedRun],
     directories: Vec<PathBuf>,
     progress: Vec<Progress>,
-    /// The first run that no worker has taken.
+    /// The indexes of the runs to perform.
+    pending: Vec<usize>,
+    /// The first of those that no worker has taken.
     next: AtomicUsize,
     options: Options,
 }
 
 impl Queue<'_> {
     fn work(&self, outcomes: &UnboundedSender<(usize, Outcome)>) {
-        loop {
-            let index = self.next.fetch_add(1, Ordering::Relaxed);
-            if index >= self.runs.len() {
-                break;
-            }
+        while let Some(&index) = self.pending.get(self.next.fetch_add(1, Ordering::Relaxed)) {
             let outcome = catch_unwind(AssertUnwindSafe(|| self.simulate(index)))
                 .unwrap_or_else(|panic| Outcome::without_result(sim::panicked(&*panic)));
             if outcomes.send((index, outcome)).is_err() {

@@ -94,7 +94,7 @@ const FAILING: &[(&str, &str)] = &[
     (
         // Syncs are timed in whole milliseconds, so none can fall in this window.
         r#"recovery = { after = "1000500us", within = "1us" }"#,
-        "after 1 s, all agents recover within 1 µs: 0 % (1 s to 1 s), violated first at 1 s, by nodes-",
+        "after 1 s, all agents recover within 1 µs: 0 %; the slowest took … (1 s to 1 s), violated first at 1 s, by nodes-",
     ),
     (
         r#"agents = { state = "healthy", at_most = 0.1 }"#,

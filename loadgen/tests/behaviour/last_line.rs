@@ -62,10 +62,10 @@ fn has_figure_of_failure(line: &str, result: &RunResult) -> bool {
 #[test]
 fn every_shipped_scenario_names_the_fault_that_makes_it_fail() {
     let mut wrong = Vec::new();
-    // The 30 days of `soak` would take minutes.
+    // The 30 days of `soak` would take minutes, and `deploy` needs a live run.
     for listed in scenario::shipped::shipped()
         .iter()
-        .filter(|it| it.name != "soak")
+        .filter(|it| !["soak", "deploy"].contains(&it.name))
     {
         let name = listed.name;
         let seconds = Scenario::parse(name, listed.text)
@@ -102,15 +102,15 @@ fn added_fault_is_named_instead_of_the_scenarios_own_and_its_duty() {
     for (arguments, expected) in [
         (
             "portal-outage --agents 60 --fault 503,at=95s,lasts=85s",
-            "FAIL only 5 of 60 agents synced again between 90 s and 2 min 45 s (expected all): HTTP 503 from 95 s (injected)",
+            "FAIL after 90 s, only 5 of 60 agents synced again within 75 s (expected all): HTTP 503 from 95 s (injected); the slowest took over 90 s (nodes-1)",
         ),
         (
             "steady --agents 60 --fault 413,endpoint=events,at=0s,lasts=120s",
-            "FAIL 36.12 % of the expected syncs were missing (expected at most 2 %); meanwhile: HTTP 413 on events for all 60 agents (injected)",
+            "FAIL 36.12 % of the expected syncs were missing (expected at most 2 %); meanwhile: HTTP 413 on events for all 60 agents (injected); worst: nodes-1",
         ),
         (
             "clock-skew --agents 10 --fault 426,share=50%",
-            "FAIL 14 % of the expected syncs were missing (expected at most 5 %): HTTP 426 from 40 s (injected)",
+            "FAIL 13.33 % of the expected syncs were missing (expected at most 5 %): HTTP 426 from 40 s (injected); worst: nodes-3",
         ),
     ] {
         assert_eq!(last_line(&simulate(&TestDir::new(), arguments)), expected);
@@ -158,14 +158,17 @@ fn duty_stays_if_only_the_scenarios_own_fault_happened() {
 }
 
 #[test]
-fn report_counts_agents_too() {
+fn report_has_the_measured_time_too() {
     let dir = TestDir::new();
     simulate(&dir, "api-down --agents 20");
     let report = dir.call(&["report", "out", "--format", "markdown"]).stdout;
     let row = report
         .lines()
         .find(|it| it.contains("at least 10 % of the agents apply"));
-    assert!(row.is_some_and(|row| row.contains("15 of 20")), "{report}");
+    assert!(
+        row.is_some_and(|row| row.contains("10 % took up to 6.57 s")),
+        "{report}"
+    );
 }
 
 #[test]
@@ -173,7 +176,7 @@ fn summary_counts_agents_and_names_the_unit_of_each_figure() {
     for (arguments, expected, stored) in [
         (
             "api-down --agents 20",
-            "pass  at least 10 % of the agents apply a new document within 15 s: 15 of 20 (whole run)",
+            "pass  at least 10 % of the agents apply a new document within 15 s: 10 % took up to 6.57 s",
             "10 % of the agents apply a new document within 15 s",
         ),
         (

@@ -18,6 +18,8 @@
 //! | [`load`] | large fleets, request rates and lateness |
 //! | [`interrupts`] | Ctrl-C, once and twice, before and during a run |
 //! | [`slow_steps`] | progress and cancellation while a step waits for the control adapter |
+//! | [`step_commands`] | `do.command`, the times that count from its end, and `record_headers` |
+//! | [`measured_values`] | the value that an expectation reports, in each output |
 //! | [`output`] | stdout, stderr, colours and `result.json` |
 //! | [`request_file`] | `--requests` |
 //! | [`commands`] | the commands other than `run` and `check` |
@@ -89,6 +91,7 @@ mod last_line;
 mod latency_evidence;
 mod live_vs_sim;
 mod load;
+mod measured_values;
 mod merge;
 mod metric;
 mod observe;
@@ -109,6 +112,7 @@ mod shards;
 mod sim;
 mod slow_steps;
 mod statistics;
+mod step_commands;
 mod stored_agents;
 mod suites;
 mod summary;

@@ -416,15 +416,18 @@ fn failing_seeds_print_command_to_reproduce() {
     let failure = "exactly 3 agents are enrolled: 4 of 4 (at the end), violated by nodes-";
     assert!(reason.starts_with(failure), "{reason}");
     let last = output.assert_verdict(1, "FAIL");
+    let sentence = dir.result().details.conclusion.unwrap().sentence;
     assert_eq!(
         last,
-        format!("FAIL seed 7: {reason} (and 2 more such runs)")
+        format!("FAIL seed 7: {sentence} (and 2 more such runs)")
     );
     let lines: Vec<&str> = output.stdout.lines().collect();
     for (line, seed) in lines.iter().zip(7..=9) {
         let command = format!("loadgen sim s.toml --seed {seed} --agents 4");
         assert!(
-            line.starts_with(&format!("seed {seed}: FAIL {failure}")),
+            line.starts_with(&format!(
+                "seed {seed}: FAIL 4 of 4 agents were enrolled (expected exactly 3)"
+            )),
             "{line}"
         );
         assert!(line.ends_with(&format!("; again: {command}")), "{line}");

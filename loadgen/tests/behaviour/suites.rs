@@ -300,7 +300,6 @@ fn options_for_one_run_are_rejected_with_the_reason() {
     let portal = format!("run --portal {}", unreachable_url());
     let before = dir.entries();
     for (options, error) in [
-        ("sim --seeds 1..3", "--seeds cannot"),
         ("sim --trace t.jsonl", "--trace cannot"),
         ("sim --history nodes-1", "--history cannot"),
         (
@@ -553,4 +552,43 @@ fn replaced_result_does_not_get_the_pass_of_its_suite() {
             .stderr
             .contains("another run has replaced its result")
     );
+}
+
+#[test]
+fn every_scenario_runs_with_every_seed() {
+    let dir = suite_of(&[("a", ENROLLED), ("b", FAILS)]);
+    call(&dir, "sim tests --seeds 1..2 --out out").assert_verdict(1, "FAIL");
+    assert_eq!(
+        exits(&dir),
+        [Exit::Passed, Exit::Passed, Exit::Failed, Exit::Failed]
+    );
+}
+
+#[test]
+fn only_failed_keeps_the_runs_that_passed() {
+    let dir = suite_of(&[("a", ENROLLED), ("b", FAILS)]);
+    call(&dir, "run tests --out out").assert_verdict(1, "FAIL");
+    let first = result(&dir, "out/a").run.started_at;
+
+    dir.write("tests/b.toml", scenario("b", ENROLLED));
+    call(&dir, "run tests --out out --only-failed").assert_verdict(0, "PASS");
+    assert_eq!(result(&dir, "out/a").run.started_at, first);
+    assert!(read(&dir, "out/report.html").contains("earlier attempt"));
+
+    // An earlier pass says nothing about an edited scenario.
+    dir.write("tests/a.toml", scenario("a", FAILS));
+    call(&dir, "run tests --out out --only-failed").assert_verdict(1, "FAIL");
+}
+
+#[test]
+fn jobs_run_side_by_side_but_not_at_one_portal() {
+    let dir = suite_of(&[("a", ENROLLED), ("b", ENROLLED)]);
+    call(&dir, "run tests --jobs 2 --duration 5s --out out").assert_verdict(0, "PASS");
+    let (a, b) = (result(&dir, "out/a").run, result(&dir, "out/b").run);
+    assert!(a.started_at < b.ended_at && b.started_at < a.ended_at);
+    assert!(read(&dir, "out/report.html").contains("shared"));
+
+    let refused = call(&dir, "run tests --jobs 2 --portal http://127.0.0.1:1");
+    assert_eq!(refused.status.code(), Some(2), "{refused:#?}");
+    assert!(refused.stderr.contains("--jobs"), "{refused:#?}");
 }

@@ -91,7 +91,7 @@ fn end_of_a_failure_names_the_expectation_time_and_error() {
         assert!(
             verdict.starts_with("FAIL only ")
                 && verdict.contains(" (expected 99 %): HTTP 502 from 3 min")
-                && verdict.ends_with(" (injected)"),
+                && verdict.contains(" (injected); worst: nodes-"),
             "{verdict}"
         );
     }
@@ -199,7 +199,7 @@ fn few_agents_are_named_in_the_order_in_which_they_failed() {
     let verdict = lines.last().unwrap();
     assert!(
         verdict.contains(": HTTP 502 on nodes-9 from ")
-            && verdict.ends_with(", among other incidents"),
+            && verdict.ends_with(", among other incidents; worst: nodes-9"),
         "{verdict}"
     );
 }
@@ -269,7 +269,7 @@ fn wrong_responses_show_in_progress_lines_incidents_and_the_first_chart() {
     assert!(text.contains(" STALE documents, "), "{text}");
     assert!(text.contains(" FAILED checks"), "{text}");
     let report = std::fs::read_to_string(dir.path("out/report.html")).unwrap();
-    for name in ["<td>stale document: ", "failed check", " UTC."] {
+    for name in [">stale document: ", "failed check", " UTC."] {
         assert!(report.contains(name), "{name}: {text}");
     }
     let verdict = lines.last().unwrap();

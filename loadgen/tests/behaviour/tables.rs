@@ -100,7 +100,7 @@ fn table_has_the_differing_tag_and_the_numbers_of_compare() {
         ),
     ]);
     let table = table(&dir, &["a", "b/result.json"]);
-    let headings = "workers verdict syncs/s errors p50 p95 p99";
+    let headings = "workers verdict sync p50 syncs/s errors";
     assert_eq!(table[0].join(" "), headings);
     assert_eq!(column(&table, "workers"), ["1", "4"]);
 
@@ -108,7 +108,9 @@ fn table_has_the_differing_tag_and_the_numbers_of_compare() {
     let words = |line: &str| Vec::from_iter(line.split_whitespace()).join(" ");
     let compared: Vec<_> = compared.lines().map(words).collect();
     for heading in &table[0][2..] {
-        let statistic = heading.replace("syncs/s", "throughput");
+        let statistic = heading
+            .replace("syncs/s", "throughput")
+            .replace("sync ", "");
         let start = format!("sync {statistic} {} ", column(&table, heading).join(" "));
         let has_row = compared.iter().any(|line| line.starts_with(&start));
         assert!(has_row, "{start}: {compared:#?}");
@@ -254,9 +256,14 @@ fn name_that_is_a_tag_in_one_result_and_a_parameter_in_another_gets_two_columns(
         it["details"]["tags"] = json!({"delay": "low", "p50": "x"});
     });
     let table = table(&dir, &["a", "b"]);
-    assert_eq!(column(&table, "delay (parameter)"), ["100ms", "-"]);
-    assert_eq!(column(&table, "delay (tag)"), ["-", "low"]);
-    assert_eq!(column(&table, "p50 (tag)"), ["-", "x"]);
+    assert_eq!(
+        column(&table, "with"),
+        ["delay (parameter)=100ms", "delay (tag)=low p50 (tag)=x"]
+    );
+    let csv = report(&dir, "csv", &["a", "b"]);
+    for heading in ["delay (parameter)", "delay (tag)", "p50 (tag)"] {
+        assert!(csv.contains(heading), "{csv}");
+    }
 }
 
 #[test]
@@ -327,7 +334,7 @@ fn chart_follows_the_number_then_the_dates_then_the_given_order() {
     ]);
     let page = report(&dir, "html", &["a", "b", "c"]);
     assert!(page.contains("<h2>sweep by delay</h2>"));
-    assert_eq!(lines(&page)[3], [60.0, 140.0, 940.0]);
+    assert_eq!(lines(&page)[0], [60.0, 140.0, 940.0]);
     assert!(page.contains(r#"href="b/report.html""#));
 
     for (name, date) in [
@@ -339,7 +346,7 @@ fn chart_follows_the_number_then_the_dates_then_the_given_order() {
     }
     let page = report(&dir, "html", &["x", "y", "z"]);
     assert!(page.contains("<h2>sweep by start time</h2>"));
-    assert_eq!(lines(&page)[3], [60.0, 148.0, 940.0]);
+    assert_eq!(lines(&page)[0], [60.0, 148.0, 940.0]);
 
     let page = report(&dir, "html", &["a", "x"]);
     assert!(page.contains("<h2>sweep in the given order</h2>"));
@@ -367,15 +374,15 @@ fn line_joins_only_runs_that_differ_in_nothing_else() {
 
     assert_eq!(
         lengths(&[("s", 1, "a"), ("s", 2, "a"), ("s", 3, "a")]),
-        [3; 4]
+        [3; 2]
     );
     assert_eq!(
         lengths(&[("s", 1, "a"), ("s", 2, "b"), ("s", 3, "a")]),
-        [2; 4]
+        [2; 2]
     );
     assert_eq!(
         lengths(&[("s", 1, "a"), ("t", 2, "a"), ("s", 3, "a")]),
-        [2; 4]
+        [2; 2]
     );
     assert!(lengths(&[("s", 1, "a"), ("s", 2, "b"), ("s", 3, "c")]).is_empty());
 }
@@ -492,7 +499,7 @@ fn run_without_syncs_has_no_numbers_and_interrupts_the_line() {
     dir.call(&["sim", "outage.toml", "--set=delay=2s", "--out=b"]);
 
     let table = table(&dir, &["a", "b", "c"]);
-    assert_eq!(table[2][2..7], ["-"; 5]);
+    assert_eq!(table[2][2..5], ["-"; 3]);
     let page = report(&dir, "html", &["a", "b", "c"]);
     assert!(page.contains("1 run without syncs has no points"));
     assert!(lines(&page).is_empty());

@@ -318,22 +318,16 @@ fn retries_without_a_success_are_reported() {
 #[test]
 fn last_line_of_a_small_fleet_is_a_whole_sentence() {
     let dir = TestDir::new();
-    for (scenario, expected) in [
-        (
-            "portal-outage",
-            "NO_DATA too few agents to judge the `peak` expectation: with 5 agents, any peak could be random; pass --agents 10 or more",
-        ),
-        (
-            "api-down",
-            "NO_DATA fault `api` never triggered: it is random and may have missed; try more `--agents` or another `--seed`",
-        ),
-    ] {
-        let output = dir.call(&["sim", scenario, "--agents=5"]);
-        output.assert_verdict(5, "NO_DATA");
-        assert_eq!(output.stdout.lines().last(), Some(expected));
-        let more = dir.call(&["sim", scenario, "--agents=10"]);
-        more.assert_verdict(0, "PASS");
-    }
+    let output = dir.call(&["sim", "portal-outage", "--agents=5"]);
+    output.assert_verdict(5, "NO_DATA");
+    let expected = "NO_DATA too few agents to judge the `peak` expectation: with 5 agents, any peak could be random; pass --agents 10 or more";
+    assert_eq!(output.stdout.lines().last(), Some(expected));
+    let more = dir.call(&["sim", "portal-outage", "--agents=10"]);
+    more.assert_verdict(0, "PASS");
+
+    // A fault's `share` cannot miss a small fleet.
+    dir.call(&["sim", "api-down", "--agents=5"])
+        .assert_verdict(0, "PASS");
 }
 
 #[test]

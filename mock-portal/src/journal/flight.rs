@@ -220,6 +220,7 @@ impl Journal {
         let tapped = reserved.map(|(tap, permit)| {
             let messages = Messages {
                 headers: head.headers.clone(),
+                connection: head.extensions.get().cloned().unwrap_or_default(),
                 ..Messages::default()
             };
             Box::new(Tapped {

@@ -16,7 +16,7 @@ use tokio::time::{Instant, Sleep, sleep_until};
 use tokio_rustls::server::TlsStream;
 
 /// A TCP or TLS stream that can be closed with a reset.
-pub trait Reset {
+pub(crate) trait Reset {
     /// Makes closing the stream send RST instead of FIN.
     fn reset_at_end(&self) -> io::Result<()>;
 }

@@ -49,6 +49,9 @@ impl Wording {
 }
 
 impl Conclusion {
+    /// The start of a remark that qualifies a PASS. A stored result has only that text.
+    pub const QUALIFICATION: &str = "qualification: ";
+
     /// Takes the first of the `wordings` that fits, or else the shortest.
     pub fn new(exit: Exit, wordings: &[String]) -> Self {
         Self {
@@ -77,7 +80,7 @@ impl Conclusion {
             sentence: format!("{summary}{suffix}"),
             remarks: qualifications
                 .iter()
-                .map(|it| format!("qualification: {it}"))
+                .map(|it| format!("{}{it}", Self::QUALIFICATION))
                 .collect(),
             is_qualified: !qualifications.is_empty(),
         }

@@ -5,9 +5,11 @@
 
 use std::fmt;
 
+use bytesize::ByteSize;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::measured_value::MeasuredValue;
 use crate::base::micros::Micros;
 use crate::base::text::format_rounded;
 use crate::judging::caption::Caption;
@@ -44,10 +46,13 @@ pub struct Evaluation {
     // An expectation "broke" when it was violated.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub broke: Option<ViolationDetails>,
+    /// Absent without data, during a run, and in results up to version 0.8.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub measured: Option<MeasuredValue>,
 }
 
 /// When an expectation was violated, and by which agents.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "Broke")]
 pub struct ViolationDetails {
     /// The time of the first violation; null if it is known only at the end of the window.
@@ -94,6 +99,10 @@ pub enum Quantity {
     PerSecond(f64),
     /// A ratio.
     Ratio(f64),
+    /// A size.
+    Bytes(f64),
+    /// A value of the target's own metrics, whose unit is unknown.
+    Number(f64),
 }
 
 /// The limit that a value is compared with.
@@ -137,6 +146,52 @@ impl Bound {
 }
 
 impl Quantity {
+    /// The value without its unit. A duration is in seconds.
+    pub fn number(self) -> f64 {
+        match self {
+            Quantity::Micros(time) => time.as_seconds(),
+            Quantity::Count(count) => count as f64,
+            Quantity::Share(value)
+            | Quantity::PerSecond(value)
+            | Quantity::Ratio(value)
+            | Quantity::Bytes(value)
+            | Quantity::Number(value) => value,
+        }
+    }
+
+    /// The unformatted value, as `result.json` has it.
+    pub fn stored(self) -> String {
+        match self {
+            Quantity::Micros(time) => time.0.to_string(),
+            _ => self.number().to_string(),
+        }
+    }
+
+    pub(super) fn stored_unit(self) -> &'static str {
+        match self {
+            Quantity::Micros(_) => "us",
+            Quantity::Count(_) => "count",
+            Quantity::Share(_) => "share",
+            Quantity::PerSecond(_) => "per_second",
+            Quantity::Ratio(_) => "ratio",
+            Quantity::Bytes(_) => "bytes",
+            Quantity::Number(_) => "value",
+        }
+    }
+
+    pub fn has_unit_of(self, other: Self) -> bool {
+        self.stored_unit() == other.stored_unit()
+    }
+
+    /// With more digits, if rounding would make a failing value look equal to its limit.
+    pub(super) fn beside(self, bound: Bound) -> String {
+        if !bound.holds(self) && self.to_string() == bound.limit().to_string() {
+            self.format_precise()
+        } else {
+            self.to_string()
+        }
+    }
+
     /// Formats with full precision.
     fn format_precise(self) -> String {
         let format_digits = |value: f64| {
@@ -144,7 +199,12 @@ impl Quantity {
             text.trim_end_matches('0').trim_end_matches('.').to_owned()
         };
         match self {
+            Quantity::Micros(micros) if micros >= Micros::from_seconds(1) => {
+                format!("{} s", format_digits(micros.as_seconds()))
+            }
             Quantity::Micros(micros) => format!("{} µs", grouped(micros.0)),
+            Quantity::Bytes(bytes) => format!("{} bytes", format_digits(bytes)),
+            Quantity::Number(number) => format_digits(number),
             Quantity::Count(count) => grouped(count),
             Quantity::Share(share) => format!("{} %", format_digits(share * 100.0)),
             Quantity::PerSecond(rate) => format!("{}/s", format_digits(rate)),
@@ -156,9 +216,7 @@ impl Quantity {
         match (self, other) {
             (Quantity::Micros(a), Quantity::Micros(b)) => Some(a.cmp(&b)),
             (Quantity::Count(a), Quantity::Count(b)) => Some(a.cmp(&b)),
-            (Quantity::Share(a), Quantity::Share(b)) => a.partial_cmp(&b),
-            (Quantity::PerSecond(a), Quantity::PerSecond(b)) => a.partial_cmp(&b),
-            (Quantity::Ratio(a), Quantity::Ratio(b)) => a.partial_cmp(&b),
+            _ if self.has_unit_of(other) => self.number().partial_cmp(&other.number()),
             _ => None,
         }
     }
@@ -171,6 +229,15 @@ impl fmt::Display for Quantity {
             Quantity::Count(count) => f.pad(&grouped(*count)),
             Quantity::Share(share) => write!(f, "{} %", percent(*share)),
             Quantity::PerSecond(rate) => write!(f, "{}/s", format_rounded(*rate)),
+            Quantity::Bytes(bytes) if *bytes >= 0.0 => {
+                ByteSize(*bytes as u64).display().iec().fmt(f)
+            }
+            Quantity::Bytes(value) | Quantity::Number(value) if value.abs() >= 1e3 => {
+                write!(f, "{value:.0}")
+            }
+            Quantity::Bytes(value) | Quantity::Number(value) => {
+                write!(f, "{}", rounded_to_four_digits(*value))
+            }
             Quantity::Ratio(ratio) => match format_rounded(*ratio).as_str() {
                 "1" => f.write_str("1.0 times"),
                 factor => write!(f, "{factor} times"),
@@ -197,15 +264,7 @@ impl Evaluation {
 
     /// Formats the measured value, such as `12.4 ms` or `9 of 10`. Returns `None` without data.
     pub fn formatted_value(&self) -> Option<String> {
-        let value = self.figure.as_ref()?;
-        let limit = self.bound.limit();
-        // Show more digits if rounding would make a failing value look equal to the limit.
-        let is_violated = !self.bound.holds(*value);
-        let value = if is_violated && value.to_string() == limit.to_string() {
-            value.format_precise()
-        } else {
-            value.to_string()
-        };
+        let value = self.figure?.beside(self.bound);
         Some(match self.of {
             Some(total) => format!("{value} of {}", grouped(total)),
             None => value,
@@ -306,14 +365,7 @@ impl fmt::Display for ViolationDetails {
 impl Evaluation {
     /// Makes the message of a failure start with `duty`.
     pub fn name_duty(&mut self, duty: String) {
-        let unknown = || ViolationDetails {
-            at: None,
-            by: None,
-            cause: None,
-            duty: None,
-            histories: Vec::new(),
-        };
-        self.broke.get_or_insert_with(unknown).duty = Some(duty);
+        self.broke.get_or_insert_default().duty = Some(duty);
     }
 
     /// Removes the agents, their histories and the duty, for a failure that the generator itself
@@ -321,6 +373,27 @@ impl Evaluation {
     pub fn withdraw_blame(&mut self) {
         let at = self.broke.as_ref().and_then(|details| details.at);
         self.broke = ViolationDetails::new(at, (Vec::new(), 0));
+        if let Some(measured) = &mut self.measured {
+            measured.worst_agent = None;
+        }
+    }
+
+    /// Records a cause although neither a time nor an agent may be known.
+    pub fn name_cause(&mut self, cause: String) {
+        self.broke.get_or_insert_default().cause = Some(cause);
+    }
+
+    /// The measured value in words, after `figure` unless that has passed. `figure` is the usual
+    /// form of the value, such as `19 of 20`.
+    pub fn with_measured_text(&self, figure: String) -> String {
+        // The details of an `each_agent` end in that value already.
+        let is_new = |it: &&MeasuredValue| !self.place.ends_with(&format!(": {}", it.value));
+        let measured = self.measured.as_ref().filter(is_new);
+        match measured.and_then(|it| it.text.as_ref()) {
+            None => figure,
+            Some(text) if self.verdict == Verdict::Pass => text.clone(),
+            Some(text) => format!("{figure}; {text}"),
+        }
     }
 
     /// The duty that a failure violated, if the scenario names one.
@@ -379,6 +452,12 @@ impl Evaluation {
         short.violation().map(ToString::to_string)
     }
 
+    /// The number of agents that violated it, unless the fleet as a whole did.
+    pub fn violator_count(&self) -> Option<u64> {
+        let violators = self.broke.as_ref()?.by.as_ref().filter(|it| !it.examples)?;
+        Some(violators.agents.len() as u64 + violators.more)
+    }
+
     /// When it was first violated, if that is known.
     pub fn violated_at(&self) -> Option<Micros> {
         self.broke.as_ref()?.at
@@ -398,7 +477,9 @@ impl Evaluation {
     pub(crate) fn message_with_cause(&self, value: Option<String>) -> String {
         let message = self.message_with_value(value);
         match self.cause() {
-            Some(cause) if self.violation().is_none() => format!("{message}; {cause}"),
+            Some(cause) if self.violation().is_none() && self.verdict != Verdict::NoData => {
+                format!("{message}; {cause}")
+            }
             _ => message,
         }
     }
@@ -415,12 +496,19 @@ impl Evaluation {
         }
         let value = value
             .or_else(|| self.formatted_value())
-            .unwrap_or_else(|| "no data".to_owned());
+            .map_or_else(|| "no data".to_owned(), |it| self.with_measured_text(it));
         let line = format!("{}: {value} ({})", self.headline(), self.place);
         match self.violation() {
             Some(details) => format!("{line}, violated {details}"),
             None if self.verdict == Verdict::NoData && self.figure.is_some() => {
-                line + ", which may be random variation in a fleet this small; try more `--agents`"
+                match self.cause() {
+                    Some(cause) => format!(
+                        "{line}, with {cause}; a fleet this small cannot decide the limit, so try more `--agents`"
+                    ),
+                    None => {
+                        line + ", which may be random variation in a fleet this small; try more `--agents`"
+                    }
+                }
             }
             None => line,
         }
@@ -433,6 +521,10 @@ impl fmt::Display for Evaluation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:<7} {}", self.verdict, self.message())
     }
+}
+
+fn rounded_to_four_digits(value: f64) -> f64 {
+    format!("{value:.3e}").parse().unwrap_or(value)
 }
 
 /// Formats a share as a percentage that is never rounded to 0 or 100. For example, `99.9998` must
@@ -520,6 +612,7 @@ mod tests {
             bound: Bound::Exactly(Quantity::Count(1_000)),
             place: "whole run".to_owned(),
             broke: None,
+            measured: None,
         };
         let text = serde_json::to_string(&evaluation).unwrap();
         assert_eq!(
@@ -556,11 +649,7 @@ mod tests {
             (Ratio(1.000_4), Ratio(1.0), "1.0004 times"),
             (Share(0.900_004), Share(0.9), "90.0004 %"),
             (PerSecond(33.333_333), PerSecond(33.3), "33.333333/s"),
-            (
-                Span(Micros(1_250_400)),
-                Span(Micros(1_250_000)),
-                "1,250,400 µs",
-            ),
+            (Span(Micros(1_250_400)), Span(Micros(1_250_000)), "1.2504 s"),
             (Ratio(1.2), Ratio(1.0), "1.2 times"),
         ];
         for (value, limit, expected) in rows {
@@ -573,6 +662,7 @@ mod tests {
                 bound,
                 place: String::new(),
                 broke: None,
+                measured: None,
             };
             assert_eq!(evaluation.formatted_value().as_deref(), Some(expected));
         }
@@ -610,6 +700,7 @@ mod tests {
                 bound: Bound::AtMost(Quantity::Count(0)),
                 place: "whole run".to_owned(),
                 broke: details,
+                measured: None,
             };
             let line = format!("fail    all synced: 1 (whole run){suffix}");
             assert_eq!(evaluation.to_string(), line);

@@ -393,6 +393,7 @@ mod tests {
             bound: Bound::AtMost(Quantity::Count(0)),
             place: String::new(),
             broke: None,
+            measured: None,
         }
     }
 

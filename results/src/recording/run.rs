@@ -3,6 +3,7 @@
 //!
 //! These modules may use `base`.
 
+pub(crate) mod command;
 pub(crate) mod cpu_pressure;
 pub(crate) mod generator_status;
 pub(crate) mod metric_reads;
@@ -12,6 +13,7 @@ pub(crate) mod request_file;
 pub(crate) mod step_span;
 pub(crate) mod timeline;
 
+pub use self::command::{CommandEnds, CommandRun, CommandStatus};
 pub use self::cpu_pressure::{CpuPressure, CpuUsage, LatenessCause};
 pub use self::generator_status::GeneratorStatus;
 pub use self::metric_reads::{

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::recording::population::{AffectedAgent, ProcessEvidence};
 use protocol::endpoint::Endpoint;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -26,6 +27,7 @@ use crate::recording::traffic::breakdown::Breakdown;
 use crate::recording::traffic::clients::Clients;
 use crate::recording::traffic::har::RecordedExchange;
 use crate::recording::traffic::request_log::RequestLog;
+use crate::recording::traffic::sent::Origin;
 use crate::recording::traffic::sent::SentRequests;
 use crate::recording::traffic::whole_responses::WholeResponses;
 
@@ -52,6 +54,12 @@ pub struct Details {
     pub stalled_operations: Vec<StalledOperations>,
     #[serde(skip_serializing_if = "crate::is_default")]
     pub node_effects: NodeEffects,
+    /// The agent whose request failed first, unless a failed expectation has histories.
+    #[serde(skip_serializing_if = "crate::is_default")]
+    pub affected_agent: Option<AffectedAgent>,
+    /// In a run that did not pass, up to three agent processes, those that failed first.
+    #[serde(skip_serializing_if = "crate::is_default")]
+    pub processes: Vec<ProcessEvidence>,
     /// By population, the agents that `--identities` restored as already enrolled.
     #[serde(skip_serializing_if = "crate::is_default")]
     pub stored_agents: BTreeMap<String, u64>,
@@ -143,6 +151,9 @@ pub struct Details {
     /// The parts of the scenario that a capacity search did not test.
     #[serde(skip_serializing_if = "crate::is_default")]
     pub left_out_of_search: Vec<String>,
+    /// With `--jobs`, the most runs that shared the process, including this one.
+    #[serde(skip_serializing_if = "crate::is_default")]
+    pub jobs: Option<u64>,
     /// What the run tested, as given with `--tag`.
     #[serde(skip_serializing_if = "crate::is_default")]
     pub tags: BTreeMap<String, String>,
@@ -190,6 +201,15 @@ pub struct Traffic {
 }
 
 impl Details {
+    /// Whether requests failed, and the scenario explains every one of them.
+    pub fn are_all_failures_injected(&self) -> bool {
+        let incidents = self.incidents.iter();
+        let mut failures = incidents.filter(|it| it.failures() > 0).peekable();
+        self.omitted_incidents == 0
+            && failures.peek().is_some()
+            && failures.all(|incident| incident.origin == Origin::Injected)
+    }
+
     /// The reactions for the expectation at `index`.
     pub fn reactions_of(&self, index: usize) -> Option<&Reactions> {
         self.reactions.iter().find(|it| it.expectation == index)
@@ -258,6 +278,13 @@ impl Details {
             stalled.add_to(&mut self.stalled_operations);
         }
         self.node_effects.add(other.node_effects);
+        let affected = self
+            .affected_agent
+            .take()
+            .into_iter()
+            .chain(other.affected_agent);
+        self.affected_agent = affected.min_by_key(|it| (it.since, it.history.agent.clone()));
+        self.processes.extend(other.processes);
         for (population, theirs) in other.stored_agents {
             let ours = self.stored_agents.entry(population).or_default();
             *ours = ours.saturating_add(theirs);

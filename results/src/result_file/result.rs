@@ -674,6 +674,7 @@ pub(crate) mod tests {
             bound: Bound::Exactly(Quantity::Count(1)),
             place: "whole run".to_owned(),
             broke: None,
+            measured: None,
         }];
         result.notes.insert(format!("part {first}"));
         result

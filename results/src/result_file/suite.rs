@@ -13,6 +13,9 @@ use crate::judging::verdict::{Decision, Exit, PRECEDENCE};
 /// The name of the file in a suite's directory.
 pub const SUITE_FILE: &str = "suite.json";
 
+/// The name under which the seeds of `--seeds` are listed among the parameters of a run.
+pub const SEED_PARAMETER: &str = "seed";
+
 /// The reason names this many runs of each outcome.
 const NAMES_MAX: usize = 3;
 
@@ -37,6 +40,9 @@ pub struct SuiteRun {
     /// Whether the run passed with qualifications.
     #[serde(default)]
     pub is_qualified: bool,
+    /// Whether `--only-failed` has kept this result of an earlier attempt.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub is_earlier: bool,
     /// The subdirectory with the run's `result.json` and `report.html`, if it stored a result.
     #[serde(default)]
     pub directory: Option<String>,
@@ -73,14 +79,18 @@ impl Suite {
         }
 
         let qualified = self.runs.iter().filter(|run| run.is_qualified).count();
+        let mut reason = match qualified {
+            _ if !clauses.is_empty() => clauses.join("; "),
+            0 => format!("{all} passed"),
+            _ if qualified == self.runs.len() => format!("{all} passed with qualifications"),
+            _ => format!("{all} passed, {qualified} of them with qualifications"),
+        };
+        if let earlier @ 1.. = self.runs.iter().filter(|run| run.is_earlier).count() {
+            reason += &format!("; {earlier} passed in an earlier attempt");
+        }
         Decision {
             exit: Exit::worst(self.runs.iter().map(|run| run.exit)),
-            reason: match qualified {
-                _ if !clauses.is_empty() => clauses.join("; "),
-                0 => format!("{all} passed"),
-                _ if qualified == self.runs.len() => format!("{all} passed with qualifications"),
-                _ => format!("{all} passed, {qualified} of them with qualifications"),
-            },
+            reason,
         }
     }
 }
@@ -119,6 +129,7 @@ mod tests {
             exit,
             reason: String::new(),
             is_qualified: false,
+            is_earlier: false,
             directory: None,
         };
         let runs = ('a'..).zip(exits).map(run).collect();

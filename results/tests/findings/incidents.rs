@@ -93,6 +93,7 @@ fn diagnosis(reply: fn(u64) -> Reply, failed: &[Measure], started_at: Option<&st
     };
     let failed: Vec<_> = failed.iter().enumerate().map(expectation).collect();
     diagnose(&Observed {
+        commands: &[],
         sent: &recorder.finish(),
         series: &Series::new(),
         breakdown: &Breakdown::default(),

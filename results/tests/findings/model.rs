@@ -318,6 +318,7 @@ impl Model {
             .into_iter()
             .for_each(|pace| breakdown.record_agent(pace));
         let diagnosis = diagnose(&Observed {
+            commands: &[],
             sent: &sent.finish(),
             series: &recorder.metrics().series,
             breakdown: &breakdown,

@@ -3,6 +3,7 @@
 //! - `expectation`: the kinds of expectation.
 //! - `each_agent`: the expectation about each agent's reaction to a trigger.
 //! - `metric`: the expectation about a series of the target's own metrics.
+//! - `command_times`: the times that count from the end of a command.
 //! - `outcomes`: the `outcome` key, with its classes and statuses.
 //! - `limit` and `time_range`: the limit of an expectation, and its optional `from` and `to`.
 //! - `written`, `shared_keys`, `parse` and `parse_limit`: reading and validating an expectation in
@@ -13,6 +14,7 @@
 //! - `budget`: whether a running test can still meet it.
 //! - `dependency`: which timeline steps an expectation relies on.
 //! - `measure`: the measured value, and the time and agents of a violation.
+//! - `measured_value`: the value that reports show, which for a deadline is a time.
 //! - `latency`: the requests that a latency limit applies to.
 //! - `missing_data`: why there was nothing to measure, and what to change.
 //! - `agent_count`: the number of agents behind a share.
@@ -33,6 +35,7 @@
 mod agent_count;
 mod budget;
 mod cohort;
+mod command_times;
 mod concern;
 mod dependency;
 mod describe;
@@ -44,6 +47,7 @@ pub(crate) mod failure;
 mod latency;
 pub(crate) mod limit;
 mod measure;
+mod measured_value;
 pub(crate) mod metric;
 pub(crate) mod missing_data;
 mod omission;
@@ -63,6 +67,7 @@ pub(crate) mod written;
 
 pub use self::agent_count::AgentCount;
 pub use self::budget::RATE_MARGIN;
+pub use self::command_times::CommandTimes;
 pub use self::concern::is_too_low;
 pub use self::evaluate::withdraw_value;
 pub use self::evidence::Evidence;

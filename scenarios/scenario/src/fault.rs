@@ -23,6 +23,7 @@ pub(crate) mod catalog;
 mod describe;
 pub(crate) mod drops;
 pub(crate) mod effects;
+mod exact_share;
 mod family;
 pub(crate) mod lifetime;
 mod masking;

@@ -12,5 +12,6 @@
 pub(crate) mod node;
 pub(crate) mod population;
 pub(crate) mod portal;
+pub(crate) mod recorded_header;
 pub(crate) mod share;
 pub(crate) mod version;

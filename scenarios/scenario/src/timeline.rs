@@ -10,6 +10,7 @@
 //! The run performs the steps. This directory may use the others that define a scenario, but
 //! neither `evaluation` nor `search`.
 
+pub(crate) mod command;
 pub(crate) mod current_documents;
 pub(crate) mod document_change;
 pub(crate) mod entry;
@@ -18,5 +19,6 @@ pub(crate) mod inject;
 pub(crate) mod schedule;
 pub(crate) mod scope;
 
-pub use self::entry::condition::Condition;
+pub use self::command::AfterCommand;
+pub use self::entry::condition::{Condition, FleetCondition};
 pub use self::entry::{Action, Defect, OperationSpec, ReleaseSpec, ServerSelector, TimelineEntry};

@@ -21,7 +21,10 @@ pub(crate) mod measure;
 pub(crate) mod rejection;
 pub(crate) mod wording;
 
+use results::population::{HISTORIES_MAX, ProcessEvidence};
+use results::run::CommandRun;
 use results::{Decision, Details, RunResult};
+use results::{Evaluation, Verdict};
 
 use self::decide::Assessment;
 use self::measure::Measurements;
@@ -56,6 +59,7 @@ fn evaluate_in(
     result: &mut RunResult,
     clock: Clock,
 ) -> (Decision, Vec<String>) {
+    let scenario = &*scenario.with_command_ends(&CommandRun::ends_in(&result.timeline));
     let declarations = result.details.declarations.clone();
     let measurements = Measurements::take(scenario, &declarations, result, clock);
 
@@ -63,7 +67,30 @@ fn evaluate_in(
     let assessment = Assessment::new(run, &measurements);
     let texts = Texts::new(run, &measurements, &assessment, clock);
 
-    texts.store(scenario, result)
+    let outcome = texts.store(scenario, result);
+    keep_failing_processes(result);
+    outcome
+}
+
+/// Keeps the evidence of the agent processes that a failure is about. If it names none, any will
+/// do as an example.
+fn keep_failing_processes(result: &mut RunResult) {
+    let failed = result
+        .expectations
+        .iter()
+        .filter(|it| it.verdict == Verdict::Fail);
+    let named: Vec<_> = failed
+        .flat_map(Evaluation::histories)
+        .map(|it| &it.agent)
+        .collect();
+    let is_failing = |it: &ProcessEvidence| it.has_violated_invariant || named.contains(&&it.agent);
+    let processes = &mut result.details.processes;
+    processes.sort_by_key(|it| (!is_failing(it), it.agent.clone()));
+    let failing = processes.iter().filter(|it| is_failing(it)).count();
+    processes.truncate(match result.verdict {
+        Verdict::Pass => 0,
+        _ => failing.clamp(1, HISTORIES_MAX),
+    });
 }
 
 /// A scenario together with what a run of it has recorded.

@@ -104,6 +104,8 @@ impl BaselineComparison {
             }
         }
 
+        let results: Vec<_> = used.iter().map(|baseline| baseline.run.result).collect();
+        comparison.measured = super::measured::changes(&results, candidate.result);
         comparison.main_endpoint = Endpoint::ALL.iter().copied().max_by_key(requests);
 
         let describe_outlier = |baseline: &Baseline<'_>| {

@@ -177,6 +177,33 @@ fn slower_portal_fails() {
 }
 
 #[test]
+fn drift_of_a_fast_live_portal_is_noise_but_a_doubling_is_not() {
+    let mut random = Random(1);
+    let mut median_of = |median_ms| {
+        let portal = Portal {
+            median_ms,
+            ..HEALTHY
+        };
+        let (times, errors) = portal.serve(Endpoint::Sync, 2_000, &mut random);
+        let mut median = measure(Statistic::P50, times, errors, Micros::from_seconds(60)).unwrap();
+        median.can_drift = true;
+        median
+    };
+    for (before, after, expected) in [
+        (2.2, 3.0, "within noise"),
+        (0.5, 1.2, "worse"),
+        (6.0, 8.0, "worse"),
+    ] {
+        let [baseline, candidate] = [before, after].map(&mut median_of);
+        assert_eq!(
+            assess(&baseline, &baseline, &candidate).label(),
+            expected,
+            "{before} to {after}"
+        );
+    }
+}
+
+#[test]
 fn run_with_a_handful_of_requests_gives_no_pass() {
     assert_eq!(verdicts(&[(Endpoint::Sync, 6)], HEALTHY, HEALTHY).0, 0.0);
 }

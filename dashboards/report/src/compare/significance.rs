@@ -52,6 +52,11 @@ const PROBABLE: [Level; 2] = [
     },
 ];
 
+/// Even on an idle machine, the response times of identical live runs differ by up to about a
+/// millisecond. A smaller change than this counts only if it reaches [`DRIFT_FACTOR_MAX`].
+const DRIFT_SECONDS_MAX: f64 = 0.0015;
+const DRIFT_FACTOR_MAX: f64 = 2.0;
+
 /// With fewer requests, even the loss of all of them is hardly significant.
 const REQUESTS_MIN: u64 = 10;
 /// Less likely outcomes add nothing to a sum of probabilities.
@@ -112,6 +117,8 @@ pub(super) struct Measured {
     pub(super) sample: Sample,
     /// Whether the sample has the times of requests that were all sent at once.
     pub(super) is_burst: bool,
+    /// Whether it has the times of a live run, which include the machine's drift.
+    pub(super) can_drift: bool,
 }
 
 impl Measured {
@@ -120,6 +127,7 @@ impl Measured {
             estimate,
             sample,
             is_burst: false,
+            can_drift: false,
         }
     }
 
@@ -200,9 +208,13 @@ impl Change {
             _ if lower.estimate.high < higher.estimate.low => 0.0,
             _ => 1.0,
         };
+        let factor = higher.estimate.value / lower.estimate.value;
+        let may_be_drift = higher.can_drift
+            && factor < DRIFT_FACTOR_MAX
+            && higher.estimate.value - lower.estimate.value < DRIFT_SECONDS_MAX;
         Self {
-            factor: higher.estimate.value / lower.estimate.value,
-            chance,
+            factor,
+            chance: if may_be_drift { 1.0 } else { chance },
         }
     }
 

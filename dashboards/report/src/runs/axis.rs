@@ -93,17 +93,21 @@ impl<'a> Group<'a> {
 /// Uses the column with the most different numbers. It leaves out the runs without a value.
 fn by_number<'a>(table: &'a RunTable, rows: &[&'a Row]) -> Option<Group<'a>> {
     let columns = table.columns.distinguishing.iter();
-    let candidates = columns.filter(|it| it.is_setting()).filter_map(|column| {
-        let (rows, texts): (Vec<&Row>, Vec<String>) = rows
-            .iter()
-            .filter_map(|row| Some((*row, column.value(&row.run)?)))
-            .unzip();
-        let numbers = numbers(&texts, table.parsers)?;
-        let distinct: BTreeSet<_> = numbers.iter().map(|number| number.to_bits()).collect();
-        let points = rows.into_iter().zip(numbers).zip(texts);
-        let points = points.map(|((row, at), tick)| Point { row, at, tick });
-        (distinct.len() > 1).then(|| (distinct.len(), column, Vec::from_iter(points)))
-    });
+    // A seed only names a run, so no line leads from one to the next.
+    let seed = Source::Parameter(results::SEED_PARAMETER.to_owned());
+    let candidates = columns
+        .filter(|it| it.is_setting() && it.source != seed)
+        .filter_map(|column| {
+            let (rows, texts): (Vec<&Row>, Vec<String>) = rows
+                .iter()
+                .filter_map(|row| Some((*row, column.value(&row.run)?)))
+                .unzip();
+            let numbers = numbers(&texts, table.parsers)?;
+            let distinct: BTreeSet<_> = numbers.iter().map(|number| number.to_bits()).collect();
+            let points = rows.into_iter().zip(numbers).zip(texts);
+            let points = points.map(|((row, at), tick)| Point { row, at, tick });
+            (distinct.len() > 1).then(|| (distinct.len(), column, Vec::from_iter(points)))
+        });
     // Of equal candidates, `max_by_key` returns the last.
     let (_, column, mut points) = candidates.rev().max_by_key(|(distinct, ..)| *distinct)?;
 
@@ -166,7 +170,7 @@ fn by_start<'a>(rows: &[&'a Row]) -> Option<Group<'a>> {
 }
 
 fn in_order<'a>(table: &RunTable, rows: &[&'a Row]) -> Group<'a> {
-    let columns = table.columns.distinguishing.iter();
+    let columns = table.columns.shown.iter();
     let differs = |column: &&Column| {
         let values: BTreeSet<_> = rows.iter().map(|row| column.value(&row.run)).collect();
         column.source != Source::Started && (rows.len() == 1 || values.len() > 1)

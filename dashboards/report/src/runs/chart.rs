@@ -7,13 +7,14 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use results::{Quantity, Verdict};
+use results::Verdict;
 use serde_json::{Value, json};
 
 use super::RunTable;
 use super::axis::{Axis, Group, Point};
 use super::columns::Column;
-use crate::compare::{Estimate, Statistic};
+use super::plotted::{self, Plotted};
+use crate::compare::Statistic;
 use crate::marks::percent;
 use crate::palette::{self, COLORS, Meaning};
 use crate::plot::{self, SIZE, Unit};
@@ -42,11 +43,11 @@ struct Series<'a> {
     is_joined: bool,
 }
 
-/// One statistic of one series.
+/// One value of one series.
 struct Line<'a> {
     name: &'a str,
     series: &'a Series<'a>,
-    statistic: Statistic,
+    plotted: Plotted<'a>,
 }
 
 /// The title and the charts of a group.
@@ -58,19 +59,61 @@ pub(super) fn section(table: &RunTable, group: &Group<'_>) -> Value {
     let line = |name, series, statistic| Line {
         name,
         series,
-        statistic,
+        plotted: Plotted::Statistic(statistic),
     };
 
     let errors = format!("Failed {} (%)", table.requests());
     let mut charts = Vec::new();
-    if let [series] = &all_series[..] {
-        let lines = PERCENTILES.map(|it| line(it.name(), series, it)).into();
-        charts.push(chart(
-            "Response time",
-            Unit::Micros,
+    for measured in plotted::measured_values(group) {
+        let key = measured.key();
+        let mut lines = Vec::new();
+        for series in &all_series {
+            let name = if all_series.len() == 1 {
+                "measured"
+            } else {
+                &series.name
+            };
+            lines.push(Line {
+                name,
+                series,
+                plotted: Plotted::Measured(&key),
+            });
+        }
+        lines.extend(all_series.iter().map(|series| Line {
+            name: "limit",
+            series,
+            plotted: Plotted::Limit(&key),
+        }));
+        let (unit, title) = plotted::unit_and_title(measured);
+        charts.push(lay_out(
+            table,
+            group,
+            &title,
+            unit,
             Meaning::Neutral,
-            lines,
+            &lines,
         ));
+    }
+
+    // Simulated response times say nothing about a portal.
+    let percentiles = if table.is_virtual() {
+        &[][..]
+    } else {
+        &PERCENTILES
+    };
+    if let [series] = &all_series[..] {
+        let lines: Vec<_> = percentiles
+            .iter()
+            .map(|it| line(it.name(), series, *it))
+            .collect();
+        if !lines.is_empty() {
+            charts.push(chart(
+                "Response time",
+                Unit::Micros,
+                Meaning::Neutral,
+                lines,
+            ));
+        }
         let lines = vec![line("errors", series, Statistic::Errors)];
         charts.push(chart(&errors, Unit::Number, Meaning::Error, lines));
     } else {
@@ -79,7 +122,7 @@ pub(super) fn section(table: &RunTable, group: &Group<'_>) -> Value {
             let lines = all_series.iter().map(|it| line(&it.name, it, statistic));
             lines.collect()
         };
-        for statistic in PERCENTILES {
+        for &statistic in percentiles {
             let title = format!("Response time, {}", statistic.name());
             charts.push(chart(
                 &title,
@@ -178,15 +221,14 @@ fn lay_out(
     meaning: Meaning,
     lines: &[Line<'_>],
 ) -> Value {
-    // Estimates are in seconds, or a share.
-    let scale = match unit {
-        Unit::Micros => 1e6,
-        Unit::Number => 100.0,
-    };
     let estimates = lines.iter().flat_map(|line| {
         let points = line.series.points.iter();
-        points.filter_map(|point| point.row.run.estimate(line.statistic))
+        points.filter_map(|point| line.plotted.in_run(&point.row.run))
     });
+    let scale = estimates
+        .clone()
+        .next()
+        .map_or(1.0, |it| plotted::scale(it.quantity));
     let mut values: Vec<_> = estimates
         .flat_map(|estimate| [estimate.value, estimate.high])
         .filter(|value| value.is_finite())
@@ -195,32 +237,40 @@ fn lay_out(
     if values.is_empty() {
         return json!({"title": title});
     }
-    if matches!(unit, Unit::Number) {
+    if lines[0].plotted == Plotted::Statistic(Statistic::Errors) {
         values.push(Some(ERROR_PERCENT_MIN));
     }
     let range = plot::vertical_range(&values);
 
+    let (limits, lines): (Vec<_>, Vec<_>) = lines
+        .iter()
+        .partition(|it| matches!(it.plotted, Plotted::Limit(_)));
     let strokes = palette::strokes(&vec![meaning; lines.len()]);
+    let in_units = range.start / scale..range.end / scale;
     // Shifted percentiles would change their order where the lines are steep.
-    let has_one_statistic = lines.iter().all(|it| it.statistic == lines[0].statistic);
+    let has_one_statistic = lines.iter().all(|it| it.plotted == lines[0].plotted);
     let is_shifted = has_one_statistic && group.points.len() <= SPARSE_POINTS_MAX;
     let mut drawn = Vec::new();
     for (index, (line, stroke)) in lines.iter().zip(strokes).enumerate() {
         let from_middle = index as f64 - (lines.len() - 1) as f64 / 2.0;
         let shift = if is_shifted { from_middle * SHIFT } else { 0.0 };
-        let mut paths = paths(line, shift, &(range.start / scale..range.end / scale));
+        let mut paths = paths(line, shift, &in_units);
         paths["name"] = line.name.into();
         paths["stroke"] = json!(stroke);
         drawn.push(paths);
     }
 
+    if !limits.is_empty() {
+        let path: String = limits.iter().map(|it| limit_path(it, &in_units)).collect();
+        drawn.push(json!({"name": "limit", "is_limit": true, "path": path, "stroke": {"color": "var(--bad)"}}));
+    }
     json!({
         "title": title,
         "lines": drawn,
         "x_ticks": ticks(group),
         "is_slanted": is_slanted(group),
         "y_ticks": plot::vertical_ticks(&range, unit),
-        "bands": bands(table, group, lines),
+        "bands": bands(table, group, &lines),
     })
 }
 
@@ -240,7 +290,7 @@ fn paths(line: &Line<'_>, shift: f64, range: &Range<f64>) -> Value {
     let mut open_intervals = String::new();
     let mut continues = false;
     for point in &line.series.points {
-        let Some(estimate) = point.row.run.estimate(line.statistic) else {
+        let Some(estimate) = line.plotted.in_run(&point.row.run) else {
             continues = false;
             continue;
         };
@@ -274,6 +324,33 @@ fn paths(line: &Line<'_>, shift: f64, range: &Range<f64>) -> Value {
         "intervals": intervals,
         "open_intervals": open_intervals,
     })
+}
+
+/// A limit that no run changes crosses the whole chart.
+fn limit_path(line: &Line<'_>, range: &Range<f64>) -> String {
+    let place = |point: &&Point<'_>| {
+        let limit = line.plotted.in_run(&point.row.run)?.value;
+        Some((
+            position(point) * SIZE,
+            SIZE - plot::share(limit, range) * SIZE,
+        ))
+    };
+    let places: Vec<_> = line.series.points.iter().filter_map(place).collect();
+    match places.first() {
+        Some((_, first)) if places.iter().all(|(_, y)| y == first) => {
+            format!("M0 {first:.0}H{SIZE}")
+        }
+        _ => {
+            let places: Vec<_> = places
+                .iter()
+                .map(|(x, y)| format!("{x:.1} {y:.0}"))
+                .collect();
+            places
+                .first()
+                .map(|_| format!("M{}", places.join("L")))
+                .unwrap_or_default()
+        }
+    }
 }
 
 /// Whether the labels need to be slanted. A reader can estimate a number or a date that has no
@@ -323,13 +400,13 @@ fn shorten(text: &str) -> String {
 
 /// For each position, the area that names its runs and their values. It is shaded if all of them
 /// failed, because a failed run may have no point.
-fn bands(table: &RunTable, group: &Group<'_>, lines: &[Line<'_>]) -> Vec<Value> {
+fn bands(table: &RunTable, group: &Group<'_>, lines: &[&Line<'_>]) -> Vec<Value> {
     let positions: Vec<_> = group
         .points
         .chunk_by(|one, next| one.at == next.at)
         .collect();
     let half_width = BAND_MAX.min(0.5 / positions.len() as f64);
-    let mut statistics: Vec<_> = lines.iter().map(|line| line.statistic).collect();
+    let mut statistics: Vec<_> = lines.iter().map(|line| line.plotted).collect();
     statistics.dedup();
 
     let band = |points: &&[Point<'_>]| {
@@ -338,9 +415,7 @@ fn bands(table: &RunTable, group: &Group<'_>, lines: &[Line<'_>]) -> Vec<Value> 
             let run = &row.run;
             let label = table.columns.label(run);
             text.push(format!("{} {label}", run.verdict.capitals()));
-            for &statistic in &statistics {
-                text.extend(run.estimate(statistic).map(|it| describe(statistic, it)));
-            }
+            text.extend(statistics.iter().filter_map(|it| it.describe(run)));
             text.extend(row.notes.iter().cloned());
         }
         json!({
@@ -351,18 +426,4 @@ fn bands(table: &RunTable, group: &Group<'_>, lines: &[Line<'_>]) -> Vec<Value> 
         })
     };
     positions.iter().map(band).collect()
-}
-
-/// Such as `p50 46 ms (44 ms to 47 ms)`.
-fn describe(statistic: Statistic, estimate: Estimate) -> String {
-    let bound = |value: f64| match estimate.quantity {
-        Quantity::Micros(_) => Unit::Micros.format(value * 1e6),
-        _ => Quantity::Share(value.clamp(0.0, 1.0)).to_string(),
-    };
-    let interval = if estimate.high.is_finite() {
-        format!("{} to {}", bound(estimate.low), bound(estimate.high))
-    } else {
-        format!("{} or more; too few samples", bound(estimate.low))
-    };
-    format!("{} {} ({interval})", statistic.name(), estimate.quantity)
 }

@@ -1,6 +1,6 @@
 //! Chooses the columns that distinguish the runs.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use results::is_built_in_column;
 
@@ -82,6 +82,8 @@ fn implicit<'a>(name: &str, run: &'a Run) -> Option<&'a String> {
 pub(super) struct Columns {
     /// No two runs have the same values in all of these.
     pub(super) distinguishing: Vec<Column>,
+    /// Those that a person needs. A parameter that merely differs between scenarios is left out.
+    pub(super) shown: Vec<Column>,
     /// The tags and parameters that all runs share, as `name=value`.
     pub(super) common: Vec<String>,
 }
@@ -111,7 +113,11 @@ impl Columns {
                 distinguishing.push(Column::new(Source::Started));
             }
         }
+        let is_shown = |column: &&Column| {
+            !matches!(column.source, Source::Parameter(_)) || is_varied(column, runs)
+        };
         Self {
+            shown: distinguishing.iter().filter(is_shown).cloned().collect(),
             distinguishing,
             common,
         }
@@ -130,7 +136,7 @@ impl Columns {
 
     /// The name of a run in a sentence or a chart, such as `skew by=1m`.
     pub(super) fn label(&self, run: &Run) -> String {
-        let columns = self.distinguishing.iter();
+        let columns = self.shown.iter();
         let columns = columns.filter(|column| column.source != Source::Started);
         let parts: Vec<_> = columns.filter_map(|column| column.label(run)).collect();
         if parts.is_empty() {
@@ -139,6 +145,18 @@ impl Columns {
             parts.join(" ")
         }
     }
+}
+
+/// Whether two runs of one scenario have different values.
+fn is_varied(column: &Column, runs: &[Run]) -> bool {
+    let mut first_values = BTreeMap::new();
+    runs.iter().any(|run| {
+        let value = column.value(run);
+        *first_values
+            .entry(&run.scenario)
+            .or_insert_with(|| value.clone())
+            != value
+    })
 }
 
 fn differs(column: &Column, runs: &[Run]) -> bool {

@@ -2,14 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use results::{Quantity, Verdict};
+use results::MeasuredValue;
+use results::Verdict;
 
 use super::columns::{Column, Source};
+use super::grid::{Grid, Role, WIDTH_MAX};
 use super::run::Run;
 use super::{Row, RunTable};
 use crate::compare::Statistic;
 use crate::junit::{self, Cases};
-use crate::tables::or_dash;
 use crate::{spreadsheet, text};
 
 /// The statistics in the order of their columns, with their headings in CSV.
@@ -21,47 +22,48 @@ const STATISTICS: [(Statistic, &str); 5] = [
     (Statistic::P99, "p99_us"),
 ];
 
-/// The cells of the statistics, formatted as by `compare`.
-pub(super) fn statistics(run: &Run) -> [String; STATISTICS.len()] {
-    STATISTICS.map(|(statistic, _)| or_dash(run.estimate(statistic).map(|it| it.quantity)))
-}
-
 impl RunTable {
-    pub(super) fn statistic_headings(&self) -> [String; STATISTICS.len()] {
-        STATISTICS.map(|(statistic, _)| match statistic {
-            Statistic::Throughput => format!("{}/s", self.requests()),
-            _ => statistic.name().to_owned(),
-        })
-    }
-
-    /// The headings, followed by the rows.
-    fn grid(&self) -> Vec<Vec<String>> {
-        let columns = &self.columns.distinguishing;
-        let has_notes = self.has_notes();
-
-        let mut headings: Vec<_> = columns.iter().map(|it| it.heading.clone()).collect();
-        headings.push("verdict".to_owned());
-        headings.extend(self.statistic_headings());
-        headings.extend(has_notes.then(|| "notes".to_owned()));
-
-        let mut grid = vec![headings];
-        for Row { run, notes } in &self.rows {
-            let mut cells: Vec<_> = columns.iter().map(|it| or_dash(it.value(run))).collect();
-            cells.push(run.verdict.capitals().to_owned());
-            cells.extend(statistics(run));
-            cells.extend(has_notes.then(|| notes.join("; ")));
-            grid.push(cells);
+    /// A line for each run that did not pass, and for each qualification of one that did.
+    fn reasons(&self) -> Vec<String> {
+        let mut lines = Vec::new();
+        for run in self.runs() {
+            let reasons = match run.verdict {
+                Verdict::Pass => Vec::from_iter(run.qualifications()),
+                _ => vec![run.reason.as_str()],
+            };
+            let line = |reason| {
+                format!(
+                    "{} {}: {reason}",
+                    run.verdict.capitals(),
+                    self.columns.label(run)
+                )
+            };
+            lines.extend(reasons.into_iter().map(line));
         }
-        grid
+        lines
     }
 
-    /// A line for each run that did not pass.
-    fn reasons(&self) -> impl Iterator<Item = String> {
-        let runs = self.runs().filter(|run| run.verdict != Verdict::Pass);
-        runs.map(|run| {
-            let label = self.columns.label(run);
-            format!("{} {label}: {}", run.verdict.capitals(), run.reason)
-        })
+    /// The rows of `grid`, with a column for the notes if there are any.
+    fn with_notes(&self, grid: &Grid) -> Vec<Vec<String>> {
+        let mut rows = grid.rows();
+        if self.has_notes() {
+            let notes = self.rows.iter().map(|row| row.notes.join("; "));
+            for (row, notes) in rows
+                .iter_mut()
+                .zip(["notes".to_owned()].into_iter().chain(notes))
+            {
+                row.push(notes);
+            }
+        }
+        rows
+    }
+
+    pub(super) fn remarks_on(&self, grid: &Grid) -> Vec<String> {
+        let mut remarks = self.remarks();
+        if grid.is_abridged {
+            remarks.push("`loadgen report --format csv` has all measured values.".to_owned());
+        }
+        remarks
     }
 
     pub(super) fn suite_verdict(&self) -> Option<(Verdict, &str)> {
@@ -72,13 +74,28 @@ impl RunTable {
 
     /// Aligned columns for a terminal. The last line of a suite is its verdict.
     pub fn lines(&self) -> Vec<String> {
-        let first_number = self.columns.distinguishing.len() + 1;
-        let numbers = first_number..first_number + STATISTICS.len();
-
-        let mut lines = crate::aligned(self.grid(), |column| numbers.contains(&column));
+        let grid = Grid::of(self);
+        let is_number = |index: usize| {
+            grid.columns
+                .get(index)
+                .is_some_and(|it| it.role == Role::Number)
+        };
+        let mut lines = crate::aligned(self.with_notes(&grid), is_number);
+        let mut long_notes = Vec::new();
+        if lines.iter().any(|line| line.chars().count() > WIDTH_MAX) {
+            lines = crate::aligned(grid.rows(), is_number);
+            for Row { run, notes } in self.rows.iter().filter(|row| !row.notes.is_empty()) {
+                long_notes.push(format!(
+                    "note on {}: {}",
+                    self.columns.label(run),
+                    notes.join("; ")
+                ));
+            }
+        }
 
         lines.push(String::new());
-        lines.extend(self.remarks());
+        lines.extend(self.remarks_on(&grid));
+        lines.extend(long_notes);
         lines.extend(self.reasons());
         if let Some((verdict, reason)) = self.suite_verdict() {
             lines.push(format!("{} {reason}", verdict.capitals()));
@@ -92,18 +109,14 @@ impl RunTable {
             page += &format!("# {}: {}\n\n", verdict.capitals(), text::markdown(reason));
         }
 
-        for (index, row) in self.grid().iter().enumerate() {
-            let cells: Vec<_> = row.iter().map(|cell| text::markdown(cell)).collect();
-            page += &format!("| {} |\n", cells.join(" | "));
-            if index == 0 {
-                page += &format!("|{}\n", "---|".repeat(cells.len()));
-            }
-        }
+        let grid = Grid::of(self);
+        page += &text::markdown_table(&self.with_notes(&grid));
 
-        page += &format!("\n{}\n", text::markdown(&self.remarks().join(" ")));
+        page += &format!("\n{}\n", text::markdown(&self.remarks_on(&grid).join(" ")));
         let reasons: String = self
             .reasons()
-            .map(|line| format!("- {}\n", text::markdown(&line)))
+            .iter()
+            .map(|line| format!("- {}\n", text::markdown(line)))
             .collect();
         if !reasons.is_empty() {
             page += &format!("\n{reasons}");
@@ -124,22 +137,28 @@ impl RunTable {
         headings.extend(STATISTICS.map(|(_, heading)| heading.to_owned()));
         headings.extend(["notes", "reason"].map(str::to_owned));
         headings.extend(trailing.iter().map(heading));
+        let keys: Vec<_> = self.measured_values().iter().map(|it| it.key()).collect();
+        headings.extend(keys.iter().map(|key| format!("{}{key}", junit::MEASURED)));
 
         let mut records = vec![headings];
         for Row { run, notes } in &self.rows {
             let value = |column: &Column| column.value(run).unwrap_or_default();
-            let number = |(statistic, _)| match run.estimate(statistic) {
-                Some(estimate) => match estimate.quantity {
-                    Quantity::Micros(time) => time.0.to_string(),
-                    _ => estimate.value.to_string(),
-                },
-                None => String::new(),
+            let number = |(statistic, _)| {
+                run.estimate(statistic)
+                    .map(|it| it.quantity.stored())
+                    .unwrap_or_default()
             };
             let mut cells: Vec<_> = leading.iter().map(value).collect();
             cells.push(run.verdict.to_string());
             cells.extend(STATISTICS.map(number));
             cells.extend([notes.join("; "), run.reason.clone()]);
             cells.extend(trailing.iter().map(value));
+            let measured = |key: &String| {
+                run.measured_as(key)
+                    .map(MeasuredValue::stored)
+                    .unwrap_or_default()
+            };
+            cells.extend(keys.iter().map(measured));
             records.push(cells);
         }
         spreadsheet::write(&records)
@@ -159,10 +178,15 @@ impl RunTable {
                 1 => name.clone(),
                 _ => format!("{name} {}", run.name),
             };
-            let cases = match &run.stored {
+            let mut cases = match &run.stored {
                 Some(stored) => stored.cases.with_verdict(run.verdict, &run.reason),
                 None => Cases::without_result(&run.reason),
             };
+            if run.is_earlier {
+                cases
+                    .properties
+                    .insert("attempt".to_owned(), "earlier".to_owned());
+            }
             (name, cases)
         });
         junit::render("loadgen", suites)

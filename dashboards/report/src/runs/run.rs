@@ -3,8 +3,10 @@
 use std::collections::BTreeMap;
 
 use protocol::endpoint::Endpoint;
+use results::{Conclusion, MeasuredValue};
 use results::{RunInfo, RunResult, SuiteRun, Verdict, pluralize};
 
+use super::ScenarioFacts;
 use super::differences::Setup;
 use crate::compare::{ComparedRun, Estimate, Statistic, estimate};
 use crate::junit::Cases;
@@ -21,6 +23,14 @@ pub struct Run {
     pub(super) tags: BTreeMap<String, String>,
     pub(super) verdict: Verdict,
     pub(super) reason: String,
+    /// The qualifications and further failures.
+    pub(super) remarks: Vec<String>,
+    /// What the scenario tests. It may be empty.
+    pub(super) about: String,
+    /// Whether a suite has kept this result of an earlier attempt.
+    pub(super) is_earlier: bool,
+    /// The most runs that shared the machine, including this one.
+    pub(super) jobs: u64,
     pub(super) stored: Option<Stored>,
 }
 
@@ -32,6 +42,10 @@ pub(super) struct Stored {
     pub(super) written_load: BTreeMap<String, String>,
     pub(super) setup: Setup,
     pub(super) cases: Cases,
+    /// The texts of the expectations.
+    pub(super) expectations: Vec<String>,
+    measured: Vec<MeasuredValue>,
+    pub(super) are_errors_injected: bool,
     /// `None` if no sync or check-in ended after the warm-up.
     statistics: Option<Statistics>,
     caveats: Vec<String>,
@@ -44,13 +58,19 @@ struct Statistics {
 }
 
 impl Run {
-    /// `added_steps` describes the steps of `--fault` and of the dashboard.
-    pub fn of_result(name: String, result: &RunResult, added_steps: &[String]) -> Self {
+    pub fn of_result(name: String, result: &RunResult, scenario: ScenarioFacts) -> Self {
+        let Conclusion {
+            sentence, remarks, ..
+        } = crate::conclusion(result);
+        let expectations = result.expectations.iter();
         let stored = Stored {
             info: result.run.clone(),
             is_virtual: result.is_virtual(),
             written_load: result.details.written_load.clone(),
-            setup: Setup::of(result, added_steps),
+            setup: Setup::of(result, &scenario.added_steps),
+            expectations: expectations.clone().map(|it| it.text.clone()).collect(),
+            measured: expectations.filter_map(|it| it.measured.clone()).collect(),
+            are_errors_injected: result.details.are_all_failures_injected(),
             cases: Cases::of(result),
             statistics: Statistics::of(result),
             caveats: caveats(result),
@@ -62,7 +82,11 @@ impl Run {
             parameters: result.details.parameters.clone(),
             tags: result.details.tags.clone(),
             verdict: result.verdict,
-            reason: crate::conclusion(result).sentence,
+            reason: sentence,
+            remarks,
+            about: scenario.about,
+            is_earlier: false,
+            jobs: result.details.jobs.unwrap_or(1),
             stored: Some(stored),
         }
     }
@@ -70,24 +94,48 @@ impl Run {
     /// A run of a suite. The suite's verdict for it takes precedence over that of its `result`,
     /// because it also covers failures to write the run's files.
     pub fn of_suite(name: String, listed: &SuiteRun, result: Option<Self>) -> Self {
-        let (link, tags, stored) = match result {
-            Some(run) => (run.link, run.tags, run.stored),
-            None => (None, BTreeMap::new(), None),
-        };
+        let run = result.unwrap_or_else(|| Self {
+            name: String::new(),
+            link: None,
+            scenario: String::new(),
+            parameters: BTreeMap::new(),
+            tags: BTreeMap::new(),
+            verdict: Verdict::Aborted,
+            reason: String::new(),
+            remarks: Vec::new(),
+            about: String::new(),
+            is_earlier: false,
+            jobs: 1,
+            stored: None,
+        });
         Self {
             name,
-            link,
             scenario: listed.name.clone(),
             parameters: listed.parameters.clone(),
-            tags,
             verdict: listed.exit.verdict().unwrap_or(Verdict::Aborted),
             reason: listed.reason.clone(),
-            stored,
+            is_earlier: listed.is_earlier,
+            ..run
         }
     }
 
     pub fn verdict(&self) -> Verdict {
         self.verdict
+    }
+
+    /// The remarks that qualify a PASS, as opposed to its notes.
+    pub(super) fn qualifications(&self) -> impl Iterator<Item = &str> {
+        let remarks = self.remarks.iter().map(String::as_str);
+        remarks.filter(|it| it.starts_with(Conclusion::QUALIFICATION))
+    }
+
+    pub(super) fn measured(&self) -> &[MeasuredValue] {
+        self.stored.as_ref().map_or(&[], |stored| &stored.measured)
+    }
+
+    /// The measured value with this [key](MeasuredValue::key), which includes its unit.
+    pub(super) fn measured_as(&self, key: &str) -> Option<&MeasuredValue> {
+        self.measured().iter().find(|it| it.key() == key)
     }
 
     fn statistics(&self) -> Option<&Statistics> {
@@ -115,10 +163,15 @@ impl Run {
 
     /// The limits of the statistics that do not depend on other runs.
     pub(super) fn caveats(&self) -> Vec<String> {
-        match &self.stored {
+        let mut caveats = match &self.stored {
             Some(stored) => stored.caveats.clone(),
             None => vec!["no result".to_owned()],
-        }
+        };
+        caveats.extend(
+            self.is_earlier
+                .then(|| "from an earlier attempt".to_owned()),
+        );
+        caveats
     }
 }
 

@@ -1,6 +1,8 @@
 //! The options that all live runs share.
 
+use super::step_command::StepCommandArgs;
 use clap::Args;
+use fleet::plan::NotStarted;
 use fleet::plan::credentials::TokenCommand;
 use fleet::setup::options::{ExternalOptions, Options};
 
@@ -35,6 +37,8 @@ pub struct LiveArgs {
     #[command(flatten)]
     pub pace: PaceArgs,
     #[command(flatten)]
+    pub step_commands: StepCommandArgs,
+    #[command(flatten)]
     pub client: ClientArgs,
 }
 
@@ -45,7 +49,8 @@ impl LiveArgs {
         self,
         mut options: Options,
         token_command: TokenCommand,
-    ) -> (Options, ExternalOptions) {
+    ) -> Result<(Options, ExternalOptions), NotStarted> {
+        options.step_commands = self.step_commands.parse()?;
         options.owns_target = self.target.i_own_this_target;
         options.portal = self.target.into_portal(token_command);
         if let Some(shards) = &mut options.shards {
@@ -60,6 +65,6 @@ impl LiveArgs {
         let external = self
             .connection
             .into_options(self.control, self.dialect, user_agent);
-        (options, external)
+        Ok((options, external))
     }
 }

@@ -148,7 +148,7 @@ impl Bench {
             .publish_first_release(&portal, None)
             .map_err(preflight_failed)?;
         Ok(Self {
-            evidence: Evidence::new(&node, portal.ca_pem.clone()),
+            evidence: Evidence::new(&node),
             agent: Supervisor::new(node, &canaries(&scenario), Instant::now(), Instant::now()),
             downloads,
             is_shared: name.is_none(),

@@ -160,13 +160,7 @@ impl SimHost {
     }
 
     /// Whether a request reaches the portal. Call it once per request. A defective agent binary can
-    /// also block requests.
-    pub fn reaches_portal(&self, endpoint: Endpoint, now: Monotonic) -> bool {
-        self.route_to_portal(endpoint, now).is_ok()
-    }
-
-    /// Like [`Self::reaches_portal`]. The error has the name of the `partition` rule, if that is
-    /// the cause.
+    /// also block requests. The error has the name of the `partition` rule, if that is the cause.
     pub fn route_to_portal(
         &self,
         endpoint: Endpoint,

@@ -9,7 +9,7 @@ use scenario::expect::{Expectation, Expected};
 
 /// The limit of one latency expectation.
 #[derive(Debug, Clone)]
-pub struct LatencyLimit {
+pub(crate) struct LatencyLimit {
     /// The index of the expectation in its scenario.
     expectation: usize,
     /// The population that it evaluates, if not the whole fleet.
@@ -24,7 +24,7 @@ pub struct LatencyLimit {
 
 /// A request's time that is above a limit.
 #[derive(Debug, Clone, Copy)]
-pub struct Excess {
+pub(crate) struct Excess {
     /// The index of the expectation.
     pub(super) expectation: usize,
     /// Which time of the request was measured.
@@ -36,7 +36,7 @@ pub struct Excess {
 impl LatencyLimit {
     /// The limits on a request's times. Lateness is the generator's own, so no exchange can explain
     /// it.
-    pub fn all(scenario: &Scenario) -> Vec<Self> {
+    pub(crate) fn all(scenario: &Scenario) -> Vec<Self> {
         let limit = |(index, expectation): (usize, &Expectation)| {
             let Expected::Latency { outcome, .. } = expectation.expected else {
                 return None;

@@ -29,7 +29,7 @@ const OVERHEAD_BYTES: usize = 2 << 10;
 
 /// The settings that the agents of a shard share.
 #[derive(Debug)]
-pub struct Recording {
+pub(crate) struct Recording {
     pub redactor: Redactor,
     pub checks: CompiledChecks,
     pub latency_limits: Vec<LatencyLimit>,
@@ -114,7 +114,7 @@ impl Ring {
 
 /// Recent exchanges, and those that a failure is likely to need. It is empty in virtual time.
 #[derive(Debug, Clone, Default)]
-pub struct Store {
+pub(crate) struct Store {
     pub recording: Option<Arc<Recording>>,
     count: u64,
     /// By agent, the number of its latest capture.
@@ -300,12 +300,12 @@ impl Store {
     }
 
     /// The slowest requests above the limit of each latency expectation.
-    pub fn over_limit(&self) -> impl Iterator<Item = (Excess, Arc<StoredCapture>)> {
+    pub(crate) fn over_limit(&self) -> impl Iterator<Item = (Excess, Arc<StoredCapture>)> {
         self.over_limit.values().flatten().cloned()
     }
 
     /// Every capture that is still in memory, some more than once.
-    pub fn captures(&self) -> impl Iterator<Item = Arc<StoredCapture>> {
+    pub(crate) fn captures(&self) -> impl Iterator<Item = Arc<StoredCapture>> {
         let samples = self.failed.values().chain(self.slowest.values()).flatten();
         let rings = self.recent.captures.iter().chain(&self.notable.captures);
         rings

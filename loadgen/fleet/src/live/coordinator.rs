@@ -5,6 +5,7 @@
 
 mod abort;
 mod capacity;
+mod commands;
 mod end;
 mod manager;
 mod progress;
@@ -18,6 +19,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use self::commands::Commands;
 use crate::metrics::GRACE;
 use crate::metrics::headroom::Headroom;
 use crate::metrics::pressure::PressureMeter;
@@ -36,6 +38,7 @@ use futures_util::FutureExt as _;
 use futures_util::future::{LocalBoxFuture, join_all};
 use protocol::time::Timestamp;
 use results::exposition::Exposition;
+use results::run::CommandRun;
 use results::run::{GeneratorStatus, Step, StepOutcome, StepSpan, Unavailable};
 use results::snapshot::Snapshot;
 use results::{Dashboard, Decision, Micros, ProgressPeriod, RunResult};
@@ -186,7 +189,8 @@ impl Coordinator {
         let started_at = self.begin().await;
         self.publish_timeline();
 
-        let steps = self.follow_timeline(dashboard_requests, fault_requests);
+        let mut commands = Commands::new();
+        let steps = self.follow_timeline(&mut commands, dashboard_requests, fault_requests);
         let mut steps = steps.await;
         let scenario = Arc::clone(&self.scenario);
 
@@ -195,8 +199,11 @@ impl Coordinator {
         self.window = self.window_so_far(ended_at);
         steps.beside(self.end()).await;
         self.end_steps(steps, ended_at + GRACE.into()).await;
+        self.stop_unfinished_commands(&mut commands, ended_at).await;
         self.wait_for_last_reads(ended_at).await;
         let mut result = self.result(started_at).await;
+        // The result may need a portal that a command has started.
+        commands.stop_all().await;
         let decision = match &result.shard {
             None => verdict::evaluate(&scenario, &mut result),
             Some(_) => verdict::Ending::Shard(&result).decide(),
@@ -208,6 +215,7 @@ impl Coordinator {
     /// due and unfinished.
     async fn follow_timeline(
         &mut self,
+        commands: &mut Commands,
         mut dashboard_requests: watch::Receiver<DashboardRequest>,
         mut fault_requests: UnboundedReceiver<FaultRequest>,
     ) -> StepQueue {
@@ -226,7 +234,13 @@ impl Coordinator {
                 biased;
                 _ = interrupted.wait_for(|interrupt| *interrupt != Interrupt::No) => break,
                 () = steps.finished() => {
-                    self.record_step(&mut steps);
+                    if let Some(step) = self.record_step(&mut steps) {
+                        self.start_command(step, commands);
+                    }
+                    continue;
+                }
+                Some(exit) = commands.next_exit() => {
+                    steps.beside(self.handle_exit(exit)).await;
                     continue;
                 }
                 () = self.sleep_until(wake_at) => {}
@@ -252,6 +266,10 @@ impl Coordinator {
             }
 
             steps.beside(self.publish_snapshot(second)).await;
+            if agenda.has_waiting_steps() {
+                let ends = CommandRun::ends_in(&self.timeline);
+                steps.push(agenda.take_after_commands(&ends, next), self.now());
+            }
             second += 1;
             let satisfied = match self.membership.as_ref().and_then(Membership::peers) {
                 None => {
@@ -281,6 +299,7 @@ impl Coordinator {
     /// Starts all shards at the same instant.
     async fn begin(&mut self) -> Timestamp {
         self.prepare_request_file().await;
+        self.move_command_times(None).await;
         let ahead = match (&self.membership, self.is_split) {
             (Some(membership), _) => membership.time_to_start().unwrap_or_default(),
             (None, true) => START_AHEAD,

@@ -362,7 +362,9 @@ impl Changes {
                     let selected = count_selected_agents(scenario, injection).unwrap_or(0);
                     NEW_CONNECTION * whole_fleet * selected as f64 / scenario.agents() as f64
                 }
-                Action::ResetPortal | Action::RestartPortal { .. } => NEW_CONNECTION * whole_fleet,
+                Action::ResetPortal | Action::RestartPortal { .. } | Action::Command(_) => {
+                    NEW_CONNECTION * whole_fleet
+                }
                 Action::Inject(_)
                 | Action::Clear(_)
                 | Action::Revoke { .. }

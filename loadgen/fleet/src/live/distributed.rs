@@ -18,6 +18,7 @@ use crate::plan::preflight::{AGENTS_PER_SHARD, Requirements};
 use crate::plan::{NotStarted, preflight_failed};
 use crate::setup::dialect::embedded_dialect;
 use crate::setup::external::{PortableTarget, ValidatedTarget};
+use crate::setup::step_commands::StepCommands;
 use agent_core::port::Clock as _;
 use agent_drive::SystemClock;
 use portal_core::control::TokenLine;
@@ -26,6 +27,7 @@ use protocol::time::Timestamp;
 use results::population::{IndexRange, Protocol};
 use results::{Micros, ShardId};
 use scenario::timeline::Action;
+use scenario::timeline::Condition;
 use scenario::{Population, RunSpec, Scenario};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
@@ -202,7 +204,11 @@ pub fn prepare_independent_shard(
     external: &ExternalOptions,
     id: ShardId,
 ) -> Result<PreparedShard, NotStarted> {
-    if let Some(step) = scenario.timeline.iter().find(|it| it.once.is_some()) {
+    if let Some(step) = scenario
+        .timeline
+        .iter()
+        .find(|it| matches!(it.once, Some(Condition::Fleet(_))))
+    {
         return Err(NotStarted::Usage(vec![format!(
             "--shard: one shard cannot evaluate the condition of this step: {}; use `at` alone, or `loadgen kubernetes run`",
             step.text()
@@ -268,6 +274,10 @@ impl PreparedShard {
         id: ShardId,
     ) -> Result<Self, NotStarted> {
         let ranges = split(&scenario.populations, id.index, id.count);
+        let options = Options {
+            step_commands: StepCommands::Distributed,
+            ..options
+        };
         Ok(Self {
             prepared: prepare_part(scenario, options, target, dialect, id, None)?,
             id,

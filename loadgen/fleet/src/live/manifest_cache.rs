@@ -15,7 +15,7 @@ use crate::live::node::Node;
 
 /// Weak references to the manifests that are in use. Clones share the same cache.
 #[derive(Debug, Clone, Default)]
-pub struct ManifestCache(Arc<Mutex<Vec<Weak<SignedManifest>>>>);
+pub(crate) struct ManifestCache(Arc<Mutex<Vec<Weak<SignedManifest>>>>);
 
 impl ManifestCache {
     /// Returns the cached manifest that equals `fetched`, or caches and returns `fetched`.

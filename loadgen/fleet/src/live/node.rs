@@ -31,7 +31,7 @@ use tokio::sync::Notify;
 
 /// A simulated node and its disk. Clones share the same state.
 #[derive(Debug, Clone)]
-pub struct Node(Arc<NodeState>);
+pub(crate) struct Node(Arc<NodeState>);
 
 #[derive(Debug)]
 struct NodeState {
@@ -51,7 +51,12 @@ struct NodeState {
 impl Node {
     /// Creates an agent's node, with any stored state on its disk. A durable write takes
     /// `write_ms`.
-    pub fn new(host: SimHost, spec: Arc<AgentSpec>, clock: SystemClock, write_ms: u64) -> Self {
+    pub(crate) fn new(
+        host: SimHost,
+        spec: Arc<AgentSpec>,
+        clock: SystemClock,
+        write_ms: u64,
+    ) -> Self {
         let stored = spec.kept.as_ref();
         let durable = stored.map_or_else(Durable::default, |stored| stored.durable());
         Self(Arc::new(NodeState {
@@ -67,17 +72,17 @@ impl Node {
     }
 
     /// The persisted state, which the next boot starts from.
-    pub fn durable(&self) -> Arc<Durable> {
+    pub(crate) fn durable(&self) -> Arc<Durable> {
         lock(&self.0.disk).read()
     }
 
     /// The version of the agent binary that is running or will start next.
-    pub fn agent_version(&self) -> AgentVersion {
+    pub(crate) fn agent_version(&self) -> AgentVersion {
         self.host().agent_version().clone()
     }
 
     /// The version that the rollback timer rolled back from (UPD-3).
-    pub fn rolled_back_from(&self) -> Option<AgentVersion> {
+    pub(crate) fn rolled_back_from(&self) -> Option<AgentVersion> {
         self.host().rolled_back_from()
     }
 
@@ -113,7 +118,7 @@ impl Node {
     }
 
     /// The delay before an agent that exited is restarted.
-    pub fn restart_time(&self) -> Duration {
+    pub(crate) fn restart_time(&self) -> Duration {
         Duration::from_millis(self.host().restart_ms())
     }
 
@@ -123,12 +128,7 @@ impl Node {
         Duration::from_millis(self.host().boot_delay_ms(self.now()))
     }
 
-    /// Whether a request to `endpoint` can reach the portal.
-    pub fn reaches_portal(&self, endpoint: Endpoint) -> bool {
-        self.host().reaches_portal(endpoint, self.now())
-    }
-
-    /// Like [`Self::reaches_portal`]. The error has the name of the rule, if one is the cause.
+    /// Whether a request can reach the portal. The error has the name of the rule, if one is the cause.
     pub(crate) fn route_to_portal(&self, endpoint: Endpoint) -> Result<(), Option<String>> {
         self.host().route_to_portal(endpoint, self.now())
     }
@@ -139,7 +139,7 @@ impl Node {
     }
 
     /// Crashes the node. Its power returns after `downtime`.
-    pub fn crash(&self, remnants: CrashRemnants, downtime: Duration) {
+    pub(crate) fn crash(&self, remnants: CrashRemnants, downtime: Duration) {
         lock(&self.0.disk).crash(remnants.write);
         let interrupted = lock(&self.0.running).take();
         let now = self.now() + downtime;

@@ -23,7 +23,7 @@ use agent_drive::client::Client;
 use protocol::dialect::Dialect;
 use results::exposition::Exposition;
 use results::population::IndexRange;
-use results::run::{Capability, Unavailable};
+use results::run::Capability;
 use results::snapshot::Snapshot;
 use results::{Dashboard, Decision, ProgressPeriod, RunResult, ShardId};
 use scenario::{Obstacles, PortalKind, Scenario};
@@ -108,6 +108,7 @@ pub(super) fn prepare_part(
     part: ShardId,
     processes: Option<&dyn ProcessSetup>,
 ) -> Result<PreparedRun, NotStarted> {
+    let mut unavailable = options.step_commands.check(&scenario)?;
     let sent = target.as_ref().map_or(dialect, |it| it.client.dialect());
     register_credentials(sent, &scenario);
     let ranges = split(&scenario.populations, part.index, part.count);
@@ -146,13 +147,14 @@ pub(super) fn prepare_part(
     let mut directory_lock = None;
     let mut manager = None;
     let client = target.as_ref().map(|it| it.client.clone());
-    let (shards, unavailable) = match target {
+    let shards = match target {
         Some(mut target) => {
             directory_lock = target.directory_lock.take();
             let connected =
                 runtime.block_on(target.connect(&scenario, &ranges, options.reach_within))?;
             manager = runtime.block_on(ManagerAccess::examine(&target, &scenario))?;
             messages.extend(manager.as_ref().map(ManagerAccess::announcement));
+            messages.extend(target.own_addresses_note(&scenario));
             if connected.unavailable.contains_key(&Capability::ReleaseKey) {
                 let note = "release keys: none given, so every document will be manifest_rejected \
                             (--release-key)";
@@ -164,18 +166,13 @@ pub(super) fn prepare_part(
                     .as_ref()
                     .and_then(|it| it.unchecked_note()),
             );
-            messages.extend(scenario.skips(&connected.unavailable).notices());
-            (
-                runtime.block_on(assembly.with_external_target(&target, &connected))?,
-                connected.unavailable,
-            )
+            unavailable.extend(connected.unavailable.clone());
+            messages.extend(scenario.skips(&unavailable).notices());
+            runtime.block_on(assembly.with_external_target(&target, &connected))?
         }
         None => {
-            messages.extend(scenario.skips(&Unavailable::new()).notices());
-            (
-                runtime.block_on(assembly.with_portals(dialect, &mut messages, processes))?,
-                Unavailable::new(),
-            )
+            messages.extend(scenario.skips(&unavailable).notices());
+            runtime.block_on(assembly.with_portals(dialect, &mut messages, processes))?
         }
     };
 

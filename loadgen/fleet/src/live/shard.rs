@@ -60,7 +60,7 @@ pub(super) use self::result_queries::{
 };
 pub(super) use self::rows::{BufferRows, TakeRows};
 use self::setup::{Setup, SetupError};
-pub(super) use self::steps::{AnnounceStep, ExpectFaults, SkipDocument};
+pub(super) use self::steps::{AnnounceStep, ExpectFaults, MoveCommandTimes, SkipDocument};
 use self::steps::{
     ClearAtNodes, CutPower, DocumentsSet, ExpectRevocation, Identify, InjectAtNodes, SitesDescribed,
 };
@@ -420,6 +420,7 @@ worker_commands! {
         UseHostAddresses,
         CountSites,
         ExpectFaults,
+        MoveCommandTimes,
         BufferRows,
         TakeRows,
     }

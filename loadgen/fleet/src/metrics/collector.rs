@@ -18,6 +18,7 @@ mod documents;
 mod effects;
 mod exported;
 mod history;
+mod moved_times;
 mod operations;
 mod pbx;
 #[cfg(feature = "portal")]
@@ -43,6 +44,7 @@ use fleet_sim::invariants::{AgentMonitor, Context, InvariantCheckers};
 use protocol::checkin::EntityTag;
 use protocol::id::{AgentId, ClusterId, Generation, NodeName, OperationId};
 use protocol::pbx::operation::OperationKind;
+use results::population::ProcessEvidence;
 use results::population::{
     AgentLog, AgentName, Composition, Fleet, Histories, Offenders, OperationEnd, Recovery,
     ViolationRule,
@@ -115,6 +117,10 @@ pub(crate) struct MetricsCollector {
     followed: Option<(usize, AgentLog)>,
     /// The population of all its agents, if an expectation needs separate metrics for it.
     pub(crate) scope: Option<String>,
+    /// When the first request failed, and the index of its agent.
+    first_failure: Option<(Micros, usize)>,
+    /// One entry for each agent process that has ended.
+    pub(crate) processes: Vec<ProcessEvidence>,
     intent: Intent,
     exported: Option<results::exposition::Exposition>,
     is_external: bool,
@@ -167,6 +173,8 @@ impl MetricsCollector {
             operations: BTreeMap::new(),
             complaints: AgentProblems::default(),
             scope: None,
+            first_failure: None,
+            processes: Vec::new(),
             intent: Intent::default(),
             exported: None,
             is_external: false,
@@ -324,6 +332,7 @@ impl MetricsCollector {
             node,
             state: Gauge::Waiting,
             idle: None,
+            is_process: false,
             connected: false,
             in_flight: false,
             request_started: Micros::ZERO,

@@ -26,7 +26,7 @@ pub(crate) struct Report {
 
 /// The final metrics of a shard.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct ShardReport {
+pub(crate) struct ShardReport {
     /// The agents that the shard ran.
     pub populations: Vec<PopulationPart>,
     /// Request counters and histograms.

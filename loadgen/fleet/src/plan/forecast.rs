@@ -16,6 +16,9 @@ const FIRST_CALLS: f64 = 2.0;
 /// Each agent fetches a document's manifest once.
 const MANIFEST_CALLS: f64 = 1.0;
 
+/// Its multiples spread evenly from 0 to 1, like random boot times but without a seed.
+const GOLDEN_RATIO: f64 = 1.618_033_988_749_895;
+
 /// The predicted load of a scenario.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Forecast {
@@ -27,8 +30,8 @@ pub struct Forecast {
     pub arrival: ArrivalForecast,
     /// Syncs per second once all agents have started, in the absence of faults.
     pub syncs_per_second: f64,
-    /// Requests in the busiest second of the arrival phase, ignoring boot time: the syncs of
-    /// running agents plus the first requests of starting ones.
+    /// Requests in the busiest second of the arrival phase: the syncs of running agents plus the
+    /// first requests of those whose nodes have just booted.
     pub arrival_calls_per_second: f64,
 }
 
@@ -59,13 +62,17 @@ pub struct ArrivalForecast {
 
 impl Forecast {
     pub fn for_scenario(scenario: &Scenario) -> Self {
+        let mut power_ons = BTreeMap::<u64, u64>::new();
         let mut starts: BTreeMap<u64, StartsInSecond> = BTreeMap::new();
         for population in &scenario.populations {
             let syncs = sync_rate(population, 1);
             for index in 0..population.count {
-                let second = starts
-                    .entry(population.start_of(index).as_secs())
-                    .or_default();
+                let power_on = population.start_of(index);
+                *power_ons.entry(power_on.as_secs()).or_default() += 1;
+
+                let rank = ((index + 1) as f64 * GOLDEN_RATIO).fract();
+                let boot_time = population.node.boot_time.at(rank).mul_f64(population.tempo);
+                let second = starts.entry((power_on + boot_time).as_secs()).or_default();
                 second.agents += 1;
                 second.syncs += syncs;
             }
@@ -81,12 +88,14 @@ impl Forecast {
             peak_per_second: 0,
             peak_at_second: 0,
         };
-        let mut arrival_calls_per_second = 0.0;
-        for (at, second) in &starts {
-            if second.agents > arrival.peak_per_second {
-                arrival.peak_per_second = second.agents;
-                arrival.peak_at_second = *at;
+        for (at, agents) in power_ons {
+            if agents > arrival.peak_per_second {
+                arrival.peak_per_second = agents;
+                arrival.peak_at_second = at;
             }
+        }
+        let mut arrival_calls_per_second = 0.0;
+        for second in starts.values() {
             let first = second.agents as f64 * (FIRST_CALLS + manifest);
             arrival_calls_per_second = f64::max(arrival_calls_per_second, syncing + first);
             syncing += second.syncs;
@@ -163,8 +172,8 @@ mod tests {
         };
         let text = format!(
             "name = \"some\"\nduration = \"60s\"\n\
-             [[population]]\nname = \"fast\"\ncount = 300\ntempo = 0.1\nservers_per_cluster = 2\n{arrival}\n\
-             [[population]]\nname = \"slow\"\ncount = 60\n\
+             [[population]]\nname = \"fast\"\ncount = 300\ntempo = 0.1\nservers_per_cluster = 2\nnode.boot_time = \"0s\"\n{arrival}\n\
+             [[population]]\nname = \"slow\"\ncount = 60\nnode.boot_time = \"0s\"\n\
              {document}\n[[expect]]\nenrolled = {{ exactly = \"all\" }}\n"
         );
         Forecast::for_scenario(&Scenario::parse("some", &text).unwrap_or_else(|e| panic!("{e}")))
@@ -177,6 +186,14 @@ mod tests {
         // 300 every 3 s, 60 every 30 s.
         assert_eq!(forecast.syncs_per_second.round(), 102.0);
         assert_eq!(forecast.populations[0].sync_interval_seconds, 3.0);
+    }
+
+    #[test]
+    fn boot_times_spread_the_first_requests() {
+        let text = "name = 'a'\nduration = '1m'\npopulation = [{ name = 'a', count = 50 }]\nexpect = [{ enrolled.exactly = 'all' }]";
+        let forecast = Forecast::for_scenario(&Scenario::parse("a", text).unwrap());
+        assert_eq!(forecast.arrival.peak_per_second, 50);
+        assert!((6.0..12.0).contains(&forecast.arrival_calls_per_second));
     }
 
     #[test]

@@ -4,6 +4,9 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::evidence;
+use agent_drive::transport::{RawResponse, TimeoutMode};
+use http::HeaderMap;
 use mock_portal::journal::{CheckInReport, Entry};
 use mock_portal::tap::{Capture, Messages};
 use portal_core::Explanation;
@@ -113,6 +116,39 @@ impl Exchange {
     pub fn is_lost(&self) -> bool {
         self.messages.response.is_none() || self.has_fault(|it| it.loss().is_some())
     }
+    /// Whether a fault holds back the response, and the agent has not given up on it.
+    pub(crate) fn is_awaited(&self) -> bool {
+        self.outcome == Outcome::TimedOutAnswer && self.messages.connection.is_open()
+    }
+
+    /// The exchange as the agent saw it.
+    pub fn as_evidence(&self) -> evidence::Capture {
+        let request = agent_drive::transport::Exchange {
+            method: self.entry.method.clone(),
+            path: &self.entry.target,
+            headers: self.messages.headers.clone(),
+            body: self.messages.body.clone(),
+            timeout_mode: TimeoutMode::Whole,
+        };
+        let response = self.messages.response.as_ref().filter(|_| !self.is_lost());
+        let response = response.map(|encoded| {
+            let mut headers = HeaderMap::new();
+            encoded.append_headers(&mut headers);
+            RawResponse {
+                status: encoded.status,
+                headers,
+                body: encoded.body.clone().into(),
+            }
+        });
+        evidence::Capture::of_request(&request, self.entry.at).finish(
+            self.ended.saturating_sub(self.began).into(),
+            response.ok_or_else(|| match self.outcome {
+                Outcome::TimedOutAnswer => "a fault held back the response".to_owned(),
+                outcome => format!("ended `{outcome}`"),
+            }),
+        )
+    }
+
     pub fn is_injected(&self) -> bool {
         !self.entry.faults.is_empty() || self.messages.is_rewritten
     }
@@ -169,7 +205,7 @@ impl Exchange {
     }
 
     /// The endpoint, for messages.
-    pub(super) fn name(&self) -> &str {
+    pub(crate) fn name(&self) -> &str {
         self.entry
             .endpoint
             .map_or(&self.entry.target, |it| it.label())

@@ -7,8 +7,11 @@ use std::io::{self, Write as _};
 use std::net::SocketAddr;
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::Path;
-use std::sync::{Arc, OnceLock, RwLock};
+use std::sync::{Arc, OnceLock};
 
+use crate::evidence::Redactor;
+use crate::process_tree::WRITING;
+use crate::targets::address::TargetAddress;
 use mock_portal::RunningServer;
 use mock_portal::kubernetes::Kubernetes;
 use mock_portal::node_services::layout::{AGENT_CONFIG, KUBECONFIG, config_line, kubeconfig};
@@ -52,10 +55,6 @@ const ALIASES: [(&str, &str); 9] = [
     ("STATE_DIRECTORY", "dir"),
 ];
 
-/// Held while a program is written. A process that starts meanwhile would inherit the open file,
-/// and Linux does not run such a program.
-pub(super) static WRITING: RwLock<()> = RwLock::new(());
-
 pub struct NodeSpec {
     pub protocol: Protocol,
     pub name: NodeName,
@@ -83,6 +82,7 @@ pub struct Node {
     pub(super) captures: Receiver<Capture>,
     pub(super) output: Output,
     pub dialect: Dialect,
+    ca_pem: Option<String>,
     pub metadata: ServiceTap,
     /// The Kubernetes API.
     pub api: ServiceTap,
@@ -172,6 +172,7 @@ impl Node {
             script: script.transpose().map_err(io::Error::other)?,
             output: Output::create(directory.path().join("agent.log"))?,
             clock: None,
+            ca_pem: portal.ca_pem.clone(),
             metadata: metadata_tap,
             api,
             _alias: alias,
@@ -248,6 +249,19 @@ impl Node {
     }
     pub fn url(&self) -> &str {
         &self.settings["url"]
+    }
+
+    /// Removes the secrets from the node's exchanges. `None` if its portal's address is invalid.
+    pub fn redactor(&self) -> Option<Redactor> {
+        let address = TargetAddress {
+            url: self.url().to_owned(),
+            // The captured paths are complete, as a Manager's are.
+            is_manager: true,
+            ca_pem: self.ca_pem.clone(),
+            release_keys: Vec::new(),
+            api_key: None,
+        };
+        Some(Redactor::new(&address.transport().ok()?, &self.dialect))
     }
     pub fn directory(&self) -> &Path {
         self.directory.path()

@@ -1,71 +1,47 @@
 //! The output of an agent's processes: a log file of bounded size, and the cause of a crash.
 
 use std::fs::{self, File};
-use std::io::{self, PipeReader, PipeWriter, Read as _, Write as _};
+use std::io::{self, Write as _};
 use std::path::PathBuf;
 
-use tokio::net::unix::pipe::Receiver;
+use crate::process_tree::OutputPipe;
 
 /// At this size, `agent.log` replaces `agent.log.1`.
 const FILE_BYTES_MAX: usize = 4 << 20;
-/// The output that is searched for a cause, which a long stack trace may follow.
-const TAIL_BYTES: usize = 64 << 10;
 const QUOTE_CHARS_MAX: usize = 400;
-/// The capacity of a large pipe.
-const DRAINED_BYTES_MAX: u64 = 1 << 20;
 /// How many of the last lines are searched for a logged error.
 const LOGGED_LINES_MAX: usize = 5;
 
 pub(super) struct Output {
-    reader: PipeReader,
-    /// The same end of the pipe, which it makes non-blocking.
-    receiver: Receiver,
-    pub(super) writer: PipeWriter,
+    pub(super) pipe: OutputPipe,
     path: PathBuf,
     file: File,
     file_bytes: usize,
-    /// The end of the latest process's output.
-    tail: Vec<u8>,
+    /// The size of the latest process's output.
+    latest_bytes: usize,
 }
 
 impl Output {
     pub(super) fn create(path: PathBuf) -> io::Result<Self> {
-        let (reader, writer) = io::pipe()?;
         Ok(Self {
-            receiver: Receiver::from_owned_fd(reader.try_clone()?.into())?,
-            reader,
-            writer,
+            pipe: OutputPipe::new()?,
             file: File::create(&path)?,
             path,
             file_bytes: 0,
-            tail: Vec::new(),
+            latest_bytes: 0,
         })
     }
 
     /// Waits for output, stores it and returns its size. Cancel safe.
     pub(super) async fn receive(&mut self) -> io::Result<usize> {
-        loop {
-            self.receiver.readable().await?;
-            let mut bytes = vec![0; TAIL_BYTES];
-            match self.receiver.try_read(&mut bytes) {
-                Ok(count) => return self.store(&bytes[..count]).map(|()| count),
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-                Err(error) => return Err(error),
-            }
-        }
+        let bytes = self.pipe.receive().await?;
+        self.store(&bytes).map(|()| bytes.len())
     }
 
-    /// Stores the pending output: at most the capacity of a large pipe, because a process may keep
-    /// refilling it.
+    /// Stores the pending output.
     pub(super) fn drain(&mut self) -> io::Result<()> {
-        let mut bytes = Vec::new();
-        match (&self.reader)
-            .take(DRAINED_BYTES_MAX)
-            .read_to_end(&mut bytes)
-        {
-            Err(error) if error.kind() != io::ErrorKind::WouldBlock => Err(error),
-            _ => self.store(&bytes),
-        }
+        let bytes = self.pipe.drain()?;
+        self.store(&bytes)
     }
 
     fn store(&mut self, bytes: &[u8]) -> io::Result<()> {
@@ -76,20 +52,19 @@ impl Output {
         }
         self.file.write_all(bytes)?;
         self.file_bytes += bytes.len();
-        self.tail.extend(bytes);
-        self.tail
-            .drain(..self.tail.len().saturating_sub(TAIL_BYTES));
+        self.latest_bytes = self.latest_bytes.saturating_add(bytes.len());
+
         Ok(())
     }
 
     pub(super) fn restarted(&mut self) {
-        self.tail.clear();
+        self.latest_bytes = 0;
     }
 
     /// Quotes the last line, or for a process that has failed, the cause. `redact` sees the text
     /// before it is shortened.
     pub(super) fn quote(&self, has_failed: bool, redact: impl Fn(&str) -> String) -> String {
-        let text = String::from_utf8_lossy(&self.tail);
+        let text = self.pipe.tail(self.latest_bytes);
         let lines: Vec<_> = text.lines().filter(|it| !it.trim().is_empty()).collect();
         let (label, quote) = match (cause(&lines).filter(|_| has_failed), lines.last()) {
             (Some(cause), _) => ("its error", cause),
@@ -162,7 +137,12 @@ mod tests {
         let mut output = Output::create(directory.path().join("agent.log")).unwrap();
         for number in 0..3_000 {
             let line = format!("{number:>4095}\n");
-            output.writer.write_all(line.as_bytes()).unwrap();
+            output
+                .pipe
+                .writer()
+                .unwrap()
+                .write_all(line.as_bytes())
+                .unwrap();
             assert_eq!(output.receive().await.unwrap(), line.len());
         }
         let sizes = fs::read_dir(directory.path()).unwrap();

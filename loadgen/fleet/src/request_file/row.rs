@@ -8,25 +8,40 @@ use std::fmt::{self, Write as _};
 use std::sync::Arc;
 
 use agent_drive::secrets::redact_known;
+use agent_drive::secrets::{is_secret_label, redact_start};
 use protocol::endpoint::Endpoint;
 use protocol::id::{AgentId, ClusterId, NodeName};
 use protocol::label::Label as _;
 use protocol::outcome::Outcome;
 use protocol::text::printable;
 use protocol::time::Timestamp;
+use redaction::{REDACTED, SecretSet};
 use results::Micros;
 use results::run::RowCounts;
 
 use super::Batch;
 
 /// DuckDB honours quotes only if the first rows have one, so one name is quoted.
-pub(super) const HEADER: &str = "sent_at,due_s,sent_s,agent,cluster,population,agent_id,endpoint,\
-    status,outcome,counted_as,response_ms,held_ms,measured,request_id,portal_request_id,\"fault\"\n";
+const COLUMNS: &str = "sent_at,due_s,sent_s,agent,cluster,population,agent_id,endpoint,\
+    status,outcome,counted_as,response_ms,held_ms,measured,request_id,portal_request_id,\"fault\"";
 
 /// The text of a cell without a value. Neither pandas nor DuckDB takes it for a missing value.
 const NONE: &str = "none";
 /// The length of a timestamp up to its seconds.
 const WHOLE_SECONDS_BYTES: usize = "2027-01-15T10:00:00".len();
+
+/// The longest value of a recorded header in the file.
+const HEADER_BYTES_MAX: usize = 128;
+
+/// The first line of the file, with a column for each recorded response header.
+pub(super) fn first_line(headers: &[String]) -> String {
+    let mut line = COLUMNS.to_owned();
+    for name in headers {
+        let is_taken = COLUMNS.split(',').any(|it| it.trim_matches('"') == name);
+        line.extend([",", if is_taken { "header_" } else { "" }, name]);
+    }
+    line + "\n"
+}
 
 /// A request that has ended.
 #[derive(Debug, Clone)]
@@ -55,6 +70,8 @@ pub(crate) struct Observations {
     pub(crate) portal_request_id: Option<String>,
     /// The names of the rules that acted on it.
     pub(crate) faults: Vec<String>,
+    /// The values of the recorded headers, not redacted yet. Empty without a response.
+    pub(crate) headers: Vec<Option<String>>,
 }
 
 /// How the summary's table counts a request.
@@ -135,14 +152,17 @@ impl Row {
 #[derive(Debug)]
 pub(crate) struct RowFormatter {
     started_at: Timestamp,
+    /// For each recorded header, whether its name says that it carries a credential.
+    secret_headers: Vec<bool>,
     batch: Batch,
 }
 
 impl RowFormatter {
     /// `started_at` is the time in UTC at which the run's clock was zero.
-    pub(crate) fn new(started_at: Timestamp) -> Self {
+    pub(crate) fn new(started_at: Timestamp, headers: &[String]) -> Self {
         Self {
             started_at,
+            secret_headers: headers.iter().map(|it| is_secret_label(it)).collect(),
             batch: Batch::default(),
         }
     }
@@ -170,7 +190,7 @@ impl RowFormatter {
         let observed = &row.observed;
         let portal_request_id = observed.portal_request_id.as_deref().map(portal_cell);
         let faults = (!observed.faults.is_empty()).then(|| observed.faults.join(";"));
-        writeln!(
+        write!(
             text,
             ",{},{},{},{},{},{},{},{},{},{},{},{},{}",
             Seconds(row.due),
@@ -186,7 +206,18 @@ impl RowFormatter {
             observed.request_id.as_deref().unwrap_or(NONE),
             portal_request_id.as_deref().unwrap_or(NONE),
             faults.as_deref().map_or(Cow::Borrowed(NONE), cell),
-        )
+        )?;
+        for (position, is_secret) in self.secret_headers.iter().enumerate() {
+            match observed.headers.get(position).and_then(Option::as_deref) {
+                None => write!(text, ",{NONE}")?,
+                Some(_) if *is_secret => write!(text, ",{}", cell(REDACTED))?,
+                Some(value) => {
+                    let value = redact_start(value, HEADER_BYTES_MAX, &SecretSet::default());
+                    write!(text, ",{}", portal_cell(&value))?;
+                }
+            }
+        }
+        writeln!(text)
     }
 }
 
@@ -273,7 +304,7 @@ pub(super) mod tests {
         row.held = Micros::from_ms(500);
         row.observed.status = Some(200);
         row.observed.faults = vec!["slow".to_owned(), "flip".to_owned()];
-        let mut formatter = RowFormatter::new("2027-01-15T10:00:00.250Z".parse().unwrap());
+        let mut formatter = RowFormatter::new("2027-01-15T10:00:00.250Z".parse().unwrap(), &[]);
         formatter.add(&row);
 
         let text = formatter.finish().text;
@@ -282,7 +313,7 @@ pub(super) mod tests {
             "2027-01-15T10:00:02.000Z,1.249990,1.750000,nodes-1,clu_nodes-1,nodes,agt_1,sync,200,\
              ok,success,50.010,500.000,true,none,none,\"slow;flip\"\n"
         );
-        assert_eq!(text.split(',').count(), HEADER.split(',').count());
+        assert_eq!(text.split(',').count(), COLUMNS.split(',').count());
     }
 
     #[test]

@@ -11,7 +11,7 @@ use tokio::sync::oneshot;
 
 use super::Batch;
 use super::disk::{Disk, Storage, WriteError};
-use super::row::HEADER;
+use super::row::first_line;
 use crate::panics::{self, lock};
 use crate::usage::ThreadGroup;
 
@@ -44,12 +44,16 @@ struct Ledger {
 
 impl Writer {
     /// Starts to replace the file at `path`. If that fails, all rows count as lost.
-    pub(crate) fn start(path: PathBuf) -> Self {
-        Self::start_with(move || Disk::create(&path, HEADER.as_bytes()))
+    pub(crate) fn start(path: PathBuf, headers: &[String]) -> Self {
+        let first_line = first_line(headers);
+        Self::start_with(first_line.len() as u64, move || {
+            Disk::create(&path, first_line.as_bytes())
+        })
     }
 
-    /// `create` returns a file that has the header.
+    /// `create` returns a file that already has `length` bytes.
     fn start_with<S: Storage>(
+        length: u64,
         create: impl FnOnce() -> Result<S, WriteError> + Send + 'static,
     ) -> Self {
         let (texts, receiver) = mpsc::channel();
@@ -61,7 +65,9 @@ impl Writer {
         let write = move || {
             inherit_panic_log();
             let _running = running;
-            if let Err(error) = create().and_then(|file| write_all(file, &receiver, &shared)) {
+            if let Err(error) =
+                create().and_then(|file| write_all(file, length, &receiver, &shared))
+            {
                 lock(&shared).fail(error.to_string());
             }
         };
@@ -127,10 +133,10 @@ impl Ledger {
 /// because the disk may have room again.
 fn write_all(
     mut file: impl Storage,
+    mut length: u64,
     texts: &mpsc::Receiver<String>,
     ledger: &Mutex<Ledger>,
 ) -> Result<(), WriteError> {
-    let mut length = HEADER.len() as u64;
     for text in texts {
         // A credential can also be part of a node's name. Workers do not know which secrets those
         // are.
@@ -187,7 +193,7 @@ mod tests {
         }
 
         fn write_at(&mut self, bytes: &[u8], offset: u64) -> io::Result<()> {
-            assert_eq!(offset as usize, HEADER.len() + self.content.len());
+            assert_eq!(offset as usize, self.content.len());
             let (first_half, second_half) = bytes.split_at(bytes.len() / 2);
             self.content.extend(first_half);
             (self.after_write)(bytes)?;
@@ -196,7 +202,7 @@ mod tests {
         }
 
         fn truncate(&mut self, length: u64) -> io::Result<()> {
-            self.content.truncate(length as usize - HEADER.len());
+            self.content.truncate(length as usize);
             Ok(())
         }
     }
@@ -216,7 +222,7 @@ mod tests {
             after_write,
             closed,
         };
-        (Writer::start_with(move || Ok(file)), content)
+        (Writer::start_with(0, move || Ok(file)), content)
     }
 
     fn one_row(text: &str) -> Batch {
@@ -271,7 +277,7 @@ mod tests {
     #[tokio::test]
     async fn file_that_cannot_be_created_loses_every_row() {
         let directory = tempfile::tempdir().unwrap();
-        let writer = Writer::start(directory.path().join("missing/requests.csv"));
+        let writer = Writer::start(directory.path().join("missing/requests.csv"), &[]);
         writer.append(one_row("first"));
         writer.append(one_row("second"));
 

@@ -130,6 +130,20 @@ impl ValidatedTarget {
         checked
     }
 
+    /// A limit for each address would not apply to these agents, although it may to a real fleet
+    /// behind one gateway. A Manager has its own line about addresses.
+    pub(crate) fn own_addresses_note(&self, scenario: &Scenario) -> Option<String> {
+        let has_own_addresses = self.is_loopback
+            && !self.address.url.contains("://[")
+            && !self.address.is_manager
+            && self.client.source_addresses().is_empty()
+            && self.client.proxy().is_ok_and(|proxy| proxy.is_none())
+            && crate::usage::has_loopback_range();
+        (has_own_addresses && scenario.agents() > 1).then(|| {
+            "source addresses: each agent has its own in 127.0.0.0/8; to test a limit per address, share one with --source-address 127.0.0.1".to_owned()
+        })
+    }
+
     /// A copy for a shard that enrolls with `tokens`.
     pub fn pack(&self, tokens: Vec<TokenLine>) -> PortableTarget {
         let control = self.control.as_ref().map(|(source, headers)| {
@@ -438,6 +452,7 @@ fn unavailable(
         )
     });
     let remedy = |capability: Capability| match (capability, control) {
+        (Capability::Command, _) => None,
         (Capability::Restart, _) if loses_data => Some(NO_RESET.to_owned()),
         (Capability::ReleaseKey, _) => (!address.is_manager && address.release_keys.is_empty())
             .then(|| "needs --release-key".to_owned()),

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use super::step_commands::StepCommands;
 use agent_drive::client::ClientOptions;
 
 use crate::plan::credentials::{TokenCommand, TokenSource};
@@ -26,6 +27,7 @@ pub struct Options {
     pub commit: Option<String>,
     /// How to start worker processes. With `None`, the fleet always runs in this process.
     pub shards: Option<Sharding>,
+    pub step_commands: StepCommands,
 }
 
 /// How a fleet is split into processes.

@@ -29,10 +29,6 @@ pub type ControlResult<T = ()> = Result<T, ControlError>;
 
 /// Controls the portal or Manager of one part of a fleet. Calls for several items return one result
 /// per item, in order.
-#[expect(
-    async_fn_in_trait,
-    reason = "only this workspace uses it, with concrete types"
-)]
 pub(crate) trait PortalControl {
     async fn set_documents(
         &mut self,

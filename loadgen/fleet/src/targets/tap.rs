@@ -46,8 +46,8 @@ impl Tap {
     ) -> Option<Self> {
         let recording = recorder.with_collector(|collector, index| {
             let recording = collector.evidence.recording.as_ref()?;
-            (is_external || index < EMBEDDED_SAMPLE || recording.covers_all_agents)
-                .then(|| Arc::clone(recording))
+            let needs_all = recording.covers_all_agents || collector.records_headers();
+            (is_external || index < EMBEDDED_SAMPLE || needs_all).then(|| Arc::clone(recording))
         })?;
         Some(Self {
             recording,
@@ -128,6 +128,9 @@ impl Tap {
             }
             if let Some(observed) = collector.observations(index) {
                 observed.portal_request_id = capture.portal_request_id().map(str::to_owned);
+            }
+            if let Ok(response) = &response {
+                collector.record_headers(index, &response.headers);
             }
             if let Some(trace) = trace {
                 collector.traces.insert(index, trace);

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use results::ByLabel;
+use results::run::CommandEnds;
 use results::traffic::{Gauge, RequestCounters};
 use scenario::Scenario;
 use scenario::timeline::Condition;
@@ -30,7 +31,7 @@ impl Agenda {
     pub(crate) fn new(scenario: &Scenario) -> Self {
         let starts = scenario.timeline.iter().map(|entry| Start {
             at: entry.at,
-            once: entry.once,
+            once: entry.once.clone(),
         });
         Self {
             agents: scenario.agents(),
@@ -99,11 +100,23 @@ impl Agenda {
     ) -> Vec<usize> {
         let is_met = |number: &mut usize| {
             unfinished.is_none_or(|unfinished| *number < unfinished)
-                && self.starts[*number]
-                    .once
-                    .is_none_or(|it| it.is_met(self.agents, gauges, counters))
+                && matches!(
+                    &self.starts[*number].once,
+                    Some(Condition::Fleet(it)) if it.is_met(self.agents, gauges, counters)
+                )
         };
         self.waiting.extract_if(.., is_met).collect()
+    }
+
+    /// Returns the waiting steps whose time after the end of a command has come, in order.
+    pub(crate) fn take_after_commands(&mut self, ends: &CommandEnds, now: Duration) -> Vec<usize> {
+        let is_due = |number: &mut usize| {
+            matches!(
+                &self.starts[*number].once,
+                Some(Condition::AfterCommand(it)) if it.time(ends).is_some_and(|at| at <= now)
+            )
+        };
+        self.waiting.extract_if(.., is_due).collect()
     }
 
     /// The waiting steps among `met`, whose conditions were evaluated elsewhere.

@@ -23,7 +23,7 @@ use super::ledger::{Ledger, QueuedOperation, save_for};
 use super::reach::{FaultRemoval, StepNotice, StepPhase};
 use super::selection::Selection;
 use crate::content::Template;
-use crate::plan::names::resolve_names;
+use crate::plan::names::resolve_for_fleet;
 use crate::targets::control::{
     ControlError, ControlResult, DescribeSites, Lookup, PortalControl, Publish, SetClusterDocuments,
 };
@@ -271,9 +271,11 @@ impl Interpreter {
                 count_once(backend.publish(Publish::of(release, now)).await?);
             }
             Action::Inject(injection) => {
-                let injection = resolve_names(injection, populations);
+                let injection = resolve_for_fleet(injection, scenario);
                 count_once(self.inject(injection, backend).await?);
             }
+            // The coordinator runs the command itself, once for the whole fleet.
+            Action::Command(_) => count_once(Ok(())),
             Action::Clear(name) => {
                 let at_nodes = backend.clear_at_nodes(name.as_deref()).await?;
                 let at_portal = backend.clear(name.as_deref()).await?;

@@ -10,7 +10,7 @@ use results::population::{IndexRange, Protocol};
 use scenario::timeline::{Action, OperationSpec, ServerSelector};
 use scenario::{Population, Scenario, Share};
 
-use crate::plan::names::{resolve_names, scenario_names, site_cluster};
+use crate::plan::names::{fault_names, resolve_for_fleet};
 use crate::plan::population::site_of;
 use crate::plan::roster::ClusterServers;
 use crate::targets::control::NewOperation;
@@ -129,20 +129,18 @@ impl Selection {
                 runs_operation(&populations[..=population], index, operation)
             }),
             Action::Inject(injection) => {
-                let rule = resolve_names(injection, populations).rule;
+                let rule = resolve_for_fleet(injection, scenario).rule;
                 self.agents_where(|population, index| {
-                    let (mut cluster, node) = scenario_names(&populations[population], index);
+                    let (cluster, node) = fault_names(populations, population, index);
                     let protocol = populations[population].protocol;
-                    if protocol == Protocol::CheckIn {
-                        cluster = site_cluster(site_of(populations, population, index));
-                    }
                     rule.protocol().is_none_or(|it| it == protocol)
                         && rule.selects_node(scenario.seed, &cluster, &node)
                 })
             }
-            Action::ResetPortal | Action::RestartPortal { .. } | Action::Clear(_) => {
-                self.agents_where(|_, _| true)
-            }
+            Action::ResetPortal
+            | Action::RestartPortal { .. }
+            | Action::Clear(_)
+            | Action::Command(_) => self.agents_where(|_, _| true),
             Action::Revoke { .. } => self.agents_where(|population, index| {
                 populations[population].protocol == Protocol::Pbx
                     && share[population].binary_search(&index).is_ok()

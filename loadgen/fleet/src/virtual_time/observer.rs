@@ -31,7 +31,7 @@ pub(super) struct PartitionObserver {
     calls: Vec<Option<InFlightRequest>>,
     /// Each agent's node name.
     names: Vec<NodeName>,
-    trace: Option<Trace>,
+    pub(super) trace: Option<Trace>,
     /// Each agent's state as last traced. Empty without a trace.
     traced_states: Vec<Gauge>,
 }

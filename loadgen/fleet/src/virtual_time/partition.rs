@@ -7,6 +7,7 @@ mod hosts;
 use std::collections::HashSet;
 use std::sync::Arc;
 
+use super::trace::Trace;
 use agent_core::pbx::durable::Durable;
 use agent_core::seed::Seed;
 use agent_core::time::Monotonic;
@@ -21,9 +22,11 @@ use portal_core::Portal;
 use protocol::id::{ClusterId, Generation};
 use protocol::pbx::operation::{EventState, OperationKind};
 use results::Details;
+use results::Micros;
 use results::invariant::InvariantReport;
+use results::population::AffectedAgent;
 use results::population::{IndexRange, Protocol};
-use results::run::{Step, StepStatus, Unavailable};
+use results::run::{Step, StepStatus};
 use results::traffic::PortalCounters;
 use scenario::Scenario;
 use scenario::timeline::Action;
@@ -151,7 +154,7 @@ impl<'a> Partition<'a> {
             agents: Vec::new(),
             stepped_at: Monotonic::default(),
             counters_before_reset: PortalCounters::default(),
-            timeline: timeline(scenario, &Unavailable::new()),
+            timeline: timeline(scenario, &scenario.unavailable_in_simulation()),
             notes: Vec::new(),
             looping: None,
         };
@@ -325,6 +328,9 @@ impl<'a> Partition<'a> {
 
     /// Performs a timeline step and records its result.
     pub(super) fn step(&mut self, number: usize) {
+        if self.timeline[number].became == StepStatus::LeftOut {
+            return;
+        }
         let action = &self.scenario.timeline[number].action;
         let observer = self.simulation.observer();
         observer.trace_step(self.simulation.now(), &self.timeline[number].what);
@@ -409,8 +415,19 @@ impl<'a> Partition<'a> {
         let injection_counts = self.simulation.settings().node_faults.injection_counts();
         let digest = self.simulation.digest();
         let ended_at = self.simulation.wall();
-        let collectors = self.simulation.into_observer().collectors;
-        let mut details = Details::default();
+        let observer = self.simulation.into_observer();
+        let followed = observer.trace.as_ref().and_then(Trace::node);
+        let collectors = observer.collectors;
+        let history =
+            followed.and_then(|node| collectors.iter().find_map(|it| it.history_of_node(node)));
+        let mut details = Details {
+            // No failure is earlier, so it is the one that the report shows.
+            affected_agent: history.map(|history| AffectedAgent {
+                since: Micros::ZERO,
+                history,
+            }),
+            ..Details::default()
+        };
         for collector in &collectors {
             collector.attach_histories_to(&mut operations);
             details.add(collector.version_details());

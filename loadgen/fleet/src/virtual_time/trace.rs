@@ -89,6 +89,11 @@ impl Trace {
         })
     }
 
+    /// The node whose history is written.
+    pub(super) fn node(&self) -> Option<&str> {
+        self.agent.as_deref()
+    }
+
     pub(super) fn is_history(&self) -> bool {
         self.agent.is_some()
     }

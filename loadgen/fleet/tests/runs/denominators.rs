@@ -184,7 +184,7 @@ fn last_line_without_data_names_the_remedy() {
         ),
         (
             "retries = { endpoint = 'events', at_most = 2, from = '5m' }",
-            "add an `operation` step",
+            "early enough for this time range",
         ),
         (
             "throughput = { endpoint = 'manifest', at_most = 1, from = '5m' }",

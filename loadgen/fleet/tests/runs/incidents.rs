@@ -123,6 +123,7 @@ fn simulate(text: &str) -> (RunResult, Vec<Request>) {
 
 fn incidents_without_knowing_the_faults(result: &RunResult) -> Vec<Incident> {
     let diagnosis = diagnose(&Observed {
+        commands: &[],
         sent: &result.details.sent,
         series: &result.series,
         breakdown: &result.details.breakdown,

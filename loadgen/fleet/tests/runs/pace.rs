@@ -45,13 +45,14 @@ fn simulate(scenario: &Scenario) -> RunResult {
     outcome.result
 }
 
-/// The texts of the shipped scenarios that `--real-pace` changes.
+/// The texts of the shipped scenarios that `--real-pace` changes, and that a simulation can run.
 fn faster_than_real() -> Vec<&'static str> {
     let all = scenario::shipped::shipped()
         .iter()
         .map(|shipped| shipped.text);
     let texts: Vec<_> = all
         .filter(|text| parse(text, true) != parse(text, false))
+        .filter(|text| parse(text, false).commands().is_empty())
         .collect();
     assert!(texts.len() > 20);
     texts

@@ -81,10 +81,7 @@ fn written_playground_shows_the_same_symptoms_for_the_same_agents() {
         let mut pty = Pty::new(80, 24);
         let running = pty.start(&mut dir.loadgen(&[&options[..], &overrides].concat()));
         pty.wait_for_seconds(4);
-        pty.inject(
-            &(DOWN.repeat(4) + ",share=40%"),
-            "40 %: about 3 of 8 agents",
-        );
+        pty.inject(&(DOWN.repeat(4) + ",share=40%"), "40 %: 3 of 8 agents");
         pty.wait_for_screen("1 fault active");
         pty.wait_for_seconds(3);
         pty.inject(

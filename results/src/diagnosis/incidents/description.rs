@@ -9,6 +9,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::recording::run::CommandRun;
 use protocol::time::Timestamp;
 
 use super::aftermath::{Aftermath, Later};
@@ -31,6 +32,11 @@ const CITED_NAMES_BYTES_MAX: usize = 36;
 /// shown instead.
 const IMPRECISE: Micros = Micros::from_seconds(10);
 
+/// How long after the end of a command an incident still names it. A command that stops a portal
+/// can return before the next request.
+const AFTER_COMMAND: Micros = Micros::from_seconds(5);
+const SECOND: Micros = Micros::from_seconds(1);
+
 struct Description<'a> {
     episode: &'a Episode<'a>,
     agents: AffectedAgents,
@@ -48,6 +54,7 @@ pub(super) fn describe(episode: &Episode<'_>, all: &[Episode<'_>]) -> Incident {
     let affected = episode.count();
 
     let row = description.row();
+    let command = description.command();
     let brief = format!("{} {}", description.subject(), description.predicate());
     let mut sentences = vec![sentence(&brief), format!("Agents: {}.", row.agents)];
     sentences.extend(row.notes.iter().cloned());
@@ -82,6 +89,7 @@ pub(super) fn describe(episode: &Episode<'_>, all: &[Episode<'_>]) -> Incident {
             agents: description.agents,
         }),
         row: Some(row),
+        command,
     };
 
     match *episode.symptom() {
@@ -136,7 +144,12 @@ pub(super) fn citation(episode: &Episode<'_>, all: &[Episode<'_>], names_endpoin
         Origin::Injected => " (injected)",
         Origin::Generator => " (caused by the generator)",
     };
-    format!("{text} {preposition}{}{origin}", description.when())
+    let command = description.command();
+    let command = command.map_or_else(String::new, |it| format!(", {it}"));
+    format!(
+        "{text} {preposition}{}{origin}{command}",
+        description.when()
+    )
 }
 
 fn kind(symptom: &Symptom) -> FindingKind {
@@ -183,6 +196,7 @@ impl<'a> Description<'a> {
         let affected = grouped(self.episode.count());
         let main_notes = [
             self.origin(),
+            self.command(),
             self.server_timing(),
             self.affected_agents(),
             most_affected(self.episode, &self.agents).map(|it| format!("most affected{it}")),
@@ -252,10 +266,20 @@ impl<'a> Description<'a> {
     }
 
     fn shown(&self) -> Window {
-        if self.has_wide_buckets() {
+        let shown = if self.has_wide_buckets() {
             self.exact()
         } else {
             self.counted()
+        };
+        // A fault also affects the requests that were on their way when it began.
+        let starts = self.causes.iter().map(|it| it.window.from.0 / 1_000_000);
+        let fault_start = starts
+            .min()
+            .map(Micros::from_seconds)
+            .filter(|start| self.episode.origin == Origin::Injected && *start < shown.until);
+        Window {
+            from: shown.from.max(fault_start.unwrap_or_default()),
+            ..shown
         }
     }
 
@@ -424,6 +448,26 @@ impl<'a> Description<'a> {
             }
             Origin::Target => causes.map(|it| format!("{it} can explain only a part of this time")),
         }
+    }
+
+    /// Names the latest command that was running, or had just ended, when the incident began.
+    fn command(&self) -> Option<String> {
+        let commands = self.episode.series.requests.observed.commands;
+        let first = self.episode.first();
+        // A request that was sent just before the command can still be affected.
+        let is_met = |command: &&&CommandRun| {
+            command.window.from <= self.episode.last().min(first + SECOND)
+                && first <= command.window.until + AFTER_COMMAND
+        };
+        let met = commands.iter().filter(is_met);
+        let command = met.max_by_key(|it| it.window.from)?;
+        let time = if first <= command.window.until {
+            "during"
+        } else {
+            "right after"
+        };
+        (self.episode.origin == Origin::Target)
+            .then(|| format!("{time} command `{}`", command.name))
     }
 
     fn repetitions(&self) -> Option<String> {

@@ -7,6 +7,7 @@ use crate::judging::evaluation::Evaluation;
 use crate::judging::titles::Titles;
 use crate::judging::verdict::Verdict;
 use crate::presenting::requests::whole_run;
+use crate::recording::run::CommandRun;
 use crate::recording::traffic::responses::ErrorKind;
 use crate::recording::traffic::sent::{Origin, Symptom};
 use crate::result_file::result::RunResult;
@@ -53,6 +54,8 @@ pub fn lines(result: &RunResult, titles: &Titles, width: usize) -> Vec<Line> {
     };
     lines.extend(rows.into_iter().map(Line::Row));
 
+    let commands = CommandRun::all_in(&result.timeline);
+    lines.extend(commands.map(ToString::to_string).map(plain));
     lines.extend(expectations(result, titles));
     let (mut invariants, passed) = invariant_problems(result);
     invariants.extend(result.details.content_violations.lines(&result.referees));
@@ -142,11 +145,25 @@ fn statement(result: &RunResult, index: usize, title: Option<&str>) -> String {
     let caption = result.details.caption_of(index);
     let Some(title) = title else {
         let evaluation = evaluation.under_caption(&caption);
+        // The text of a deadline has its period already, and the line should fit 80 columns.
+        if evaluation.verdict == Verdict::Pass
+            && !evaluation.place.contains(';')
+            && let Some(time) = evaluation.measured.as_ref().and_then(|it| it.text.as_ref())
+        {
+            return format!("{}: {time}", evaluation.text);
+        }
         return evaluation.message_with_cause(caption.value);
     };
     match caption.measurement.or_else(|| evaluation.formatted_value()) {
         Some(value) if evaluation.verdict == Verdict::Pass => {
-            format!("{title}: {value} ({})", evaluation.bound)
+            let limit = evaluation
+                .measured
+                .as_ref()
+                .map_or(evaluation.bound, |it| it.limit);
+            format!(
+                "{title}: {} ({limit})",
+                evaluation.with_measured_text(value)
+            )
         }
         value => evaluation.under_title(title).message_with_cause(value),
     }

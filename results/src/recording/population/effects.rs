@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::failed_operations::FailedOperations;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -34,6 +35,8 @@ pub struct NodeEffects {
     /// scenario has a `manifest` fault.
     #[serde(skip_serializing_if = "crate::is_default")]
     pub received_manifests: BTreeMap<String, BTreeSet<String>>,
+    #[serde(skip_serializing_if = "crate::is_default")]
+    pub failed_operations: Vec<FailedOperations>,
 }
 
 /// The host tasks of one operation step.
@@ -60,6 +63,9 @@ impl NodeEffects {
         for (addon, theirs) in other.failed_addons {
             let ours = self.failed_addons.entry(addon).or_default();
             *ours = ours.saturating_add(theirs);
+        }
+        for theirs in other.failed_operations {
+            theirs.add_to(&mut self.failed_operations);
         }
         self.planned_rejections.add(&other.planned_rejections);
         for (version, theirs) in other.received_manifests {

@@ -174,6 +174,20 @@ impl DocumentConvergence {
     }
 }
 
+/// How long the slowest of the agents that must meet a deadline took.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct TimeTaken {
+    /// If not, `time` is how long they had waited when the run ended.
+    pub is_unfinished: bool,
+    pub time: Micros,
+}
+
+/// The number of agents that make up `share` of `total`, and at least one.
+fn rank_of(share: f64, total: u64) -> u64 {
+    // The epsilon compensates for shares such as 0.9 that are inexact in binary.
+    ((share * total as f64 - 1e-9).ceil() as u64).max(1)
+}
+
 /// Recovery after a point in time, such as the end of an outage. Each agent must complete one sync
 /// after it.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
@@ -508,6 +522,24 @@ impl Convergence {
         }
     }
 
+    /// The longest time that any document needed to reach `share` of its agents. Agents that had
+    /// waited for less than `limit` when the run ended do not count.
+    pub fn time_for(&self, share: f64, limit: Micros) -> Option<TimeTaken> {
+        let of_document = |(index, document): (usize, &DocumentConvergence)| {
+            let expected = document.expected_within(limit, self.unserved(index));
+            let time = document.reached.at_rank(rank_of(share, expected));
+            (expected > 0).then(|| TimeTaken {
+                is_unfinished: time.is_none(),
+                time: time.or(document.waited.max()).unwrap_or(limit),
+            })
+        };
+        self.documents
+            .iter()
+            .enumerate()
+            .filter_map(of_document)
+            .max()
+    }
+
     /// The agents without any document count against the first one.
     fn unserved(&self, document: usize) -> u64 {
         if document == 0 {
@@ -556,6 +588,21 @@ impl Recovery {
     /// recover.
     pub fn share_within(&self, limit: Micros) -> Option<f64> {
         (self.owed > 0).then(|| self.back.count_within(limit) as f64 / self.owed as f64)
+    }
+
+    /// The time until `share` of the agents had recovered. The run ended at `end`.
+    pub fn time_for(&self, share: f64, end: Micros) -> TimeTaken {
+        let rank = rank_of(share, self.owed);
+        // The histogram rounds up, but the ranking has the exact time of the slowest.
+        let slowest = self.worst.worst().map(|(_, time)| time);
+        let time = self.back.at_rank(rank).map(|time| match slowest {
+            Some(slowest) if rank == self.owed => slowest,
+            _ => time,
+        });
+        TimeTaken {
+            is_unfinished: time.is_none(),
+            time: time.unwrap_or_else(|| end.since(self.after)),
+        }
     }
 
     /// The agents that did not recover within `limit`: the names of the slowest, and the total

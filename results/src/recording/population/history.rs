@@ -32,6 +32,14 @@ pub struct AgentHistory {
     pub omitted: u64,
 }
 
+/// One agent as an example of what a run did to the fleet.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct AffectedAgent {
+    /// When its first request failed. Zero for the agent of `--history`.
+    pub since: Micros,
+    pub history: AgentHistory,
+}
+
 /// An event, or several equal ones.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]

@@ -3,6 +3,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::agents::AgentName;
 use crate::base::micros::Micros;
 use crate::recording::population::worst::WorstAgents;
 
@@ -47,6 +48,12 @@ pub struct Reactions {
     /// The longest time from a trigger to its reaction.
     #[serde(skip_serializing_if = "crate::is_default")]
     pub slowest: Option<Micros>,
+    /// The agent that took that long.
+    #[serde(skip_serializing_if = "crate::is_default")]
+    pub slowest_agent: Option<AgentName>,
+    /// The shortest time from a trigger to a request that is forbidden for a while, and its agent.
+    #[serde(skip_serializing_if = "crate::is_default")]
+    pub shortest_wait: Option<(Micros, AgentName)>,
     /// The result as one sentence, once the run has been evaluated.
     #[serde(skip_serializing_if = "crate::is_default")]
     pub sentence: Option<String>,
@@ -61,6 +68,28 @@ impl Reactions {
     /// The number of agents that met the trigger.
     pub fn triggered(&self) -> u64 {
         self.complied + self.undecided + self.failed.agents()
+    }
+
+    /// Of agents with equal times, the first by name is kept, so that shards merge in any order.
+    pub fn record_reaction(&mut self, time: Micros, agent: impl FnOnce() -> AgentName) {
+        if Some(time) > self.slowest {
+            self.slowest = Some(time);
+            self.slowest_agent = Some(agent());
+        } else if Some(time) == self.slowest {
+            self.slowest_agent = self.slowest_agent.take().into_iter().chain([agent()]).min();
+        }
+    }
+
+    pub fn record_wait(&mut self, time: Micros, agent: impl FnOnce() -> AgentName) {
+        let known = self.shortest_wait.as_ref();
+        if known.is_none_or(|(shortest, _)| time <= *shortest) {
+            self.shortest_wait = self
+                .shortest_wait
+                .take()
+                .into_iter()
+                .chain([(time, agent())])
+                .min();
+        }
     }
 
     pub fn record_failure_time(&mut self, at: Micros) {
@@ -85,7 +114,14 @@ impl Reactions {
         }
         sum.late += self.late;
         sum.stopped += self.stopped;
-        sum.slowest = sum.slowest.max(self.slowest);
+        match (self.slowest, self.slowest_agent) {
+            (Some(time), Some(agent)) => sum.record_reaction(time, || agent),
+            // A shard of version 0.8.0 names no agent.
+            (time, _) => sum.slowest = sum.slowest.max(time),
+        }
+        if let Some((time, agent)) = self.shortest_wait {
+            sum.record_wait(time, || agent);
+        }
         sum.sentence = None;
     }
 }

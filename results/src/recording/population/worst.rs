@@ -207,6 +207,11 @@ impl WorstAgents {
         exceeding.map(|entry| entry.agent.clone()).collect()
     }
 
+    /// The worst agent, with the duration of its violation.
+    pub fn worst(&self) -> Option<(&AgentName, Micros)> {
+        self.named.first().map(|entry| (&entry.agent, entry.span))
+    }
+
     /// The names of the worst agents.
     pub fn names(&self) -> Vec<AgentName> {
         self.named.iter().map(|entry| entry.agent.clone()).collect()

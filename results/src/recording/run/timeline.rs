@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use super::command::CommandRun;
 use protocol::string_enum;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -30,6 +31,8 @@ string_enum! {
         Site = "site",
         /// Restarting or resetting the portal.
         Restart = "restart",
+        /// Running a command of the user's. Only a live run on one machine can.
+        Command = "command",
     }
 }
 
@@ -81,6 +84,9 @@ pub struct StepOutcome {
     // A fault rule "strikes" each time that it injects its fault.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub struck: Option<u64>,
+    /// For a `command` step, which is done once its command has started.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub command: Option<Box<CommandRun>>,
 }
 
 impl Step {
@@ -102,6 +108,7 @@ impl StepOutcome {
             refused: 0,
             why: BTreeSet::new(),
             struck: None,
+            command: None,
         };
         for reason in rejections {
             outcome.refused += 1;
@@ -166,6 +173,9 @@ pub(crate) fn add(ours: &mut Vec<Step>, theirs: Vec<Step>) {
 
 impl fmt::Display for StepOutcome {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let Some(command) = &self.command {
+            return f.write_str(&command.describe());
+        }
         let applied = self.meant.saturating_sub(self.refused);
         match (self.meant, self.refused) {
             (0, 0) => return f.write_str("done, but its share selected no agents"),

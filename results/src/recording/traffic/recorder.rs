@@ -63,6 +63,16 @@ impl Recorder {
         self
     }
 
+    /// Replaces the separate time windows. Each continues with the samples of the present window at
+    /// the given position.
+    pub fn replace_windows(&mut self, windows: &[(Window, usize)]) {
+        let continued = windows.iter().map(|&(window, position)| WindowMetrics {
+            window,
+            ..self.metrics.excerpts[position].clone()
+        });
+        self.metrics.excerpts = continued.collect();
+    }
+
     /// Discards the samples, and records those of requests that are due in `window` from now on.
     pub fn restart_window(&mut self, window: Window) {
         self.window = window;

@@ -166,6 +166,7 @@ impl ResponseCheck {
             broke: first.and_then(|(at, agent, cause)| {
                 Some(ViolationDetails::new(Some(at), (vec![agent], 1))?.with_cause(Some(cause)))
             }),
+            measured: None,
         }
     }
 }

@@ -147,7 +147,7 @@ impl Scenario {
     }
 
     /// Why no step can make the expectation true at the embedded portal, with the remedy.
-    pub(crate) fn impossibility(&self, expectation: &Expectation) -> Option<String> {
+    pub fn impossibility(&self, expectation: &Expectation) -> Option<String> {
         if let Expected::Updated { to, limit } = &expectation.expected {
             let needs_update = !matches!(
                 limit,

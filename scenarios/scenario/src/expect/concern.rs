@@ -5,7 +5,7 @@ use protocol::endpoint::Endpoint;
 use protocol::outcome::Outcome;
 use results::diagnosis::{FailedExpectation, Measure};
 use results::traffic::Gauge;
-use results::{Bound, Evaluation, Micros, Quantity, Window};
+use results::{Bound, Evaluation, Micros, Window};
 
 use super::Time;
 use super::expectation::{Expectation, Expected, Outcomes};
@@ -76,8 +76,8 @@ impl Expected {
     /// What there was too much of. `None` if no incident can show that.
     fn excess(&self, evaluation: &Evaluation) -> Option<Measure> {
         let is_too_low = is_too_low(evaluation);
-        let value = number(evaluation.figure?);
-        let limit = number(evaluation.bound.limit());
+        let value = evaluation.figure?.number();
+        let limit = evaluation.bound.limit().number();
         let absence = |share| Measure::Absence {
             length: Micros::ZERO,
             share,
@@ -161,15 +161,7 @@ pub fn is_too_low(evaluation: &Evaluation) -> bool {
     match evaluation.bound {
         Bound::AtLeast(limit) | Bound::Exactly(limit) => evaluation
             .figure
-            .is_some_and(|it| number(it) < number(limit)),
+            .is_some_and(|it| it.number() < limit.number()),
         Bound::AtMost(_) => false,
-    }
-}
-
-pub(super) fn number(quantity: Quantity) -> f64 {
-    match quantity {
-        Quantity::Micros(time) => time.as_seconds(),
-        Quantity::Count(count) => count as f64,
-        Quantity::Share(value) | Quantity::PerSecond(value) | Quantity::Ratio(value) => value,
     }
 }

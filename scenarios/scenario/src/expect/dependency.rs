@@ -16,6 +16,10 @@ impl Expectation {
             return true;
         }
 
+        let mut times = self.command_times.iter();
+        if times.any(|time| step.name.as_ref() == Some(&time.step)) {
+            return true;
+        }
         let until = match expected {
             // A reaction may come after the time range.
             Expected::EachAgent(_) => None,
@@ -46,12 +50,13 @@ impl Expectation {
                     )
             }
             // These can change any count or agent state.
-            Action::Revoke { .. } | Action::ResetPortal | Action::RestartPortal { .. } => {
-                match expected {
-                    Expected::Latency { outcome, .. } => outcome.is_some_and(|it| !it.is_success()),
-                    _ => true,
-                }
-            }
+            Action::Revoke { .. }
+            | Action::ResetPortal
+            | Action::RestartPortal { .. }
+            | Action::Command(_) => match expected {
+                Expected::Latency { outcome, .. } => outcome.is_some_and(|it| !it.is_success()),
+                _ => true,
+            },
             Action::Inject(_) | Action::Clear(_) | Action::Crash { .. } => false,
         }
     }

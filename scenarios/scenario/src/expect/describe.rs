@@ -1,5 +1,7 @@
 //! Human-readable descriptions of an expectation, its limit and the period that it covers.
 
+use super::command_times::CommandTimes;
+use super::each_agent::{EachAgent, Trigger};
 use protocol::endpoint::Endpoint;
 use protocol::label::Label as _;
 use results::{Micros, Quantity, grouped};
@@ -12,27 +14,44 @@ use crate::setup::share::Share;
 impl Expected {
     /// A human-readable description.
     pub fn text(&self) -> String {
-        let sentence = self.special_text().unwrap_or_else(|| self.general_text());
-        match self.during().to_string().trim_end() {
+        self.text_with(&CommandTimes::default())
+    }
+
+    /// The description with `times` as they are written, so that it is the same in every run.
+    pub(super) fn text_with(&self, times: &CommandTimes) -> String {
+        let sentence = match (self, &times.after) {
+            (Expected::EachAgent(rule), Some(time)) => EachAgent {
+                trigger: Trigger::Step(time.to_string()),
+                ..EachAgent::clone(rule)
+            }
+            .requirement(),
+            _ => self.special_text().unwrap_or_else(|| self.general_text()),
+        };
+        match self.time_text(times).trim_end() {
             "" => sentence,
-            range => format!("{range}, {sentence}"),
+            time => format!("{time}, {sentence}"),
+        }
+    }
+
+    /// What precedes the sentence, such as `after 90 s`.
+    fn time_text(&self, times: &CommandTimes) -> String {
+        match (self, &times.after) {
+            (Expected::Recovery { .. }, Some(time)) => format!("after `{time}`"),
+            (Expected::Recovery { after, .. }, None) => format!("after {}", Micros::from(*after)),
+            _ => self.during().text_with(times),
         }
     }
 
     /// The description with `at least`, if [`Self::text`] states a minimum share without it. That
     /// text has to stay, because it names the expectation in JUnit reports.
-    pub(super) fn text_with_minimum(&self) -> Option<String> {
+    pub(super) fn text_with_minimum(&self, times: &CommandTimes) -> Option<String> {
         match *self {
             Expected::Convergence { share, .. } if share != Share::ALL => {
                 Some(format!("at least {}", self.text()))
             }
-            Expected::Recovery {
-                after,
-                share,
-                within,
-            } if share != Share::ALL => Some(format!(
-                "after {}, at least {share} of the agents recover within {}",
-                Micros::from(after),
+            Expected::Recovery { share, within, .. } if share != Share::ALL => Some(format!(
+                "{}, at least {share} of the agents recover within {}",
+                self.time_text(times),
                 Micros::from(within)
             )),
             _ => None,
@@ -104,7 +123,7 @@ impl Expected {
                 format!(
                     "{} {} end as `{outcome}`",
                     limit.all_or_no()?,
-                    requests(Some(*endpoint))
+                    requests(*endpoint)
                 )
             }
             Expected::Throughput {
@@ -151,18 +170,7 @@ impl Expected {
                     .with_noun("operation result reaches", "operation results reach");
                 format!("{subject} the portal exactly once")
             }
-            Expected::Recovery {
-                after,
-                share,
-                within,
-            } => {
-                let after = Micros::from(*after);
-                let within = Micros::from(*within);
-                format!(
-                    "after {after}, {} recover within {within}",
-                    share.describe("agents")
-                )
-            }
+
             Expected::Agents { state, limit, .. } => {
                 let state = state.label();
                 match *limit {
@@ -238,10 +246,7 @@ impl Expected {
                 ..
             } => {
                 let amount = limit.describe(ToString::to_string);
-                format!(
-                    "{amount} of {} end as `{outcome}`",
-                    requests(Some(*endpoint))
-                )
+                format!("{amount} of {} end as `{outcome}`", requests(*endpoint))
             }
             Expected::Throughput {
                 endpoint, limit, ..
@@ -298,14 +303,9 @@ impl Expected {
                 let amount = Limit::Exactly(*once).describe_count();
                 format!("{amount} operation results reach the portal exactly once")
             }
-            Expected::Recovery {
-                after,
-                share,
-                within,
-            } => {
-                let after = Micros::from(*after);
+            Expected::Recovery { share, within, .. } => {
                 let within = Micros::from(*within);
-                format!("after {after}, {share} of the agents recover within {within}")
+                format!("{} recover within {within}", share.describe("agents"))
             }
             Expected::Agents { state, limit, .. } => {
                 let never = match limit {

@@ -12,14 +12,14 @@ use crate::setup::share::Share;
 impl Expectation {
     /// Describes the expectation, including its title and its population.
     pub fn text(&self) -> String {
-        self.with_title(self.qualify(self.expected.text()))
+        self.with_title(self.qualify(self.expected.text_with(&self.command_times)))
     }
 
     /// Like [`Self::text`], for a summary. `None` if that text needs no correction. A repeated
     /// expectation is described by its `worst` repetition.
     pub fn shown_requirement(&self, worst: Option<&Self>) -> Option<String> {
         let measured = worst.unwrap_or(self);
-        let text = measured.qualify(measured.expected.text_with_minimum()?);
+        let text = measured.qualify(measured.expected.text_with_minimum(&self.command_times)?);
         Some(self.with_title(text) + &self.repetition_suffix())
     }
 
@@ -32,8 +32,11 @@ impl Expectation {
 
     /// The texts by which a declarations file may name the expectation.
     pub fn names(&self) -> Vec<String> {
-        let mut names = vec![self.text(), self.qualify(self.expected.text())];
-        if let Some(shown) = self.expected.text_with_minimum() {
+        let mut names = vec![
+            self.text(),
+            self.qualify(self.expected.text_with(&self.command_times)),
+        ];
+        if let Some(shown) = self.expected.text_with_minimum(&self.command_times) {
             let shown = self.qualify(shown);
             names.extend([self.with_title(shown.clone()), shown]);
         }
@@ -95,6 +98,12 @@ impl Expectation {
                 grouped(unfinished)
             );
         }
+        if bound.verdict(measured) != Verdict::Pass
+            && let Some(reason) = &self.command_times.undecidable
+        {
+            measured = None;
+            period.clone_from(reason);
+        }
         if bound.verdict(measured) == Verdict::Pass
             && let Some(reason) = self.untested(evidence)
         {
@@ -126,6 +135,7 @@ impl Expectation {
                 Verdict::Fail => self.expected.locate_violation(&bound, evidence),
                 _ => None,
             },
+            measured: None,
         }
     }
 
@@ -224,6 +234,7 @@ pub fn withdraw_value(evaluation: &mut Evaluation, verdict: Verdict) {
     evaluation.figure = None;
     evaluation.of = None;
     evaluation.broke = None;
+    evaluation.measured = None;
 }
 
 impl Expected {

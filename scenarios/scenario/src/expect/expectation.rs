@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::command_times::CommandTimes;
 use protocol::endpoint::Endpoint;
 use protocol::id::AgentVersion;
 use protocol::pbx::operation::OperationKind;
@@ -29,6 +30,8 @@ pub struct Expectation {
     pub population: Option<String>,
     /// For `recovery` with `each`, the value of `after` in every repetition.
     pub each: Vec<Duration>,
+    /// The times in `expected` that the run moves.
+    pub command_times: CommandTimes,
     /// The versions to evaluate.
     pub agent_version: Option<VersionRange>,
     /// What it checks, in the words of the scenario.
@@ -58,6 +61,7 @@ impl Expectation {
             agents: 0,
             population: None,
             each: Vec::new(),
+            command_times: CommandTimes::default(),
             agent_version: None,
             title: None,
             shown_as: None,
@@ -98,9 +102,10 @@ pub enum Expected {
         at_most: u64,
         during: TimeRange,
     },
-    /// A limit on the share of an endpoint's requests with an outcome.
+    /// A limit on the share of the requests with an outcome.
     Share {
-        endpoint: Endpoint,
+        /// `None` means all endpoints.
+        endpoint: Option<Endpoint>,
         outcome: Outcomes,
         limit: Limit<Share>,
         during: TimeRange,
@@ -205,10 +210,9 @@ impl Expected {
             Expected::Latency { endpoint, .. }
             | Expected::Count { endpoint, .. }
             | Expected::CountPerAgent { endpoint, .. }
+            | Expected::Share { endpoint, .. }
             | Expected::Retries { endpoint, .. } => *endpoint,
-            Expected::Share { endpoint, .. } | Expected::Throughput { endpoint, .. } => {
-                Some(*endpoint)
-            }
+            Expected::Throughput { endpoint, .. } => Some(*endpoint),
             Expected::Enrolled { .. }
             | Expected::Convergence { .. }
             | Expected::Staleness { .. }
@@ -274,6 +278,31 @@ impl Expected {
             | Expected::Results { .. }
             | Expected::Recovery { .. }
             | Expected::DuplicateIdentities { .. } => TimeRange::default(),
+        }
+    }
+
+    /// The time range, for the kinds that can have one.
+    pub(super) fn during_mut(&mut self) -> Option<&mut TimeRange> {
+        match self {
+            Expected::Latency { during, .. }
+            | Expected::Count { during, .. }
+            | Expected::CountPerAgent { during, .. }
+            | Expected::Share { during, .. }
+            | Expected::Throughput { during, .. }
+            | Expected::Staleness { during, .. }
+            | Expected::SyncDeficit { during, .. }
+            | Expected::Agents { during, .. }
+            | Expected::Retries { during, .. }
+            | Expected::Peak { during, .. } => Some(during),
+            Expected::EachAgent(rule) => Some(&mut rule.during),
+            Expected::Metric(metric) => Some(&mut metric.during),
+            Expected::Enrolled { .. }
+            | Expected::Convergence { .. }
+            | Expected::Operations { .. }
+            | Expected::Updated { .. }
+            | Expected::Results { .. }
+            | Expected::Recovery { .. }
+            | Expected::DuplicateIdentities { .. } => None,
         }
     }
 

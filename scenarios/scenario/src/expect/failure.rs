@@ -10,7 +10,7 @@ use protocol::outcome::Outcome;
 use results::diagnosis::request_noun;
 use results::{Bound, Evaluation, Micros, Quantity, pluralize};
 
-use super::concern::{is_too_low, number};
+use super::concern::is_too_low;
 use super::expectation::{Expectation, Expected, Outcomes};
 use super::{AgentCount, Evidence, PeakLimit, Time};
 use crate::checks::response_checks::ResponseCheck;
@@ -51,7 +51,11 @@ impl Expectation {
             text += &format!(" between {from} and {until}");
         }
         let unit = attempts.map_or("", |_| " as many requests as successes");
-        let expected = expected(evaluation, agents);
+        let allowed = evaluation.bound.limit();
+        let expected = match self.expected.written_peak().filter(|it| *it != allowed) {
+            Some(written) => format!("at most {written}, or {allowed} allowing for randomness"),
+            None => expected(evaluation, agents),
+        };
         Some(format!("{text} (expected {expected}{unit})"))
     }
 
@@ -67,10 +71,10 @@ impl Expectation {
     fn measurement(&self, value: &Value) -> String {
         match self.expected {
             Expected::Recovery { after, within, .. } if self.each.is_empty() => format!(
-                "{} synced again between {} and {}",
-                value.agents(),
+                "after {}, {} synced again within {}",
                 Micros::from(after).format_elapsed(),
-                Micros::from(after + within).format_elapsed()
+                value.agents(),
+                Micros::from(within)
             ),
             _ => self.expected.measurement(value),
         }
@@ -107,7 +111,7 @@ impl Value {
             Some(agents) => (agents.to_string(), Some(agents.of)),
             None => (evaluation.formatted_value()?, evaluation.of),
         };
-        let is_some = number(figure) > 0.0;
+        let is_some = figure.number() > 0.0;
         Some(Self {
             text: if is_some && is_too_low(evaluation) {
                 format!("only {text}")
@@ -149,7 +153,7 @@ fn expected(evaluation: &Evaluation, agents: Option<AgentCount>) -> String {
         None => evaluation.of.map(Quantity::Count),
     };
     match evaluation.bound {
-        Bound::AtMost(limit) | Bound::Exactly(limit) if number(limit) == 0.0 => limit.to_string(),
+        Bound::AtMost(limit) | Bound::Exactly(limit) if limit.number() == 0.0 => limit.to_string(),
         Bound::AtLeast(limit) | Bound::Exactly(limit) if Some(limit) == all => "all".to_owned(),
         Bound::AtLeast(limit @ Quantity::Share(_)) if agents.is_none() => limit.to_string(),
         bound => bound.to_string(),
@@ -205,10 +209,7 @@ impl Expected {
             ),
             Self::Share {
                 endpoint, outcome, ..
-            } => format!(
-                "{amount} of {request}s {}",
-                ended(Some(*endpoint), *outcome)
-            ),
+            } => format!("{amount} of {request}s {}", ended(*endpoint, *outcome)),
             Self::Throughput { outcomes, .. } => match outcomes {
                 Outcomes::Successes => format!("the rate of successful {request}s was {amount}"),
                 Outcomes::All => format!("the rate of all {request}s was {amount}"),

@@ -356,7 +356,7 @@ impl Expected {
     }
 
     /// The agents that violated the expectation.
-    fn offenders<'a>(&self, evidence: &Evidence<'a>) -> Option<&'a WorstAgents> {
+    pub(super) fn offenders<'a>(&self, evidence: &Evidence<'a>) -> Option<&'a WorstAgents> {
         let now = evidence.window.until;
         let criterion = self.violation_criterion(evidence.window)?;
         let mut offenders = evidence.fleet.unwanted.iter();

@@ -10,6 +10,9 @@ use super::measure::{completed, successes};
 use super::metric::NEEDS_OBSERVE;
 use super::{Evidence, Time};
 use crate::scenario::validated::Scenario;
+use crate::timeline::entry::Action;
+
+const STEP_HAD_NO_EFFECT: &str = "check that the step selects these agents after their enrollment, and early enough for this time range";
 
 /// Why a run ended before its time.
 #[derive(Debug, Clone, Copy)]
@@ -41,7 +44,7 @@ impl Scenario {
             // The evaluation has discarded its value, and says why.
             None if expectation.has_measurement(evidence) => return,
             None => self.impossibility(expectation).unwrap_or_else(|| {
-                expectation.within_population(evidence, |it| expectation.missing_data(it))
+                expectation.within_population(evidence, |it| expectation.missing_data(self, it))
             }),
         };
         evaluation.place += &format!("; {explanation}");
@@ -56,11 +59,15 @@ impl Expectation {
     }
 
     /// The cause, and then the remedy.
-    fn missing_data(&self, evidence: &Evidence<'_>) -> String {
+    fn missing_data(&self, scenario: &Scenario, evidence: &Evidence<'_>) -> String {
         // A cohort has no requests either if its agents have other versions.
         let is_silent = evidence.account.total().started == 0 && self.agent_version.is_none();
+        let has_step = scenario.timeline.iter().any(|step| {
+            matches!(step.action, Action::Operation(_) | Action::Release(_))
+                && self.depends_on(step)
+        });
         let fixed = match &self.expected {
-            Expected::EachAgent(rule) => return rule.untriggered_text(),
+            Expected::EachAgent(rule) => return rule.untriggered_text(scenario),
             // `Scenario::evaluate_metric` knows the exact reason.
             Expected::Metric(_) => NEEDS_OBSERVE,
             Expected::Agents {
@@ -80,15 +87,29 @@ impl Expectation {
             } => {
                 "no connection was opened; use `loadgen run`, and a time range with the agents' start"
             }
-            Expected::Latency { outcome, .. } => return self.missing_outcome(*outcome, evidence),
-            Expected::Retries { .. } => return self.missing_outcome(None, evidence),
+            Expected::Latency { outcome, .. } => {
+                return self.missing_outcome(scenario, *outcome, has_step, evidence);
+            }
+            Expected::Retries { .. } => {
+                return self.missing_outcome(scenario, None, has_step, evidence);
+            }
             Expected::Count { .. }
             | Expected::CountPerAgent { .. }
             | Expected::Share { .. }
-            | Expected::Throughput { .. } => return self.missing_requests(evidence),
+            | Expected::Throughput { .. } => return self.missing_requests(has_step, evidence),
             Expected::Updated { to, .. } => {
                 return format!(
                     "no agent tried to update to {to}; demand it earlier, or set `allow_empty = true` if none should"
+                );
+            }
+            Expected::Operations { kind, .. } if has_step => {
+                return format!(
+                    "no `{kind}` operation was queued for these agents; {STEP_HAD_NO_EFFECT}"
+                );
+            }
+            Expected::Results { .. } if has_step => {
+                return format!(
+                    "the portal showed no result for these agents; {STEP_HAD_NO_EFFECT}"
                 );
             }
             Expected::Operations { kind, .. } => {
@@ -126,14 +147,25 @@ impl Expectation {
     }
 
     /// For an expectation that needs requests with `outcome`, or else successful ones.
-    fn missing_outcome(&self, outcome: Option<Outcomes>, evidence: &Evidence<'_>) -> String {
+    fn missing_outcome(
+        &self,
+        scenario: &Scenario,
+        outcome: Option<Outcomes>,
+        has_step: bool,
+        evidence: &Evidence<'_>,
+    ) -> String {
         let counts = self.expected.outcome_counts(evidence).unwrap_or_default();
         let request = request(self.expected.endpoint());
         match outcome {
-            _ if completed(&counts) == 0 => self.missing_requests(evidence),
-            Some(outcome) if !outcome.is_success() || successes(&counts) > 0 => format!(
-                "no {request} ended as `{outcome}`; inject a fault that causes it, or change `outcome`"
-            ),
+            _ if completed(&counts) == 0 => self.missing_requests(has_step, evidence),
+            Some(outcome) if !outcome.is_success() || successes(&counts) > 0 => {
+                let remedy = if scenario.fault_rules().is_empty() {
+                    "inject a fault that causes it"
+                } else {
+                    "check that a fault causes it in this time"
+                };
+                format!("no {request} ended as `{outcome}`; {remedy}, or change `outcome`")
+            }
             _ if successes(&counts) == 0 => {
                 format!("no {request} succeeded; end their failures before the time range ends")
             }
@@ -141,7 +173,8 @@ impl Expectation {
         }
     }
 
-    fn missing_requests(&self, evidence: &Evidence<'_>) -> String {
+    /// `has_step` if the timeline has a step that should cause them.
+    fn missing_requests(&self, has_step: bool, evidence: &Evidence<'_>) -> String {
         let endpoint = self.expected.endpoint();
         let all = evidence.account.total();
         // Relabelled requests do not show which of them succeeded.
@@ -151,6 +184,9 @@ impl Expectation {
             _ if all.started == 0 => "change `agent_version`, or make agents update to it earlier",
             Some(Endpoint::Enroll) => "include the agents' start with `from = \"0s\"`",
             _ if has_only_failures => "no other request succeeded, so end those failures first",
+            Some(Endpoint::Events | Endpoint::RotateKey | Endpoint::Manifest) if has_step => {
+                STEP_HAD_NO_EFFECT
+            }
             Some(Endpoint::Events) => "add an `operation` step in that time",
             Some(Endpoint::RotateKey) => "queue `agent.rotate_key` in that time",
             Some(Endpoint::Manifest) => "publish and set a new release in that time",

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::command_times::CommandTimes;
 use protocol::endpoint::Endpoint;
 use results::traffic::FULL_RESOLUTION_MAX;
 
@@ -25,7 +26,7 @@ use crate::timeline::schedule::Schedule;
 impl Expectation {
     pub(crate) fn from_raw(
         WrittenExpectation {
-            kind: raw,
+            kind: mut raw,
             title,
             shown_as,
             on_failure,
@@ -36,6 +37,7 @@ impl Expectation {
         reader: &mut Reader,
     ) -> Option<Self> {
         use raw::Expect as Raw;
+        let command_times = CommandTimes::take(&mut raw, schedule, reader);
         let SharedKeys {
             allow_empty,
             population,
@@ -89,6 +91,7 @@ impl Expectation {
 
         Some(Expectation {
             each,
+            command_times,
             expected,
             agent_version: agent_version.optional()?,
             title,
@@ -164,7 +167,7 @@ impl Expected {
                 let during = TimeRange::from_raw(spec.from, spec.to, schedule, reader);
                 let limit = parse_limit(location, min_or_max(spec.at_least, spec.at_most), reader);
                 Expected::Share {
-                    endpoint: spec.endpoint.value()?,
+                    endpoint: spec.endpoint.optional()?,
                     outcome: spec.outcome.value()?,
                     limit: limit?,
                     during: during?,

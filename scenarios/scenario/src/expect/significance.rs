@@ -106,19 +106,24 @@ impl Expectation {
 }
 
 impl Expected {
+    /// The limit of a peak, without the allowance for random variation.
+    pub(super) fn written_peak(&self) -> Option<Quantity> {
+        let Expected::Peak { at_most, .. } = self else {
+            return None;
+        };
+        Some(match at_most {
+            PeakLimit::Times(times, _) => Quantity::Ratio(*times),
+            PeakLimit::OfFleet(share) => Quantity::Share(share.get()),
+        })
+    }
+
     /// Says why a peak above its written limit passes.
     pub(super) fn explain_allowance(
         &self,
         measured: Option<Quantity>,
         bound: Bound,
     ) -> Option<String> {
-        let Expected::Peak { at_most, .. } = self else {
-            return None;
-        };
-        let written = match at_most {
-            PeakLimit::Times(times, _) => Quantity::Ratio(*times),
-            PeakLimit::OfFleet(share) => Quantity::Share(share.get()),
-        };
+        let written = self.written_peak()?;
         let measured = measured?;
         (bound.holds(measured) && !Bound::AtMost(written).holds(measured)).then(|| {
             format!(

@@ -136,7 +136,7 @@ impl<'a> Outlook<'a> {
     fn add_step(&mut self, step: &TimelineEntry) {
         let whole_run = self.scenario.duration;
         // A step with a condition can happen at any later time.
-        let wait = step.once.map_or(Duration::ZERO, |_| whole_run);
+        let wait = step.once.as_ref().map_or(Duration::ZERO, |_| whole_run);
         match &step.action {
             Action::SetDocument { document, .. }
                 if document.agent_version != self.scenario.first_agent_version() =>
@@ -164,7 +164,10 @@ impl<'a> Outlook<'a> {
                 });
             }
             Action::Crash { lasts, .. } => self.add_fault(step.at, wait + *lasts),
-            Action::Revoke { .. } | Action::ResetPortal | Action::RestartPortal { .. } => {
+            Action::Revoke { .. }
+            | Action::ResetPortal
+            | Action::RestartPortal { .. }
+            | Action::Command(_) => {
                 self.add_fault(step.at, wait);
             }
             Action::Clear(_) => {}
@@ -279,7 +282,7 @@ impl<'a> Outlook<'a> {
             Expected::Staleness { at_most, .. } => self.is_tight(*at_most, SYNC_GAP),
             // A host's first check-in ends as `ok`, and its later ones as `not_modified`.
             Expected::Share {
-                endpoint: Endpoint::CheckIn,
+                endpoint: Some(Endpoint::CheckIn),
                 outcome,
                 ..
             } if outcome.is_success() => measures(ANY),

@@ -114,6 +114,7 @@ impl Run {
             fleet: &self.fleet,
         };
         let expectation = Expectation {
+            command_times: super::CommandTimes::default(),
             agent_version: None,
             title: None,
             shown_as: None,
@@ -156,7 +157,7 @@ fn rows() -> Vec<(Expected, Expected, &'static str)> {
         during,
     };
     let share_of = |limit| Expected::Share {
-        endpoint: Endpoint::Sync,
+        endpoint: Some(Endpoint::Sync),
         outcome: Outcome::Ok.into(),
         limit,
         during,
@@ -320,7 +321,7 @@ fn timeouts_count_as_failures_not_as_latency() {
     let ok = latency_of(Time::Response, 100.0, 5);
     assert_eq!(run.evaluate(ok).verdict, Verdict::Pass);
     let failed = Expected::Share {
-        endpoint: Endpoint::Sync,
+        endpoint: Some(Endpoint::Sync),
         outcome: Outcome::TimedOutAnswer.into(),
         limit: Limit::Exactly(share(0.5)),
         during: TimeRange::default(),
@@ -363,7 +364,7 @@ fn failure_names_time_and_agents() {
         during,
     };
     let all = Expected::Share {
-        endpoint: Endpoint::Sync,
+        endpoint: Some(Endpoint::Sync),
         outcome: Outcome::Ok.into(),
         limit: Limit::AtLeast(Share::ALL),
         during,
@@ -435,7 +436,7 @@ fn shares_exclude_aborted_requests() {
     let mut run = Run::empty();
     run.request(Endpoint::Sync, Outcome::Aborted, 60, 1);
     let all_ok = Expected::Share {
-        endpoint: Endpoint::Sync,
+        endpoint: Some(Endpoint::Sync),
         outcome: Outcome::Ok.into(),
         limit: Limit::AtLeast(Share::ALL),
         during: TimeRange::default(),

@@ -3,6 +3,8 @@
 use std::fmt;
 use std::time::Duration;
 
+use super::command_times::CommandTimes;
+use crate::timeline::command::AfterCommand;
 use results::{Micros, Window};
 
 use crate::format::form::leaf::duration_text;
@@ -115,16 +117,25 @@ pub(super) fn report_after_end(
     reader.report_at(&location.location_with(duration), message, None);
 }
 
-impl fmt::Display for TimeRange {
-    /// Formats the range as a sentence prefix, such as `from 60 s to 3 min `. An unbounded range is
-    /// empty.
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let format_time = |at: Duration| Micros::from(at).format_elapsed();
-        match (self.from.map(format_time), self.to.map(format_time)) {
-            (None, None) => Ok(()),
-            (Some(from), None) => write!(f, "from {from} on "),
-            (None, Some(to)) => write!(f, "until {to} "),
-            (Some(from), Some(to)) => write!(f, "from {from} to {to} "),
+impl TimeRange {
+    /// The range as a sentence prefix, such as `from 60 s to 3 min `, with `times` as they are
+    /// written. An unbounded range is empty.
+    pub(super) fn text_with(&self, times: &CommandTimes) -> String {
+        let text = |at: Option<Duration>, written: &Option<AfterCommand>| match written {
+            Some(time) => Some(format!("`{time}`")),
+            None => Some(Micros::from(at?).format_elapsed()),
+        };
+        match (text(self.from, &times.from), text(self.to, &times.to)) {
+            (None, None) => String::new(),
+            (Some(from), None) => format!("from {from} on "),
+            (None, Some(to)) => format!("until {to} "),
+            (Some(from), Some(to)) => format!("from {from} to {to} "),
         }
+    }
+}
+
+impl fmt::Display for TimeRange {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.text_with(&CommandTimes::default()))
     }
 }

@@ -481,6 +481,13 @@ impl FaultRule {
     /// Whether the rule's names and its `share` select the node, in a set of rules with this
     /// `seed`.
     pub fn selects_node(&self, seed: u64, cluster: &str, node: &str) -> bool {
+        self.share_draw(seed, cluster, node)
+            .is_some_and(|draw| self.when.share.is_none_or(|share| draw < share.get()))
+    }
+
+    /// The number in `[0, 1)` that `share` must exceed to select the node, or `None` if the rule's
+    /// names do not match it.
+    pub fn share_draw(&self, seed: u64, cluster: &str, node: &str) -> Option<f64> {
         let site = self.fault.site();
         let subject = AgentIdentifiers {
             agent: None,
@@ -494,8 +501,8 @@ impl FaultRule {
             step: self.when.step,
             at_ms: 0,
         };
-        let share_draw = draw(rule_seed(seed, self), DrawPurpose::Share, subject.key(), 0);
-        self.when.matches(&context) && self.when.share.is_none_or(|share| share_draw < share.get())
+        let is_match = self.when.matches(&context);
+        is_match.then(|| draw(rule_seed(seed, self), DrawPurpose::Share, subject.key(), 0))
     }
 }
 

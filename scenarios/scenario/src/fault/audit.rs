@@ -86,8 +86,9 @@ impl Scenario {
                     .never_active
                     .entry(name.clone())
                     .or_insert_with(|| late_start(lifetime));
-            } else if let Some(warning) =
-                early_end(lifetime).or_else(|| names.as_ref()?.unknown_in(lifetime.rule()))
+            } else if let Some(warning) = early_end(lifetime)
+                .filter(|_| !is_spent(lifetime, result))
+                .or_else(|| names.as_ref()?.unknown_in(lifetime.rule()))
                 && warned.insert(name)
             {
                 audit.warnings.push(format!("fault `{name}` {warning}"));
@@ -151,6 +152,26 @@ fn late_start(lifetime: &Lifetime<'_>) -> String {
     };
     let Window { from, until } = lifetime.window;
     format!("it would start at {from}, but {ending} at {until}")
+}
+
+/// Whether a rule has had its whole effect when it expires: it is limited to a few requests, or
+/// none of its requests came later.
+fn is_spent(lifetime: &Lifetime<'_>, result: Option<&RunResult>) -> bool {
+    let rule = lifetime.rule();
+    let has_no_later_request = |result: &RunResult| {
+        let bucket = Micros::from_seconds(result.series.width_seconds());
+        let later = Window {
+            from: lifetime.window.until.since(bucket),
+            until: Micros(u64::MAX),
+        };
+        let endpoint = rule.only_endpoint();
+        endpoint.is_some() && result.series.ended_during(later, endpoint).total() == 0
+    };
+    lifetime.ending == Ending::Expired
+        && lifetime.late_clear.is_none()
+        && (rule.times.is_some()
+            || rule.when.to.is_some()
+            || result.is_some_and(has_no_later_request))
 }
 
 /// Describes an end that the author of the timeline probably did not intend.

@@ -1,5 +1,6 @@
 //! The periods of a finished run in which a fault was active.
 
+use results::run::CommandRun;
 use results::{Micros, RunResult, Window};
 
 use crate::fault::catalog::Fault;
@@ -7,7 +8,7 @@ use crate::fault::lifetime::lifetimes;
 use crate::scenario::validated::Scenario;
 use crate::timeline::entry::Action;
 
-/// The period of a fault rule, or the instant of a crash, reset or restart.
+/// The period of a fault rule or a command, or the instant of a crash, reset or restart.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct FaultPeriod {
@@ -61,7 +62,18 @@ impl Scenario {
             });
             Some((at, period?))
         });
-        let mut periods: Vec<(Micros, FaultPeriod)> = rules.chain(instants).collect();
+        let commands = CommandRun::all_in(&result.timeline).map(|command| {
+            let period = FaultPeriod {
+                name: format!("command {}", command.name),
+                window: Window {
+                    until: command.window.until.min(end),
+                    ..command.window
+                },
+                refuses: false,
+            };
+            (command.window.from, period)
+        });
+        let mut periods: Vec<_> = rules.chain(instants).chain(commands).collect();
         periods.retain(|(_, it)| it.window.from <= it.window.until);
         periods.sort_by_key(|(at, _)| *at);
         periods.into_iter().map(|(_, period)| period).collect()

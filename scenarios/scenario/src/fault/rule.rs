@@ -76,8 +76,10 @@ table! {
         /// Selects the nodes of each population that has all of these labels. Works only in a
         /// scenario.
         label: Option<BTreeMap<String, String>> as ByName<String>, maybe;
-        /// Selects about this share of the agents, at random. The same agents stay selected while
-        /// the rule is active.
+        /// Selects this share of the agents that the other conditions match: the nearest whole
+        /// number, and at least one. The seed and the rule's name decide which. Each agent is
+        /// selected by chance instead in a stand-alone mock portal, with `agent_version`, and for a
+        /// fault on connections.
         share: Option<Share> as Share, maybe;
         /// The number of the first request that is affected. Each agent's requests are numbered
         /// from 1, from the rule's start. A fault on a node numbers its tasks, downloads, writes or
@@ -169,7 +171,11 @@ impl FaultRule {
         };
         let agents = named.map_or(agents, |named| named.min(agents));
         let fraction = |share: &Option<Share>| share.map_or(1.0, Share::get);
-        let miss_probability = 1.0 - fraction(share) * fraction(probability);
+        let (agents, chance_of_selection) = match self.exact_share() {
+            Some(share) => (share.nearest_of(agents), 1.0),
+            None => (agents, fraction(share)),
+        };
+        let miss_probability = 1.0 - chance_of_selection * fraction(probability);
         miss_probability.powf(agents as f64) > NEGLIGIBLE_PROBABILITY
     }
 

@@ -10,6 +10,7 @@
 //! scalar values.
 
 pub(crate) mod leaf;
+pub(crate) mod scenario_name;
 pub(crate) mod synonyms;
 pub(crate) mod syntax;
 pub(crate) mod time;

@@ -23,6 +23,7 @@ use crate::fault::profile::Profile;
 use crate::format::form::leaf::{
     ByKeyword, ByName, Count, JsonTable, Name, Percentile, Positive, Rate, Ratio, Span,
 };
+use crate::format::form::scenario_name::ScenarioName;
 use crate::format::form::time::{EndTime, StartTime};
 use crate::format::form::{
     FieldSchema, FromToml, Located, Node, Reader, Slot, Table, choice, form, size_of_value,
@@ -34,7 +35,7 @@ use crate::setup::portal::{AddonSpec, SecretsSpec};
 use crate::setup::share::Share;
 use crate::setup::version::VersionRange;
 use crate::timeline::document_change::{DocumentChange, WholeDocument};
-use crate::timeline::entry::{Condition, ConsentSpec};
+use crate::timeline::entry::{ConsentSpec, FleetCondition};
 use crate::timeline::inject::Inject;
 use crate::timeline::scope::Scoped;
 use crate::timeline::{Defect, ServerSelector};
@@ -45,14 +46,14 @@ pub(crate) type Number = Count<0, { i64::MAX }>;
 form! {
     /// A scenario: the agents, the timeline and the expectations of a run.
     pub(crate) struct Scenario {
-        /// The scenario's name.
-        name: Name, required;
+        /// The scenario's name, such as "PBX-1234 slow restore".
+        name: ScenarioName, required;
         /// A one-sentence description.
         about: String, optional;
         /// Seed for the random number generator. Default 1.
         seed: Number, optional;
-        /// The duration of the run.
-        duration: Positive, required;
+        /// The duration of the run, or its end relative to a step, such as "outage.end + 10m".
+        duration: EndTime, required;
         /// The time at the start of the run that shares, rates and latencies leave out. Counts and
         /// fleet statistics include this time. Default 0s.
         warm_up: StartTime, optional;
@@ -88,6 +89,9 @@ form! {
         /// Limits on how far `loadgen` itself may fall behind its schedule. Exceeding a limit makes
         /// the verdict OVERLOADED.
         generator: GeneratorLimits, optional;
+        /// Up to four response headers, each of which becomes a column of the `requests.csv` that
+        /// `--requests` writes. Values are redacted, and cut at 128 bytes.
+        record_headers: Vec<Located<crate::setup::recorded_header::RecordedHeader>>, optional;
     }
 }
 
@@ -268,10 +272,22 @@ pub(crate) struct Entry {
     pub(crate) name: Slot<Name>,
     pub(crate) at: Slot<StartTime>,
     pub(crate) repeat: Slot<Repeat>,
-    pub(crate) once: Slot<Condition>,
+    pub(crate) once: Slot<FleetCondition>,
     pub(crate) action: Slot<Action>,
     /// The approximate size of the action, which limits how often it can repeat.
     pub(crate) action_bytes: u64,
+}
+
+impl Entry {
+    /// The step's `name`, or else the name of its command.
+    pub(crate) fn name_or_command(&self) -> Option<Located<&str>> {
+        let action = self.action.valid();
+        match (self.name.valid(), action.map(|it| (it, &it.value))) {
+            (Some(name), _) => Some(name.with_value(&*name.value.0)),
+            (None, Some((action, Action::Command(name)))) => Some(action.with_value(&*name.0)),
+            (None, _) => None,
+        }
+    }
 }
 
 form! {
@@ -324,6 +340,9 @@ choice! {
             Clear(Name) = "clear";
             /// A share of the nodes loses power and reboots.
             Crash(Crash) = "crash";
+            /// Starts the command that `--step-command NAME=COMMAND` supplies for this name, and
+            /// does not wait for it. The step has that name too, unless it sets `name`.
+            Command(Name) = "command";
         }
     }
 }
@@ -508,8 +527,8 @@ expectation_form! {
 expectation_form! {
     /// The share of an endpoint's requests with an outcome.
     pub(crate) struct ShareOf {
-        /// Counts only the requests to this endpoint.
-        endpoint: Endpoint, required;
+        /// Counts only the requests to this endpoint. Default: all endpoints.
+        endpoint: Endpoint, optional;
         /// The request outcome, a class such as "success", "error" or "5xx", or an HTTP status such
         /// as 426.
         outcome: Outcomes, required;
@@ -779,7 +798,7 @@ impl FromToml for Entry {
                 ),
                 FieldSchema::optional(
                     "once",
-                    Condition::schema(),
+                    FleetCondition::schema(),
                     "The step waits until this condition is true. The condition is checked every second.",
                 ),
                 FieldSchema::required("do", Action::schema(), "The action to perform."),

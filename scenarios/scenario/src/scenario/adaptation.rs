@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use crate::timeline::Condition;
 use protocol::id::AgentVersion;
 use serde_json::{Value, json};
 
@@ -199,6 +200,9 @@ impl Scenario {
             // Rounding to a whole second must not change the order.
             step.at = step.at.max(previous);
             previous = step.at;
+            if let Some(Condition::AfterCommand(time)) = &mut step.once {
+                stretch.time(&mut time.delay);
+            }
             match &mut step.action {
                 Action::Crash { lasts, .. } => stretch.time(lasts),
                 Action::Inject(injection) => stretch.injection(injection)?,
@@ -207,6 +211,7 @@ impl Scenario {
                 | Action::Operation(_)
                 | Action::Revoke { .. }
                 | Action::ResetPortal
+                | Action::Command(_)
                 | Action::RestartPortal { .. }
                 | Action::Release(_)
                 | Action::Clear(_) => {}
@@ -216,6 +221,8 @@ impl Scenario {
         for expectation in &mut self.expect {
             expectation.each.iter_mut().for_each(|it| stretch.time(it));
             stretch.expected(&mut expectation.expected);
+            let delays = expectation.command_times.delays_mut();
+            delays.for_each(|it| stretch.time(it));
         }
         Ok(())
     }

@@ -5,6 +5,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
+use crate::format::form::time::TimePoint;
 use serde::{Deserialize, Serialize};
 
 use super::validated::from_option;
@@ -90,8 +91,10 @@ impl RampChange {
         for arrival in arrivals {
             change.stretch(arrival);
         }
-        if let Slot::Valid(duration) = &mut scenario.duration {
-            duration.value.0 = change.time(duration.value.0);
+        if let Slot::Valid(duration) = &mut scenario.duration
+            && let TimePoint::Absolute(Positive(duration)) = &mut duration.value
+        {
+            *duration = change.time(*duration);
         }
         change
     }

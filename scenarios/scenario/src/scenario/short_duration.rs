@@ -205,6 +205,7 @@ fn length(action: &Action) -> Duration {
         | Action::Operation(_)
         | Action::Revoke { .. }
         | Action::ResetPortal
+        | Action::Command(_)
         | Action::RestartPortal { .. }
         | Action::Release(_)
         | Action::Clear(_) => Duration::ZERO,
@@ -233,6 +234,7 @@ fn reaction_time(action: &Action) -> Duration {
         | Action::SetSite { .. }
         | Action::Revoke { .. }
         | Action::ResetPortal
+        | Action::Command(_)
         | Action::RestartPortal { .. }
         | Action::Release(_)
         | Action::Inject(_)

@@ -1,6 +1,7 @@
 //! The validated scenario, and what a run needs to know about it.
 
 mod cross_checks;
+mod duration;
 pub(crate) mod overrides;
 mod parse;
 
@@ -30,6 +31,7 @@ use crate::format::parameters::schema::with_parameters;
 use crate::format::raw;
 use crate::format::short_forms::schema::with_short_forms;
 use crate::scenario::search_scope::SearchScope;
+use crate::setup::node::Cost;
 use crate::setup::population::Population;
 use crate::setup::portal::PortalSpec;
 use crate::setup::share::Share;
@@ -56,6 +58,8 @@ pub struct Scenario {
     /// At least one expectation.
     pub expect: Vec<Expectation>,
     pub checks: Vec<ResponseCheck>,
+    /// The response headers for `requests.csv`, in lower case.
+    pub record_headers: Vec<String>,
     /// The invariants that a run must check.
     pub referees: InvariantSet,
     /// Set from the command line, never from the file.
@@ -154,6 +158,27 @@ impl Scenario {
     pub(crate) fn largest_tempo(&self) -> f64 {
         let tempos = self.populations.iter().map(|it| it.tempo);
         tempos.fold(0.0, f64::max)
+    }
+
+    /// How long nodes take from power-on to their agent's start, such as `10 s to 30 s`. A
+    /// distribution is described by its 1st and 99th percentile.
+    pub fn boot_time_text(&self) -> String {
+        let at = |rank: f64| {
+            self.populations.iter().map(move |it| {
+                let rank = match it.node.boot_time {
+                    Cost::Fixed(_) | Cost::Uniform { .. } => rank.round(),
+                    Cost::Normal(_) | Cost::LogNormal(_) => rank,
+                };
+                Micros::from(it.node.boot_time.at(rank).mul_f64(it.tempo))
+            })
+        };
+        let shortest = at(0.01).min().unwrap_or_default();
+        let longest = at(0.99).max().unwrap_or_default();
+        if shortest == longest {
+            shortest.to_string()
+        } else {
+            format!("{shortest} to {longest}")
+        }
     }
 
     pub fn has_protocol(&self, protocol: Protocol) -> bool {

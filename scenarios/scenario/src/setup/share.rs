@@ -86,6 +86,12 @@ impl Share {
         self.of(index + 1) > self.of(index)
     }
 
+    /// The whole number nearest to this share of `count`, but at least one, if there is one.
+    pub fn nearest_of(self, count: u64) -> u64 {
+        let nearest = (self.fraction * count as f64 + ROUNDING_TOLERANCE).round() as u64;
+        nearest.max(1).min(count)
+    }
+
     /// This share of `count`, rounded down.
     pub fn of(self, count: u64) -> u64 {
         let all = (self.fraction * count as f64 + ROUNDING_TOLERANCE).floor() as u64;

@@ -58,6 +58,10 @@ pub const SHIPPED: &[Shipped] = &[
         text: include_str!("../../../portal-outage.toml"),
     },
     Shipped {
+        name: "deploy",
+        text: include_str!("../../../deploy.toml"),
+    },
+    Shipped {
         name: "lost-answers",
         text: include_str!("../../../lost-answers.toml"),
     },
@@ -238,7 +242,7 @@ mod tests {
                 "zzz",
                 "there is no scenario `zzz`; there are steady, check-in-fleet, config-rollout, bad-config, \
                  manager-outage, flapping-etag, wrong-key-lockout, enrollment-storm, ramp-to-1000, rotation-wave, \
-                 operations-mix, two-servers, portal-outage, lost-answers, slow-portal, clock-skew, \
+                 operations-mix, two-servers, portal-outage, deploy, lost-answers, slow-portal, clock-skew, \
                  wave-429, storm-426, corrected-426, revocation-wave, hostile-portal, operations-under-faults, \
                  restore-and-upgrade, failed-restores, damaged-servers, release-rollout, api-down, replay-after-restart, soak, \
                  muddled-portal, refused-tokens, large-fleet, rolling-deploy, smoke, playground, overnight",

@@ -94,7 +94,7 @@ pub(crate) fn complete_steps(
             let entry = TimelineEntry {
                 at: step.at,
                 name: step.name.clone(),
-                once: step.once,
+                once: step.once.clone(),
                 action,
             };
             (step.index, entry)

@@ -6,6 +6,7 @@ mod params;
 use std::rc::Rc;
 use std::time::Duration;
 
+use super::schedule::Schedule;
 use protocol::string_enum;
 use serde_json::{Map, Value};
 
@@ -13,7 +14,7 @@ use protocol::id::{AddonName, AgentVersion, ReleaseVersion};
 use protocol::pbx::operation::OperationKind;
 use results::population::Protocol;
 
-pub(crate) use self::condition::Condition;
+pub(crate) use self::condition::{Condition, FleetCondition};
 use self::params::check_params;
 use super::current_documents::{WrittenAction, WrittenStep};
 use super::document_change::RELEASE_KEY;
@@ -84,6 +85,8 @@ pub enum Action {
         /// The duration of the outage.
         lasts: Duration,
     },
+    /// Starts the user's command with this name.
+    Command(String),
 }
 
 /// An operation for a share of the clusters.
@@ -161,16 +164,22 @@ string_enum! {
 impl_keyword!(Defect);
 
 impl WrittenStep {
-    /// Builds step `index` of the file for each of `times`.
+    /// Builds step `index` of the file for each of its times.
     pub(crate) fn from_raw(
         index: usize,
         raw: raw::Entry,
-        times: &[Duration],
+        schedule: &Schedule<'_>,
         populations: &PopulationIndex<'_>,
         reader: &mut Reader,
     ) -> Option<Vec<Self>> {
-        let once = raw.once.optional()?;
-        let name = raw.name.value().map(String::from);
+        let times = schedule.times(index);
+        let name = raw.name_or_command().map(|name| name.value.to_owned());
+        let after_command = raw
+            .at
+            .valid()
+            .and_then(|at| schedule.after_command(&at.value));
+        let once = raw.once.optional()?.map(Condition::Fleet);
+        let once = once.or(after_command.map(Condition::AfterCommand));
 
         let action = WrittenAction::from_raw(raw.action, populations, reader);
         let action = action.filter(|_| !times.is_empty())?;
@@ -192,7 +201,7 @@ impl WrittenStep {
                 index,
                 at,
                 name: name.clone(),
-                once,
+                once: once.clone(),
                 action,
             }
         };
@@ -242,6 +251,7 @@ impl WrittenAction {
             raw::Action::Release(release) => ReleaseSpec::from_raw(release).map(Action::Release),
             raw::Action::Inject(inject) => Some(Action::Inject(Box::new(inject.injection))),
             raw::Action::Clear(name) => Some(Action::Clear(Some(name.0))),
+            raw::Action::Command(name) => Some(Action::Command(name.0)),
             raw::Action::ClearFaults => Some(Action::Clear(None)),
             raw::Action::Crash(crash) => {
                 let lasts = crash.lasts.or(Span(Duration::ZERO))?.0;
@@ -264,7 +274,8 @@ impl TimelineEntry {
         let action = self.action.text_in(populations);
         match &self.once {
             None => action,
-            Some(condition) => format!("once {}: {action}", condition.text()),
+            Some(Condition::Fleet(condition)) => format!("once {}: {action}", condition.text()),
+            Some(Condition::AfterCommand(time)) => format!("at `{time}`: {action}"),
         }
     }
 
@@ -427,6 +438,7 @@ impl Action {
             Action::Inject(injection) => injection.rule.text(),
             Action::Clear(Some(name)) => format!("fault `{name}` is cleared"),
             Action::Clear(None) => "all faults are cleared".to_owned(),
+            Action::Command(name) => format!("command `{name}` runs"),
             Action::Crash { share, lasts } => {
                 let lasts = if lasts.is_zero() {
                     "briefly".to_owned()

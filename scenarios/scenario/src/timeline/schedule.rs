@@ -7,6 +7,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use super::command::AfterCommand;
+
 use crate::fault::RuleDuration;
 use crate::fault::rule::Injection;
 use crate::format::form::leaf::{Positive, Span, duration_text};
@@ -87,8 +89,8 @@ fn injection_of(entry: &raw::Entry) -> Option<&Injection> {
     }
 }
 
-fn is_conditional(entry: &raw::Entry) -> bool {
-    !matches!(entry.once, Slot::Absent)
+fn is_command(entry: &raw::Entry) -> bool {
+    matches!(action_of(entry), Some(raw::Action::Command(_)))
 }
 
 impl<'a> Schedule<'a> {
@@ -130,6 +132,12 @@ impl<'a> Schedule<'a> {
         self.steps[index].overrun.as_ref()
     }
 
+    /// Whether every step's name, time and action could be read.
+    pub(crate) fn is_readable(&self) -> bool {
+        let mut entries = self.entries.iter().map(|at| &at.value);
+        self.has_all_names && !entries.any(|it| it.at.is_invalid() || it.repeat.is_invalid())
+    }
+
     /// The names of all steps and faults.
     pub(crate) fn names(&self) -> impl Iterator<Item = &'a str> {
         self.names.keys().copied()
@@ -147,6 +155,28 @@ impl<'a> Schedule<'a> {
             reader.report_unknown(at, "step or fault", name, self.names());
         }
         action_of(&self.entries[step?.0].value)
+    }
+
+    /// `time`, if it is at or after the end of a command.
+    pub(crate) fn after_command<T>(&self, time: &TimePoint<T>) -> Option<AfterCommand> {
+        let (relative, step) = time.relative_to_step()?;
+        let (index, _) = self.names.get(step.name.as_str())?;
+        let is_later = !relative.is_before || relative.offset.is_zero();
+        let is_end = step.edge == Edge::End && is_command(&self.entries[*index].value);
+        (is_end && is_later).then(|| AfterCommand {
+            step: step.name.clone(),
+            delay: relative.offset,
+        })
+    }
+
+    /// Whether only the run shows the step's time.
+    fn is_conditional(&self, entry: &raw::Entry) -> bool {
+        !matches!(entry.once, Slot::Absent) || self.awaits_command(entry)
+    }
+
+    fn awaits_command(&self, entry: &raw::Entry) -> bool {
+        let at = entry.at.valid();
+        at.is_some_and(|at| self.after_command(&at.value).is_some())
     }
 
     /// Resolves a time outside the timeline.
@@ -197,6 +227,7 @@ impl<'a> Schedule<'a> {
         let time = |start: &Duration| {
             let base = match step.edge {
                 Edge::Start => *start + delay,
+                Edge::EarliestEnd => earliest_end(*start),
                 Edge::End => self
                     .end_from(index, *start)?
                     .map_err(|reason| report_no_end(step, reason, at, reader))
@@ -232,6 +263,7 @@ impl<'a> Schedule<'a> {
         let (index, delay) = self.look_up(step, at, reader)?;
         let base = match step.edge {
             Edge::Start => self.steps[index].start? + delay,
+            Edge::EarliestEnd => earliest_end(self.steps[index].start?),
             Edge::End => self
                 .end_of(index)?
                 .map_err(|reason| report_no_end(step, reason, at, reader))
@@ -250,17 +282,17 @@ impl<'a> Schedule<'a> {
             }
         }
         for (index, at) in entries.iter().enumerate() {
-            if let Some(name) = at.value.name.valid()
+            if let Some(name) = at.value.name_or_command()
                 && self
                     .names
-                    .entry(&name.value.0)
+                    .entry(name.value)
                     .or_insert((index, Duration::ZERO))
                     .0
                     != index
             {
-                let message = format!("another step or fault is named `{}`", name.value.0);
+                let message = format!("another step or fault is named `{}`", name.value);
                 reader.report_at(
-                    name,
+                    &name,
                     message,
                     Some(Suggestion::Write("a unique name".to_owned())),
                 );
@@ -284,7 +316,29 @@ impl<'a> Schedule<'a> {
             return None;
         };
         let entry = &self.entries[index].value;
-        if is_conditional(entry) {
+        if step.edge == Edge::EarliestEnd {
+            return Some((index, delay));
+        }
+        if step.edge == Edge::End && is_command(entry) {
+            let message = format!(
+                "the end of `{name}` is not known in advance, because it depends on the command"
+            );
+            let fix = format!(
+                "`{name}.start` with an offset; `{name}.end`, or a time after it, works as a step's \
+                 `at`, and as an expectation's `after`, `from` or `to`, except with `metric` or `per`"
+            );
+            reader.report_at(at, message, Some(Suggestion::Write(fix)));
+            return None;
+        }
+        if self.awaits_command(entry) {
+            let message = format!(
+                "the time of `{name}` is not known in advance, because it waits for a command"
+            );
+            let fix = "the end of that command with an offset".to_owned();
+            reader.report_at(at, message, Some(Suggestion::Write(fix)));
+            return None;
+        }
+        if self.is_conditional(entry) {
             let message = format!(
                 "the time of `{name}` is not known in advance, because it waits for a condition"
             );
@@ -454,7 +508,17 @@ impl<'a> Schedule<'a> {
             (None, Slot::Invalid) => return None,
             (None, Slot::Absent) => Duration::ZERO,
             (None, Slot::Valid(at)) => {
-                let start = self.resolve_or_wait(index, at, reader)?;
+                let mut earliest = at.clone();
+                if self.awaits_command(entry) {
+                    earliest.value.assume_earliest_end();
+                    if !matches!((&entry.once, &entry.repeat), (Slot::Absent, Slot::Absent)) {
+                        let message =
+                            "waits for a command, so the step cannot have `once` or `repeat`";
+                        reader.report_at(at, message, None);
+                        return None;
+                    }
+                }
+                let start = self.resolve_or_wait(index, &earliest, reader)?;
                 self.check_in_run(index, start, "", at, reader)?;
                 start
             }
@@ -475,7 +539,7 @@ impl<'a> Schedule<'a> {
             _ => None,
         };
         match removal {
-            Some(removal) if is_conditional(entry) => {
+            Some(removal) if self.is_conditional(entry) => {
                 let earliest = self.conditional_removals.entry(removal).or_insert(start);
                 *earliest = start.min(*earliest);
             }
@@ -504,19 +568,16 @@ impl<'a> Schedule<'a> {
         if let Some((relative, named)) = at.value.relative_to_step() {
             let (index, _) = self.look_up(named, at, reader)?;
             let step = &self.steps[index];
-            let known = match named.edge {
-                Edge::Start => step.start,
-                Edge::End => step.end,
+            let (known, edge) = match named.edge {
+                Edge::Start | Edge::EarliestEnd => (step.start, Edge::Start),
+                Edge::End => (step.end, Edge::End),
             };
             if known.is_none() {
                 if named.edge == Edge::End && !step.times.is_empty() {
                     self.open_faults.insert(index);
                 }
                 self.steps[waiter].blocked_by = Some(index);
-                self.waiting
-                    .entry((index, named.edge))
-                    .or_default()
-                    .push(waiter);
+                self.waiting.entry((index, edge)).or_default().push(waiter);
                 return None;
             }
             if let (Edge::End, Some(end)) = (named.edge, known.filter(|end| *end != Duration::MAX))
@@ -665,9 +726,9 @@ impl<'a> Schedule<'a> {
     fn report_cycles(&self, reader: &mut Reader) {
         let name_of = |index: usize| {
             let entry = &self.entries[index].value;
-            let name = entry.name.valid().map(|name| &name.value.0);
-            let name = name.or(injection_of(entry).map(|it| &it.rule.name));
-            format!("`{}`", name.map_or("", String::as_str))
+            let name = entry.name_or_command().map(|name| name.value);
+            let name = name.or(injection_of(entry).map(|it| it.rule.name.as_str()));
+            format!("`{}`", name.unwrap_or_default())
         };
         let mut is_visited = vec![false; self.steps.len()];
         for first in 0..self.steps.len() {
@@ -702,7 +763,7 @@ impl<'a> Schedule<'a> {
 
 /// The reason why a step cannot repeat as written, if there is one.
 fn repeat_conflict(entry: &raw::Entry, repeat: &raw::Repeat, every: Duration) -> Option<String> {
-    if is_conditional(entry) {
+    if !matches!(entry.once, Slot::Absent) {
         return Some(
             "cannot be combined with `once`, whose time is not known in advance; use `at` alone"
                 .to_owned(),
@@ -720,6 +781,9 @@ fn repeat_conflict(entry: &raw::Entry, repeat: &raw::Repeat, every: Duration) ->
         raw::Action::Release(_) => {
             return Some("does not apply to `release`: a version is published once".to_owned());
         }
+        raw::Action::Command(_) => {
+            return Some("does not apply to `command`; write a loop in the command".to_owned());
+        }
         raw::Action::Inject(inject) => match inject.injection.rule.lasts {
             RuleDuration::For(lasts) if !inject.injection.written["lasts"].is_null() => {
                 ("lasts", lasts)
@@ -733,6 +797,10 @@ fn repeat_conflict(entry: &raw::Entry, repeat: &raw::Repeat, every: Duration) ->
         let every = duration_text(every);
         format!("`every` is {every}, but the fault's `{key}` is {length}; `every` must be longer")
     })
+}
+
+fn earliest_end(start: Duration) -> Duration {
+    Duration::from_secs(start.as_secs() + 1)
 }
 
 fn report_no_end<T>(step: &StepEdge, reason: &str, at: &Located<T>, reader: &mut Reader) {

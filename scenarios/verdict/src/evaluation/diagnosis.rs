@@ -8,12 +8,14 @@ use std::time::Duration;
 
 use protocol::problem::ProblemCode;
 use results::diagnosis::{Cause, Incident, Observed, diagnose};
+use results::run::CommandRun;
 use results::traffic::Origin;
 use results::{Details, Micros, RunResult, Window};
 
 use self::related::{Source, TracedIncident};
 use super::decide::overloads::Overload;
 use super::measure::requirements::Requirement;
+use super::wording;
 use super::{Clock, FinishedRun};
 use scenario::Scenario;
 use scenario::fault::{Effects, FaultRule, TIMEOUTS, lifetimes};
@@ -55,6 +57,7 @@ pub(super) fn add_findings(
         started_at: is_live.then_some(result.run.started_at),
         causes: &causes,
         side_effects: &side_effects::side_effects(scenario, result),
+        commands: &Vec::from_iter(CommandRun::all_in(&result.timeline)),
         failed_expectations: &failed,
         changes: &changes,
         has_unknown_faults: has_unknown_faults(scenario, result),
@@ -73,6 +76,13 @@ pub(super) fn add_findings(
             related::find(scenario, result, requirement, &traced, &diagnosis.citations);
     }
 
+    for requirement in requirements {
+        if let Some(incident) = related::behind_undecided(result, requirement, &traced) {
+            requirement
+                .evaluation
+                .name_cause(wording::brief_incident(incident));
+        }
+    }
     details.findings = diagnosis.findings;
     details.incidents = diagnosis.incidents;
     details.omitted_incidents = diagnosis.omitted_incidents;
@@ -102,6 +112,7 @@ fn changes_portal(action: &Action) -> bool {
     match action {
         Action::Operation(_) | Action::Inject(_) | Action::Clear(_) | Action::Crash { .. } => false,
         Action::ResetPortal
+        | Action::Command(_)
         | Action::RestartPortal { .. }
         | Action::SetDocument { .. }
         | Action::SetSite { .. }

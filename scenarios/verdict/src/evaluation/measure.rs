@@ -59,6 +59,7 @@ impl<'a> Measurements<'a> {
             &mut failed_checks,
         ));
 
+        requirements::make_names_unique(&mut requirements);
         let unchecked_invariants =
             scenario.require_invariants(result, portal_kind_of(result), skips, &expected_to_fail);
         diagnosis::add_findings(scenario, result, details, &mut requirements, clock);

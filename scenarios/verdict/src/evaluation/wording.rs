@@ -13,6 +13,8 @@ pub(crate) mod qualification;
 pub(crate) mod quit;
 mod rejection;
 
+pub(super) use self::failure::brief_incident;
+
 use results::invariant::Invariant;
 use results::{
     Caption, Conclusion, Decision, Evaluation, Exit, FailedCheck, RunResult, Verdict, pluralize,

@@ -178,6 +178,7 @@ pub fn measure(
             bound: Bound::AtLeast(Quantity::Count(1)),
             place: "while the agents waited to retry".to_owned(),
             broke: None,
+            measured: None,
         });
     }
 

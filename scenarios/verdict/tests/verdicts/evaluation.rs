@@ -482,7 +482,9 @@ fn outage_is_evaluated_by_time_range() {
         let decision = verdict::evaluate(&scenario, &mut outage_run(&scenario));
         assert_eq!(
             decision.line().as_deref(),
-            Some("PASS 1 expectation passed; 40 of 212 sync requests failed (most often `reset`)"),
+            Some(
+                "PASS 1 expectation passed; 40 of 212 sync requests failed (most often `reset`), counting the warm-up"
+            ),
             "{passing}"
         );
         let scenario = expecting(&[failing]);

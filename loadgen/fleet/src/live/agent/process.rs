@@ -13,6 +13,7 @@ use crate::process::exchange::Exchange;
 use crate::process::host::Host;
 use crate::process::monitor::{Checks, Violation};
 use crate::process::node::Node;
+use crate::process::recent::RecentExchanges;
 use crate::process::stalls::{Lateness, Stalls, significant_delay};
 use crate::process::{Event, Supervisor};
 use agent_core::port::Clock as _;
@@ -72,6 +73,7 @@ impl ProcessAgent {
             (0..).map(|boot| Instant::now() + context.kind.boot_time(&spec.lineage, boot));
         let mut booted_at = || boots.next().expect("the range has no end");
         let mut agent = Supervisor::new(node, &secrets, context.clock.started(), booted_at());
+        let mut recent = RecentExchanges::default();
         let mut outages = context.outages.clone();
         let mut crash_at = context.kind.crash_time(spec);
         outages.mark_unchanged();
@@ -83,7 +85,7 @@ impl ProcessAgent {
             if agent.node.has_command()
                 && let Err(error) = self.update_node(&mut agent, host.as_mut())
             {
-                self.record(&mut agent, Err(error));
+                self.record(&mut agent, &mut recent, Err(error));
             }
             let outage = tokio::select! {
                 biased;
@@ -95,7 +97,7 @@ impl ProcessAgent {
                 duration = Outage::wait_for_next(&mut outages, spec.index) => duration,
                 _ = ticks.tick(), if needs_ticks => continue,
                 event = agent.next() => {
-                    self.record(&mut agent, event);
+                    self.record(&mut agent, &mut recent, event);
                     continue;
                 }
             };
@@ -104,10 +106,17 @@ impl ProcessAgent {
             recorder.set_state(Gauge::Down);
         }
 
+        if let Some(exchange) = recent.awaited() {
+            recorder
+                .record(|collector, index, at| collector.process_is_waiting(index, exchange, at));
+        }
         agent.stop();
         while let Ok(event) = timeout(DRAIN, agent.next()).await {
-            self.record(&mut agent, event);
+            self.record(&mut agent, &mut recent, event);
         }
+        let name = recorder.with_collector(|collector, index| collector.name(index));
+        let evidence = recent.evidence(name, self.build.command.as_deref(), &agent.node);
+        recorder.with_collector(|collector, _| collector.processes.push(evidence));
     }
 
     fn update_node(&self, agent: &mut Supervisor, host: Option<&mut Host>) -> io::Result<()> {
@@ -127,10 +136,16 @@ impl ProcessAgent {
         host.map_or(Ok(()), |host| host.update(agent))
     }
 
-    fn record(&self, agent: &mut Supervisor, event: io::Result<(Event, Checks)>) {
+    fn record(
+        &self,
+        agent: &mut Supervisor,
+        recent: &mut RecentExchanges,
+        event: io::Result<(Event, Checks)>,
+    ) {
         let checks = match event {
             Ok((event, checks)) => {
                 self.record_event(agent, &event);
+                recent.push(event, &checks);
                 checks
             }
             Err(error) => {

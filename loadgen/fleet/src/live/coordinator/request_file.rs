@@ -46,7 +46,7 @@ impl Coordinator {
 
     pub(super) fn open_request_file(&mut self, origin: SharedInstant, started_at: Timestamp) {
         let open = |path: PathBuf| OpenRequestFile {
-            writer: Writer::start(path),
+            writer: Writer::start(path, &self.scenario.record_headers),
             origin,
             started_at,
             shards: self.shards.len(),

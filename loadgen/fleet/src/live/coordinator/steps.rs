@@ -190,11 +190,9 @@ impl Coordinator {
     }
 
     /// Removes the running step, and records and publishes its outcome. A step that has not
-    /// finished counts as cancelled.
-    pub(super) fn record_step(&mut self, steps: &mut StepQueue) {
-        let Some(mut step) = steps.running.take() else {
-            return;
-        };
+    /// finished counts as cancelled. Returns its index.
+    pub(super) fn record_step(&mut self, steps: &mut StepQueue) -> Option<usize> {
+        let mut step = steps.running.take()?;
         let finished = Pin::new(&mut step.future).take_output();
         let span = StepSpan {
             step: step.number,
@@ -219,6 +217,7 @@ impl Coordinator {
             Arc::make_mut(&mut self.timeline)[step.number].became = StepStatus::Done(outcome);
             self.publish_timeline();
         }
+        Some(step.number)
     }
 
     /// Lets the calls in flight of a cancelled queue finish until `deadline`, and records the steps

@@ -9,6 +9,7 @@ use results::run::StepStatus;
 use results::snapshot::Snapshot;
 use results::traffic::Gauge;
 use scenario::Scenario;
+use scenario::timeline::Condition;
 use serde::{Deserialize, Serialize};
 
 /// The state of one running shard.
@@ -55,10 +56,10 @@ impl Progress {
             .zip(&*snapshot.timeline)
             .enumerate()
         {
-            match (&step.became, entry.once) {
+            match (&step.became, &entry.once) {
                 (StepStatus::Done(_), _) => drop(self.performed.insert(number)),
                 (StepStatus::ToCome, None) => follows_unfinished_step = true,
-                (StepStatus::ToCome, Some(condition))
+                (StepStatus::ToCome, Some(Condition::Fleet(condition)))
                     if step.due <= snapshot.at && !follows_unfinished_step =>
                 {
                     follows_unfinished_step = self.met.contains(&number);
@@ -80,7 +81,10 @@ impl Progress {
                     .iter()
                     .filter_map(|it| it.waiting.get(number))
                     .sum::<u64>();
-            let condition = scenario.timeline[*number].once;
+            let condition = scenario.timeline[*number]
+                .once
+                .as_ref()
+                .and_then(Condition::on_fleet);
             if condition.is_some_and(|it| it.is_reached(scenario.agents(), total)) {
                 self.met.insert(*number);
             }

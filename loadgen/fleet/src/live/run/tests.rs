@@ -22,6 +22,7 @@ fn prepare_small_run(duration: &str) -> PreparedRun {
         portal: None,
         owns_target: false,
         reach_within: Duration::from_secs(60),
+        step_commands: crate::setup::step_commands::StepCommands::default(),
         versions: BTreeMap::new(),
         commit: None,
         shards: None,

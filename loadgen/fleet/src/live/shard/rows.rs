@@ -23,7 +23,8 @@ impl Command<Shard> for BufferRows {
         for (population, slots) in shard.scenario.populations.iter().zip(&shard.slots) {
             let name = Arc::<str>::from(population.name.as_str());
             for slot in slots {
-                lock(&shard.collectors[slot.collector]).buffer_rows(Arc::clone(&name));
+                lock(&shard.collectors[slot.collector])
+                    .buffer_rows(Arc::clone(&name), &shard.scenario.record_headers);
             }
         }
     }
@@ -50,7 +51,7 @@ impl Command<Shard> for TakeRows {
 
     async fn run(self, shard: &mut Shard) -> TakenRows {
         shard.portal_faults.add(self.faults);
-        let mut formatter = RowFormatter::new(self.started_at);
+        let mut formatter = RowFormatter::new(self.started_at, &shard.scenario.record_headers);
         let mut dropped = RowCounts::default();
         for collector in &shard.collectors {
             // The lock is released before the rows are formatted.

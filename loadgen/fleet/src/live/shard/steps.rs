@@ -11,6 +11,7 @@ use agent_core::port::Clock as _;
 use protocol::checkin::EntityTag;
 use protocol::id::{AgentId, Generation};
 use results::Micros;
+use results::run::CommandEnds;
 use scenario::Scenario;
 use scenario::fault::Injection;
 use serde::{Deserialize, Serialize};
@@ -132,6 +133,27 @@ impl Command<Shard> for ExpectFaults {
             lock(collector).expect_faults(&shard.scenario);
         }
         shard.prepare_external_faults();
+    }
+}
+
+/// Makes the expectations count from the ends of commands that are known now.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct MoveCommandTimes {
+    /// The ends that were known before. `None` before the run, when the times are as parsed.
+    pub(crate) before: Option<CommandEnds>,
+    pub(crate) after: CommandEnds,
+}
+
+impl Command<Shard> for MoveCommandTimes {
+    type Response = ();
+
+    async fn run(self, shard: &mut Shard) {
+        let scenario = &*shard.scenario;
+        let before = self.before.map(|ends| scenario.with_command_ends(&ends));
+        let after = scenario.with_command_ends(&self.after);
+        for collector in &shard.collectors {
+            lock(collector).move_times(before.as_deref().unwrap_or(scenario), &after);
+        }
     }
 }
 

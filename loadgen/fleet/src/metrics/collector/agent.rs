@@ -50,6 +50,8 @@ pub(super) struct AgentState {
     pub(super) state: Gauge,
     /// The reason why the agent is idle, if it is.
     pub(super) idle: Option<IdleWhy>,
+    /// Whether it is a real process, whose requests only the portal sees.
+    pub(super) is_process: bool,
     pub(super) connected: bool,
     pub(super) in_flight: bool,
     /// When its latest request started.

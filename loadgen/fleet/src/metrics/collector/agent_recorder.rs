@@ -43,7 +43,11 @@ struct BodyBytes {
 
 impl AgentRecorder {
     /// Creates the recorder for the agent at `index` in `collector`.
-    pub(crate) fn new(collector: &Arc<Mutex<MetricsCollector>>, index: usize, clock: SystemClock) -> Self {
+    pub(crate) fn new(
+        collector: &Arc<Mutex<MetricsCollector>>,
+        index: usize,
+        clock: SystemClock,
+    ) -> Self {
         Self {
             collector: Arc::clone(collector),
             index,

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::moved_times::Moves;
 use protocol::id::AgentVersion;
 use protocol::label::Label as _;
 use results::population::{Fleet, Offenders, PopulationMetrics, ViolationRule};
@@ -19,7 +20,7 @@ use super::requests::awaits_status;
 #[derive(Debug, Clone)]
 pub(super) struct Cohort {
     /// See [`Scenario::cohort_of`].
-    number: usize,
+    pub(super) number: usize,
     /// `None` selects all agents.
     range: Option<VersionRange>,
     /// By agent. Missing entries are false.
@@ -103,6 +104,11 @@ impl Cohort {
 
     pub(super) fn end_window(&mut self, until: Micros) {
         self.recorder.end_window(until);
+    }
+
+    pub(super) fn move_times(&mut self, moves: &Moves<'_>) {
+        moves.apply_to_windows(&mut self.recorder);
+        self.criteria = moves.apply_to_criteria(&self.criteria, self.violations.values_mut());
     }
 
     fn has(&self, index: usize) -> bool {

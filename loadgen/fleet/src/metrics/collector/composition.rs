@@ -60,13 +60,15 @@ impl MetricsCollector {
     }
 
     /// The collector's part of the metrics by version and clock offset, and of what happened on the
-    /// nodes.
+    /// nodes and to single agents.
     pub(crate) fn version_details(&self) -> Details {
         Details {
             cohorts: self.cohort_metrics(),
             composition: self.composition.clone(),
             node_effects: self.node_effects(),
             stored_agents: self.stored_agents.clone(),
+            affected_agent: self.first_affected(),
+            processes: self.processes.clone(),
             ..Details::default()
         }
     }

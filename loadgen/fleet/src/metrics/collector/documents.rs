@@ -11,7 +11,10 @@ use super::agent::PendingDocument;
 
 impl MetricsCollector {
     /// Sets the keys with which the invariant checkers verify a document's manifest.
-    pub(crate) fn use_release_keys(&mut self, keys: &std::sync::Arc<protocol::verified::ReleaseKeys>) {
+    pub(crate) fn use_release_keys(
+        &mut self,
+        keys: &std::sync::Arc<protocol::verified::ReleaseKeys>,
+    ) {
         self.referees.use_release_keys(keys.clone());
     }
 

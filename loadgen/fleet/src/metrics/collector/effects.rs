@@ -10,9 +10,12 @@ use protocol::endpoint::Endpoint;
 use protocol::id::{AgentVersion, ReleaseVersion};
 use protocol::outcome::Outcome;
 use protocol::pbx::operation::Step;
+use protocol::pbx::operation::{OperationKind, Reason};
+use protocol::pbx::sync::OperationState;
 use protocol::pbx::sync::{AddonState, SyncReport};
 use protocol::problem::ProblemCode;
 use results::ByLabel;
+use results::population::FailedOperations;
 use results::population::{NodeEffects, StepTasks};
 use scenario::Scenario;
 use scenario::fault::Fault;
@@ -41,6 +44,9 @@ pub(super) struct EffectsRecorder {
     manifest_readers: BTreeMap<usize, ManifestReader>,
     /// See [`NodeEffects::received_manifests`].
     received_manifests: BTreeMap<String, BTreeSet<String>>,
+    /// By agent, the step of its current operation that failed first.
+    failed_steps: BTreeMap<usize, Step>,
+    failed_operations: Vec<FailedOperations>,
 }
 
 #[derive(Debug, Clone)]
@@ -71,6 +77,31 @@ impl MetricsCollector {
             }
         }
         self.effects.counts(planned_rejections)
+    }
+
+    /// Records why the agent's operation did not succeed, if it did not.
+    pub(super) fn record_operation_end(
+        &mut self,
+        index: usize,
+        kind: &OperationKind,
+        state: OperationState,
+        reason: Option<&Reason>,
+        message: Option<&str>,
+    ) {
+        let step = self.effects.failed_steps.remove(&index);
+        if matches!(state, OperationState::Running | OperationState::Succeeded) {
+            return;
+        }
+        let operation = FailedOperations {
+            population: self.scope.clone(),
+            kind: kind.to_string(),
+            state: state.to_string(),
+            step: step.map(|it| it.to_string()),
+            reason: reason.map(|it| self.redact_secrets(index, it.as_str())),
+            message: message.map(|it| self.redact_secrets(index, it)),
+            count: 1,
+        };
+        operation.add_to(&mut self.effects.failed_operations);
     }
 }
 
@@ -148,6 +179,10 @@ impl EffectsRecorder {
         }
     }
 
+    pub(super) fn on_failed_step(&mut self, index: usize, step: Step) {
+        self.failed_steps.entry(index).or_insert(step);
+    }
+
     pub(super) fn on_report(&mut self, index: usize, report: &SyncReport) {
         let addons = report.addons.iter();
         for addon in addons.filter(|it| it.state == AddonState::Failed) {
@@ -207,6 +242,7 @@ impl EffectsRecorder {
             hosts_with_failed_service: self.hosts_with_failed_service.len() as u64,
             planned_rejections,
             received_manifests: self.received_manifests.clone(),
+            failed_operations: self.failed_operations.clone(),
         }
     }
 }

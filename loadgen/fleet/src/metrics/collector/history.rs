@@ -7,7 +7,9 @@ use agent_core::checkin::log_event::{LogEvent as CheckInEvent, RunOutcome};
 use agent_core::log_event::{LogEvent, Severity};
 use protocol::id::ReleaseVersion;
 use protocol::label::Label as _;
+use protocol::outcome::Outcome;
 use results::Micros;
+use results::population::AffectedAgent;
 use results::population::HistoryEventKind::{self, Problem, Routine, State};
 use results::population::{AgentHistory, AgentName, Event, Fleet, Wait, visit_rankings};
 use results::traffic::{Gauge, error_name};
@@ -74,6 +76,11 @@ impl MetricsCollector {
         let Some((endpoint, outcome)) = agent.last_call else {
             return;
         };
+        // The portal records the request of a process as soon as a fault begins to hold it.
+        if agent.is_process && outcome == Outcome::TimedOutAnswer {
+            let text = format!("{endpoint}: no response, because a fault holds it back");
+            return self.remember(index, event(agent.request_ended, Problem, &text));
+        }
         let error = error_name(outcome, status, code);
         let injected = if agent.interference.caused(outcome) {
             " (injected)"
@@ -89,6 +96,14 @@ impl MetricsCollector {
             ..event(agent.request_ended, Problem, &text)
         };
         self.remember(index, failure);
+    }
+
+    #[cfg(feature = "portal")]
+    pub(super) fn remember_waiting(&mut self, index: usize, name: &str, sent: Micros, at: Micros) {
+        let wait = at.since(sent).format_elapsed();
+        let text =
+            format!("{name}: still waiting for the response after {wait}, when the run ends");
+        self.remember(index, event(at, Problem, &text));
     }
 
     pub(super) fn remember_state(&mut self, index: usize, state: Gauge, at: Micros) {
@@ -201,6 +216,18 @@ impl MetricsCollector {
     pub(super) fn history(&self, index: usize) -> Option<AgentHistory> {
         let (events, omitted) = self.histories.events(index)?;
         Some(AgentHistory::new(self.name(index), events, omitted))
+    }
+
+    /// The history of the agent whose request failed first.
+    pub(super) fn first_affected(&self) -> Option<AffectedAgent> {
+        let (since, index) = self.first_failure?;
+        let history = self.history(index)?;
+        Some(AffectedAgent { since, history })
+    }
+
+    /// The history of the agent on this node, if it belongs to this collector.
+    pub(crate) fn history_of_node(&self, node: &str) -> Option<AgentHistory> {
+        self.history(self.agents.iter().position(|it| it.node.as_str() == node)?)
     }
 
     /// The history of an agent, if it belongs to this collector.

@@ -228,13 +228,19 @@ impl MetricsCollector {
                 self.operations.insert(operation.clone(), accepted);
                 self.set_operating(index, true);
             }
+            LogEvent::StepEnded {
+                step,
+                succeeded: false,
+                ..
+            } => self.effects.on_failed_step(index, *step),
             LogEvent::OperationEnded {
                 operation,
                 kind,
                 state,
+                reason,
                 message,
-                ..
             } => {
+                self.record_operation_end(index, kind, *state, reason.as_ref(), message.as_deref());
                 self.complaints.operation(kind, *state, message.as_deref());
                 let ended = operation_record(kind, OperationEnd::from(*state));
                 let previous = self.operations.insert(operation.clone(), ended);

@@ -8,6 +8,7 @@ use protocol::endpoint::Endpoint;
 use protocol::id::AgentVersion;
 use protocol::outcome::{Class, Outcome};
 use protocol::pbx::call::{Reply, Request, ResponseBody};
+use protocol::pbx::operation::EventState;
 use protocol::pbx::sync::{OperationState, SyncReport};
 use protocol::problem::ProblemCode;
 use results::Micros;
@@ -80,6 +81,7 @@ impl MetricsCollector {
         let started = Micros::from(exchange.began);
         let at = Micros::from(exchange.ended);
         let outcome = exchange.outcome;
+        self.agents[index].is_process = true;
         if self.agents[index].last_call.is_none() {
             self.waive_recoveries(index, started);
         }
@@ -167,6 +169,12 @@ impl MetricsCollector {
         self.set_updating(index, update.is_some(), at);
     }
 
+    /// Records that the agent's connection is still open at the end of the run, although a fault
+    /// holds back the response.
+    pub(crate) fn process_is_waiting(&mut self, index: usize, exchange: &Exchange, at: Micros) {
+        self.remember_waiting(index, exchange.name(), exchange.began.into(), at);
+    }
+
     fn process_reported(
         &mut self,
         index: usize,
@@ -231,6 +239,18 @@ impl MetricsCollector {
     }
 
     fn process_sent_events(&mut self, index: usize, request: &Request, at: Micros) {
+        if let Request::Events { operation, body } = request
+            && self
+                .operations
+                .get(operation)
+                .is_some_and(|it| it.end == OperationEnd::Unfinished)
+            && let Some(step) = body
+                .events()
+                .iter()
+                .find_map(|it| it.step.filter(|_| it.state == EventState::Failed))
+        {
+            self.effects.on_failed_step(index, step);
+        }
         if let Request::Events { operation, body } = request
             && let Some(event) = body.events().iter().find(|it| it.is_final())
             && let Some(accepted) = self

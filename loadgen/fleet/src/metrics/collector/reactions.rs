@@ -82,6 +82,14 @@ impl ReactionTrackers {
         self.trackers.is_empty()
     }
 
+    pub(super) fn move_times(&mut self, scenario: &Scenario) {
+        for tracker in &mut self.trackers {
+            if let Some(rule) = scenario.expect[tracker.expectation].each_agent() {
+                tracker.move_times(rule);
+            }
+        }
+    }
+
     /// Adds the agent that was registered last.
     pub(super) fn register(&mut self, index: usize, population: &str) {
         if self.is_empty() {

@@ -238,6 +238,8 @@ impl MetricsCollector {
             return;
         };
         let injected = agent.interference.caused(outcome);
+        self.first_failure
+            .get_or_insert((agent.request_ended, index));
         if awaits_status(outcome) {
             self.record_status_in_cohorts(index, status, injected);
             self.watch_ending(index, status);

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use http::HeaderMap;
 use results::Micros;
 use results::run::RowCounts;
 use results::traffic::Sample;
@@ -13,10 +14,15 @@ use crate::request_file::{Agent, CountedAs, Observations};
 /// Several seconds of the requests that one core can send. The buffer is emptied every second.
 const ROWS_MAX: usize = 1 << 17;
 
+/// More than the file shows, so that redaction sees a secret that the final cut divides.
+const KEPT_HEADER_BYTES: usize = 512;
+
 #[derive(Debug, Clone, Default)]
 pub(super) struct RowBuffer {
     /// By the agents' indices.
     senders: Vec<Sender>,
+    /// The names of the response headers to record.
+    headers: Vec<String>,
     rows: Vec<Row>,
     dropped: RowCounts,
 }
@@ -32,8 +38,12 @@ struct Sender {
 impl MetricsCollector {
     /// Starts to buffer the rows of the next agent. Call it for each agent, in the order of their
     /// indices.
-    pub(crate) fn buffer_rows(&mut self, population: Arc<str>) {
-        self.rows.get_or_insert_default().senders.push(Sender {
+    pub(crate) fn buffer_rows(&mut self, population: Arc<str>, headers: &[String]) {
+        let buffer = self.rows.get_or_insert_with(|| RowBuffer {
+            headers: headers.to_vec(),
+            ..RowBuffer::default()
+        });
+        buffer.senders.push(Sender {
             population,
             agent: None,
             in_flight: Observations::default(),
@@ -47,6 +57,28 @@ impl MetricsCollector {
     /// The part of the next row that is known before its request ends, if rows are buffered.
     pub(crate) fn observations(&mut self, index: usize) -> Option<&mut Observations> {
         Some(&mut self.rows.as_mut()?.senders[index].in_flight)
+    }
+
+    pub(crate) fn records_headers(&self) -> bool {
+        self.rows.as_ref().is_some_and(|it| !it.headers.is_empty())
+    }
+
+    /// Keeps the recorded headers of the response to the agent's current request.
+    pub(crate) fn record_headers(&mut self, index: usize, response: &HeaderMap) {
+        let Some(buffer) = &mut self.rows else {
+            return;
+        };
+        let value = |name: &String| {
+            let lines: Vec<_> = response
+                .get_all(name)
+                .iter()
+                .map(|it| it.as_bytes())
+                .collect();
+            let mut joined = lines.join(&b", "[..]);
+            joined.truncate(KEPT_HEADER_BYTES);
+            (!lines.is_empty()).then(|| String::from_utf8_lossy(&joined).into_owned())
+        };
+        buffer.senders[index].in_flight.headers = buffer.headers.iter().map(value).collect();
     }
 
     /// Sets the names of the fault rules that act on the agent's current request.

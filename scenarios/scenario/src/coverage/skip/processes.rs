@@ -205,7 +205,7 @@ impl Processes {
                     && matches!(it.rule.fault, Fault::Tls(_))
                     && counts_failures(expected) =>
             {
-                let end = match (it.rule.lasts, step.once) {
+                let end = match (it.rule.lasts, &step.once) {
                     (RuleDuration::For(lasts), None) => step.at + lasts,
                     _ => Duration::MAX,
                 };

@@ -54,7 +54,7 @@ impl Scenario {
             let added = (publishes || (is_published && may_clear)).then(|| TimelineEntry {
                 at: step.at,
                 name: None,
-                once: step.once,
+                once: step.once.clone(),
                 action: Action::Inject(Box::new(injection.clone())),
             });
             self.timeline.push(step);

@@ -25,7 +25,10 @@ pub(crate) enum OptionalPart {
 }
 
 impl_keyword!(OptionalPart, "capability", {
-    let capabilities = labels().into_iter();
+    // A run that skips a command never passes.
+    let capabilities = labels()
+        .into_iter()
+        .filter(|(_, it)| *it != Capability::Command);
     let parts = capabilities.map(|(word, it)| (word, Self::Capability(it)));
     let others = [("observe", Self::Observe), ("enrollment", Self::Enrollment)];
     parts.chain(others).collect()
@@ -78,6 +81,7 @@ impl Action {
             Action::Revoke { .. } => Some(Capability::Revoke),
             Action::ResetPortal | Action::RestartPortal { .. } => Some(Capability::Restart),
             Action::Release(_) => Some(Capability::Release),
+            Action::Command(_) => Some(Capability::Command),
             Action::Inject(_) | Action::Clear(_) | Action::Crash { .. } => None,
         }
     }

@@ -21,7 +21,7 @@ impl Scenario {
     ) -> String {
         if reactions.triggered() == 0 {
             return match reactions.left_out {
-                0 => rule.untriggered_text(),
+                0 => rule.untriggered_text(self),
                 agents => format!(
                     "no agent is left to judge, because the scenario had {} revoked or rejected; let some agents keep running, or make the rejection the trigger, as in `after = 401`",
                     pluralize(agents, "agent")
@@ -99,9 +99,14 @@ impl Scenario {
 }
 
 impl EachAgent {
-    pub(crate) fn untriggered_text(&self) -> String {
+    pub(crate) fn untriggered_text(&self, scenario: &Scenario) -> String {
         let remedy = match self.trigger {
-            Trigger::Request(_) => "add a step or a fault that causes it",
+            Trigger::Request(_) if scenario.timeline.is_empty() => {
+                "add a step or a fault that causes it"
+            }
+            Trigger::Request(_) => {
+                "no step or fault of the scenario caused it, so check their times and whom they select"
+            }
             Trigger::FaultyRequest(_) => "check the fault's time and its `when`",
             Trigger::Step(_) | Trigger::FaultStart(_) => {
                 "move it to a time at which the agents have started, and check whom it selects"

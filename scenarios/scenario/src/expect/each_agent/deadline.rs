@@ -25,7 +25,7 @@ const SUFFICIENT_DEADLINE: Duration = Duration::from_secs(60);
 
 impl Scenario {
     /// Why no correct agent meets the deadline of an `each_agent` expectation, with the remedy.
-    pub(crate) fn unmeetable_deadline(&self, expectation: &Expectation) -> Option<String> {
+    pub fn unmeetable_deadline(&self, expectation: &Expectation) -> Option<String> {
         let rule = expectation.each_agent()?;
         let (Trigger::FaultyRequest(name), Timing::Within(limit)) = (&rule.trigger, rule.timing)
         else {

@@ -71,6 +71,7 @@ impl Scenario {
             bound: rule.bound(triggered),
             place,
             broke: violation,
+            measured: None,
         })
     }
 
@@ -180,6 +181,8 @@ fn remark(reactions: &Reactions) -> Option<String> {
     let is_slowest_known = reactions.failed.agents() == reactions.late;
     let slowest = reactions.slowest.filter(|_| is_slowest_known);
     let slowest = slowest.map(|it| format!("slowest: {it}"));
+    let shortest = reactions.shortest_wait.as_ref();
+    let shortest = shortest.map(|(time, _)| format!("shortest wait: {time}"));
     let undecided =
         (reactions.undecided > 0).then(|| format!("{} undecided", grouped(reactions.undecided)));
     let late = (reactions.late_triggers > 0).then(|| {
@@ -190,7 +193,7 @@ fn remark(reactions: &Reactions) -> Option<String> {
         let agents = pluralize(reactions.left_out, "revoked or rejected agent");
         format!("{agents} left out")
     });
-    [slowest, undecided, late, left_out]
+    [slowest, shortest, undecided, late, left_out]
         .into_iter()
         .fold(None, join)
 }

@@ -27,6 +27,8 @@ pub struct AgentMonitor {
     first_trigger: Option<Micros>,
     open: Option<Period>,
     slowest: Option<Micros>,
+    /// From a trigger to a single request that is forbidden for a while.
+    shortest_wait: Option<Micros>,
     failure: Option<Failure>,
     revoked_at: Option<Micros>,
     stop: Option<Stop>,
@@ -230,6 +232,15 @@ impl AgentMonitor {
         let Some(open) = self.open.as_mut().filter(|it| follows(it.first_trigger)) else {
             return;
         };
+        if matches!(rule.timing, Timing::NotFor(_)) && rule.count == 1 {
+            let trigger = if follows(open.latest_trigger) {
+                open.latest_trigger
+            } else {
+                open.first_trigger
+            };
+            let waits = self.shortest_wait.into_iter().chain([at.since(trigger)]);
+            self.shortest_wait = waits.min();
+        }
         if matches!(rule.timing, Timing::NotFor(limit) if at >= open.latest_trigger + limit.into())
         {
             return;
@@ -368,6 +379,7 @@ impl AgentMonitor {
         Standing {
             failure: self.failure,
             slowest: self.slowest,
+            shortest_wait: self.shortest_wait,
             is_triggered: self.first_trigger.is_some(),
             has_passed_deadline,
             is_excused: self.is_excused,

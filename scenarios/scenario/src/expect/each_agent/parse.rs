@@ -465,6 +465,20 @@ impl_keyword!(
 );
 
 impl EachAgentForm {
+    /// The trigger, if it is a time.
+    pub(crate) fn trigger_time(&self) -> Slot<StartTime> {
+        match self.after.valid().map(|after| (after, &after.value.source)) {
+            Some((after, Source::Time(time))) => Slot::Valid(after.with_value(time.clone())),
+            _ => Slot::Absent,
+        }
+    }
+
+    pub(crate) fn set_trigger_time(&mut self, time: Slot<StartTime>) {
+        if let (Slot::Valid(after), Some(time)) = (&mut self.after, time.value()) {
+            after.value.source = Source::Time(time);
+        }
+    }
+
     /// Validates the keys against each other and against the timeline.
     pub(crate) fn validate(
         self,

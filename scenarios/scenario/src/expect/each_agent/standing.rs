@@ -45,6 +45,7 @@ pub struct Standing {
     /// Whether a required reaction is overdue.
     pub(super) is_missing: bool,
     pub(super) slowest: Option<Micros>,
+    pub(super) shortest_wait: Option<Micros>,
     /// Whether any trigger counts.
     pub(super) is_triggered: bool,
     /// Whether the deadline of such a trigger has passed.
@@ -69,6 +70,11 @@ impl Standing {
             failure: failure.or(other.failure),
             is_missing: self.is_missing || other.is_missing,
             slowest: self.slowest.max(other.slowest),
+            shortest_wait: self
+                .shortest_wait
+                .into_iter()
+                .chain(other.shortest_wait)
+                .min(),
             is_triggered: self.is_triggered || other.is_triggered,
             has_passed_deadline: self.has_passed_deadline || other.has_passed_deadline,
             next_deadline: self.next_deadline.max(other.next_deadline),
@@ -83,10 +89,15 @@ impl Standing {
         self,
         rule: &EachAgent,
         observation: Observation,
-        name: impl FnOnce() -> AgentName,
+        name: impl Fn() -> AgentName,
         sum: &mut Reactions,
     ) {
-        sum.slowest = sum.slowest.max(self.slowest);
+        if let Some(time) = self.slowest {
+            sum.record_reaction(time, &name);
+        }
+        if let Some(time) = self.shortest_wait {
+            sum.record_wait(time, &name);
+        }
         if observation.is_finished {
             sum.late_triggers += self.late_triggers;
         }

@@ -1,8 +1,9 @@
 //! Turns a finding about a series into an evaluation and its sentences.
 //!
-//! A stored `Quantity` has no unit for bytes or for a plain number. So the evaluation stores
-//! the nearest unit for programs, and its caption has the words for people.
+//! An evaluation's `figure` keeps the units that programs know, which include none for bytes or a
+//! plain number. Its measured value has the real unit, and its caption the words for people.
 
+use results::MeasuredValue;
 use results::run::{
     Doubt, Growth, INFINITE_VALUE, MetricLimit, MetricReads, MetricValue, ObservedTarget,
 };
@@ -44,6 +45,8 @@ pub(super) struct Context<'a> {
 
 /// A value with its limit, for programs and for people.
 struct Measured {
+    /// The value and the limit in their real unit.
+    typed: (Quantity, Quantity),
     figure: Quantity,
     bound: Bound,
     value: String,
@@ -170,6 +173,7 @@ impl Context<'_> {
 
         let (figure, stored_limit) = unit.pair(extreme.value, limit);
         Measured {
+            typed: (unit.typed(extreme.value), unit.typed(limit)),
             figure,
             bound: self.metric.bound_of(stored_limit),
             failure: format!(
@@ -204,6 +208,10 @@ impl Context<'_> {
             }
         };
         Measured {
+            typed: match growth.share() {
+                Some(_) => (figure, stored_limit),
+                None => (unit.typed(growth.after), unit.typed(growth.allowed(limit))),
+            },
             figure,
             bound: Bound::AtMost(stored_limit),
             value,
@@ -243,6 +251,8 @@ impl Context<'_> {
         place.extend(hint.map(|hint| format!("; {hint}")));
 
         let first_violation = reads.violations.map(|it| whole_seconds(it.first_at));
+        let (value, limit) = measured.typed;
+        let name = self.expectation.short_name();
         let evaluation = Evaluation {
             text: self.expectation.text(),
             verdict,
@@ -251,6 +261,7 @@ impl Context<'_> {
             bound: measured.bound,
             place,
             broke: ViolationDetails::new(first_violation, (Vec::new(), 0)),
+            measured: Some(MeasuredValue::new(name, value, self.metric.bound_of(limit))),
         };
         let unit = self.metric.unit(reads.is_rate);
         MetricOutcome {
@@ -271,6 +282,7 @@ impl Context<'_> {
             bound: self.metric.bound(),
             place,
             broke: None,
+            measured: None,
         };
         MetricOutcome {
             caption: self.caption(&evaluation, self.metric.unit(false), None),
@@ -447,6 +459,16 @@ fn whole_seconds(time: Micros) -> Micros {
 }
 
 impl Unit {
+    fn typed(self, value: f64) -> Quantity {
+        if self.is_rate {
+            Quantity::PerSecond(value)
+        } else if self.is_bytes {
+            Quantity::Bytes(value)
+        } else {
+            Quantity::Number(value)
+        }
+    }
+
     /// A value and its limit in one stored unit, which represents both exactly.
     fn pair(self, value: f64, limit: f64) -> (Quantity, Quantity) {
         let is_count = |it: f64| it.fract() == 0.0 && (0.0..=EXACT_INTEGER_MAX).contains(&it);

@@ -52,6 +52,9 @@ pub(crate) struct StepEdge {
 pub(crate) enum Edge {
     Start,
     End,
+    /// The first whole second after the start. It stands in for the end of a command, and cannot be
+    /// written.
+    EarliestEnd,
 }
 
 impl Anchor {
@@ -121,6 +124,17 @@ impl<T> TimePoint<T> {
         }
     }
 
+    /// Makes a time that names the end of a command resolvable before the run.
+    pub(crate) fn assume_earliest_end(&mut self) {
+        if let Self::Relative(Relative {
+            anchor: Anchor::Step(step),
+            ..
+        }) = self
+        {
+            step.edge = Edge::EarliestEnd;
+        }
+    }
+
     /// The offset of a time that counts back from the end of the run.
     pub(crate) fn before_end_of_run(&self) -> Option<Duration> {
         match self {
@@ -138,7 +152,9 @@ impl<T: FromToml> FromToml for TimePoint<T> {
         match node.value {
             DeValue::String(text)
                 if let Some(offset) = text.strip_prefix('-').map(str::trim)
-                    && read_duration(offset).is_ok() =>
+                    && read_duration(offset).is_ok()
+                    // The run's own duration cannot count back from its end.
+                    && node.path != "duration" =>
             {
                 let message = format!("`{}` is before the start of the run", sanitize(text));
                 let fix = format!("\"end - {offset}\" to count back from the end of the run");

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use crate::format::form::leaf::{Count, DURATION_MAX, Positive, read_duration};
+use crate::format::form::time::TimePoint;
 use crate::format::form::{Located, Reader, Slot};
 use crate::format::raw;
 use crate::format::validation::{Origin, PendingError, Suggestion, describe_invisible};
@@ -38,7 +39,12 @@ pub(super) fn apply_overrides(
             Ok(duration) if duration > DURATION_MAX => {
                 report_option(reader, DURATION, "is longer than 31 days".to_owned());
             }
-            Ok(duration) => raw.duration = from_option(DURATION, Positive(as_written(duration))),
+            Ok(duration) => {
+                raw.duration = from_option(
+                    DURATION,
+                    TimePoint::Absolute(Positive(as_written(duration))),
+                );
+            }
             Err(reason) => {
                 let reason = match describe_invisible(text) {
                     Some(character) => format!("it contains the invisible character {character}"),

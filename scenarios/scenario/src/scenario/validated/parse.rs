@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use crate::setup::recorded_header::parse_recorded_headers;
 use protocol::client::HttpClient;
 use results::RunInfo;
 
@@ -171,6 +172,7 @@ impl Scenario {
     fn read(text: &str, bytes_max: usize, spec: &RunSpec, reader: &mut Reader) -> Option<Self> {
         let scenario = syntax::with_tree(text, bytes_max, reader, |node, reader| {
             let mut raw = raw::Scenario::read(node, reader)?;
+            super::duration::resolve(&mut raw, reader);
             let counts = counts_of(&raw);
             let pace = spec.real_pace.then(|| RealPace::of(&raw)).flatten();
             let as_written = |time| pace.map_or(time, |pace| pace.as_written(time));
@@ -228,12 +230,12 @@ impl Scenario {
     /// Validates a parsed scenario. `counts` has the population sizes before `--agents` was
     /// applied.
     fn from_raw(raw: raw::Scenario, counts: &AgentCounts, reader: &mut Reader) -> Option<Self> {
-        let duration = raw.duration.valid().map(|at| at.with_value(at.value.0));
+        let duration = raw.fixed_duration();
         check_keys(&raw, reader);
         let schedule = Schedule::new(&raw.timeline, duration.as_ref(), reader);
         let warm_up = schedule.start_time(raw.warm_up, reader);
-        if let (Some(warm_up), Some(duration)) = (warm_up.valid(), raw.duration.valid())
-            && warm_up.value.0 >= duration.value.0
+        if let (Some(warm_up), Some(duration)) = (warm_up.valid(), &duration)
+            && warm_up.value.0 >= duration.value
         {
             // Point to `--duration` if it overrode the file.
             let location = match duration.origin {
@@ -243,7 +245,7 @@ impl Scenario {
             let message = format!(
                 "leaves nothing to evaluate: the warm-up is {}, the run {}",
                 duration_text(warm_up.value.0),
-                duration_text(duration.value.0)
+                duration_text(duration.value)
             );
             reader.report_at(&location, message, None);
         }
@@ -270,6 +272,7 @@ impl Scenario {
         }
         let expect = parse_expectations(raw.expect, &schedule, counts, reader);
         let checks = parse_checks(raw.check, reader);
+        let record_headers = parse_recorded_headers(raw.record_headers, reader);
         let listed = match (raw.invariants, raw.referees) {
             (listed, Slot::Absent) | (Slot::Absent, listed) => listed,
             (_, Slot::Valid(alias)) => {
@@ -293,6 +296,7 @@ impl Scenario {
             timeline: timeline?,
             expect: expect?,
             checks: checks?,
+            record_headers: record_headers?,
             referees: invariants.or(InvariantSet::Default)?,
             processes: Processes::default(),
             resolved_times: std::mem::take(&mut reader.resolved_times),
@@ -412,9 +416,9 @@ fn parse_steps(
             let fix = "a unique name; injections are counted by name";
             reader.report_at(action, message, Some(Suggestion::Write(fix.to_owned())));
         }
-        let times = schedule.times(index);
+
         match (
-            WrittenStep::from_raw(index, at.value, times, populations, reader),
+            WrittenStep::from_raw(index, at.value, schedule, populations, reader),
             &mut entries,
         ) {
             (Some(steps), Some(entries)) => entries.extend(steps),

@@ -1,5 +1,6 @@
 //! The condition that a timeline step waits for.
 
+use crate::timeline::command::AfterCommand;
 use protocol::endpoint::Endpoint;
 use protocol::label::Label as _;
 use protocol::outcome::Outcome;
@@ -11,10 +12,28 @@ use crate::format::form::leaf::Count;
 use crate::format::form::{choice, table};
 use crate::setup::share::Share;
 
+/// What a timeline step waits for.
+#[derive(Debug, Clone, PartialEq)]
+pub enum Condition {
+    /// The step's `once`.
+    Fleet(FleetCondition),
+    /// The step's `at`, if only the run can resolve it.
+    AfterCommand(AfterCommand),
+}
+
+impl Condition {
+    pub fn on_fleet(&self) -> Option<&FleetCondition> {
+        match self {
+            Self::Fleet(condition) => Some(condition),
+            Self::AfterCommand(_) => None,
+        }
+    }
+}
+
 choice! {
     /// The condition that a timeline step waits for.
     #[derive(Copy, PartialEq)]
-    pub enum Condition {
+    pub enum FleetCondition {
         words {}
         tables {
             /// A share of the agents is in a state.
@@ -56,7 +75,7 @@ table! {
     }
 }
 
-impl Condition {
+impl FleetCondition {
     /// Whether a fleet of `agents` with these gauges and counters meets the condition.
     pub fn is_met(
         &self,

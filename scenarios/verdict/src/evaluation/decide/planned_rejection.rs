@@ -41,7 +41,12 @@ fn measures(requirement: &Requirement<'_>, rejection: Outcome) -> bool {
             let has_counted_some = match requirement.evaluation.figure {
                 Some(Quantity::Count(count)) => count > 0,
                 Some(Quantity::Share(value) | Quantity::PerSecond(value)) => value > 0.0,
-                Some(Quantity::Micros(_) | Quantity::Ratio(_)) => true,
+                Some(
+                    Quantity::Micros(_)
+                    | Quantity::Ratio(_)
+                    | Quantity::Bytes(_)
+                    | Quantity::Number(_),
+                ) => true,
                 None => false,
             };
             let selected = other.outcomes();

@@ -3,8 +3,8 @@
 
 use protocol::endpoint::Endpoint;
 use results::diagnosis::Incident;
-use results::traffic::{Gauge, Origin};
-use results::{Details, Micros, Window};
+use results::traffic::Gauge;
+use results::{Micros, Window};
 
 use crate::evaluation::FinishedRun;
 use crate::evaluation::measure::requirements::Requirement;
@@ -22,7 +22,7 @@ pub(crate) enum FailureOrigin {
 
 impl FailureOrigin {
     pub(super) fn of(run: FinishedRun<'_>, requirements: &[Requirement<'_>]) -> Self {
-        if !are_all_injected(run.details) {
+        if !run.details.are_all_failures_injected() {
             Self::Unexplained
         } else if has_tested_recovery(run, requirements) {
             Self::Tested
@@ -67,18 +67,6 @@ fn has_tested_recovery(run: FinishedRun<'_>, requirements: &[Requirement<'_>]) -
     failures.all(is_tested)
 }
 
-/// Whether the scenario explains every failed request.
-fn are_all_injected(details: &Details) -> bool {
-    let mut failures = details
-        .incidents
-        .iter()
-        .filter(|incident| incident.failures() > 0)
-        .peekable();
-    details.omitted_incidents == 0
-        && failures.peek().is_some()
-        && failures.all(|incident| incident.origin == Origin::Injected)
-}
-
 /// Whether it would fail if the agents had not succeeded at `endpoint` after their failures,
 /// the last of which was at `last`.
 fn checks_recovery(
@@ -109,7 +97,7 @@ fn checks_recovery(
             outcome,
             limit: Limit::AtLeast(_),
             ..
-        } => outcome.is_success() && is_about_endpoint(*measured) && window.from >= last,
+        } => outcome.is_success() && measured.is_none_or(is_about_endpoint) && window.from >= last,
         Expected::Agents {
             state: Gauge::Healthy | Gauge::Converged,
             limit: Limit::AtLeast(_),

@@ -1,13 +1,15 @@
 //! Finds the incidents that the verdict may name beside a failed requirement.
 //!
 //! The diagnosis decides which incidents explain a failure. Any other incident is related only if
-//! it affected the requirement's agents while they were failing it.
+//! it affected enough of the requirement's agents while they were failing it.
 
 use std::time::Duration;
 
 use protocol::endpoint::Endpoint;
 use protocol::outcome::Outcome;
+use results::Verdict;
 use results::diagnosis::{Citation, Incident};
+use results::traffic::Origin;
 use results::traffic::Symptom;
 use results::{Micros, RunResult, Window};
 
@@ -74,13 +76,14 @@ pub(super) fn find(
         .filter(|_| deadline(&expectation.expected).is_none())
         .and_then(|cause| active_period(incidents[cause.position].incident, end));
     for (position, traced) in incidents.iter().enumerate() {
-        let is_concurrent = traced.is_active_during(failing, end)
-            && cause.is_none_or(|cause| traced.is_active_during(cause, end));
+        let is_concurrent = traced.is_active_during(failing)
+            && cause.is_none_or(|cause| traced.is_active_during(cause));
         if is_concurrent
             && !traced.incident.explains.contains(&requirement.index)
             && traced.affects(expectation, requirement)
             && traced.can_matter_to(expectation, requirement)
             && !traced.is_trigger_of(expectation)
+            && traced.is_large_enough(expectation, requirement)
         {
             related.push(RelatedIncident {
                 position,
@@ -90,6 +93,33 @@ pub(super) fn find(
         }
     }
     related
+}
+
+/// The target's own incident whose requests count against a requirement that a small fleet could
+/// not decide. Those are real, and must not be called random variation.
+pub(super) fn behind_undecided<'a>(
+    result: &RunResult,
+    requirement: &Requirement<'_>,
+    incidents: &[TracedIncident<'a>],
+) -> Option<&'a Incident> {
+    let evaluation = &requirement.evaluation;
+    let is_undecided = evaluation.verdict == Verdict::NoData && evaluation.figure.is_some();
+    let expectation = requirement
+        .measured_expectation()
+        .filter(|_| is_undecided)?;
+    let expected = &expectation.expected;
+    if matches!(expected, Expected::Peak { .. }) {
+        return None;
+    }
+
+    let counts = |traced: &&TracedIncident<'a>| {
+        let endpoints = &traced.incident.endpoints;
+        traced.incident.origin == Origin::Target
+            && expected.endpoint().is_none_or(|it| endpoints.contains(&it))
+            && traced.is_active_during(expected.window(result.run.window))
+            && traced.can_matter_to(expectation, requirement)
+    };
+    incidents.iter().find(counts).map(|traced| traced.incident)
 }
 
 /// The time in which the requirement was certainly being violated, or else all that it measures.
@@ -170,13 +200,55 @@ fn active_period(incident: &Incident, end: Micros) -> Option<Window> {
 }
 
 impl TracedIncident<'_> {
-    fn is_active_during(&self, period: Window, end: Micros) -> bool {
+    /// Whether its own requests fall into `period`.
+    fn is_active_during(&self, period: Window) -> bool {
         let overlaps = |other: &Window| other.from <= period.until && period.from <= other.until;
         // An incident that repeats has pauses.
         if self.incident.every_s.is_some() {
             return self.incident.windows().iter().any(overlaps);
         }
-        active_period(self.incident, end).is_some_and(|active| overlaps(&active))
+        let measured = self.incident.measured.as_ref();
+        measured.is_some_and(|it| {
+            overlaps(&Window {
+                from: it.first_us,
+                until: it.last_us,
+            })
+        })
+    }
+
+    /// Whether it can account for the size of the failure.
+    fn is_large_enough(&self, expectation: &Expectation, requirement: &Requirement<'_>) -> bool {
+        let Some(measured) = &self.incident.measured else {
+            return false;
+        };
+        let is_weighed = self.is_weighed_against(expectation, requirement);
+        let violators = requirement.evaluation.violator_count();
+        let is_wide = 2 * measured.agents.count >= violators.unwrap_or(measured.agents.of);
+        !is_weighed && (is_wide || measured.agents.is_lower_bound)
+    }
+
+    /// Whether the diagnosis has compared its requests with the failure, and would have cited it.
+    /// It cannot count an indirect effect, such as of slow responses or of another endpoint.
+    fn is_weighed_against(&self, expectation: &Expectation, requirement: &Requirement<'_>) -> bool {
+        let endpoints = &self.incident.endpoints;
+        let has_failures = self.incident.failures() > 0;
+        let is_direct = match &expectation.expected {
+            Expected::Latency { .. } => true,
+            Expected::Count { endpoint, .. } if is_too_low(&requirement.evaluation) => {
+                has_failures && endpoint.is_none_or(|it| endpoints.contains(&it))
+            }
+            Expected::Throughput { endpoint, .. } => has_failures && endpoints.contains(endpoint),
+            Expected::SyncDeficit { .. } => {
+                let is_periodic = |it: &Endpoint| matches!(it, Endpoint::Sync | Endpoint::CheckIn);
+                has_failures && endpoints.iter().any(is_periodic)
+            }
+            Expected::Count { .. }
+            | Expected::CountPerAgent { .. }
+            | Expected::Share { .. }
+            | Expected::Retries { .. } => has_failures,
+            _ => false,
+        };
+        is_direct && expectation.agent_version.is_none()
     }
 
     /// Whether its agents may be among those that failed.
@@ -201,6 +273,10 @@ impl TracedIncident<'_> {
             Symptom::Reconnect => false,
             Symptom::Slow { .. } | Symptom::NoResponse => true,
             Symptom::Document { .. } | Symptom::FailedCheck { .. } => !is_latency,
+            // Agents that succeeded again are not those that are missing at the end.
+            Symptom::Error { .. } if matches!(expectation.expected, Expected::Enrolled { .. }) => {
+                measured.agents.unrecovered > 0
+            }
             Symptom::Error { outcome, status } => {
                 let counted = expectation.expected.outcomes();
                 let is_wanted = is_too_low(&requirement.evaluation)

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use protocol::id::AgentVersion;
 use protocol::outcome::Outcome;
 use protocol::problem::ProblemCode;
+use results::population::{AffectedAgent, FailedOperations, HistoryEventKind};
 use results::population::{
     AgentHistory, AgentName, Fleet, HISTORIES_MAX, PopulationMetrics, Protocol, WorstAgents,
     visit_rankings,
@@ -33,7 +34,17 @@ pub(super) fn explain(
         .collect();
     scenario.explain_reactions(result, details, &mut evaluations);
     explain_failures(scenario, result, &mut details.cohorts, &mut evaluations);
-    explain_stalled_operations(scenario, &details.stalled_operations, &mut evaluations);
+    explain_operations(scenario, details, &mut evaluations);
+    let has_histories = evaluations.iter().any(|it| !it.histories().is_empty());
+    details.affected_agent.take_if(|_| has_histories);
+    if let Some(AffectedAgent { history, .. }) = &mut details.affected_agent
+        && history
+            .events
+            .iter()
+            .all(|it| it.kind != HistoryEventKind::Timeline)
+    {
+        *history = scenario.with_steps(history.clone(), result);
+    }
 
     scenario.copy_shared_cohorts(&mut details.cohorts);
     if result.shard.is_none() {
@@ -137,26 +148,30 @@ fn explain_failures(
     }
 }
 
-/// Adds to each failed expectation about operations whether those that stalled were offered.
-fn explain_stalled_operations(
-    scenario: &Scenario,
-    stalled: &[StalledOperations],
-    evaluations: &mut [&mut Evaluation],
-) {
+/// Adds to each failed expectation about operations how most of the others ended, and whether those
+/// that stalled were offered.
+fn explain_operations(scenario: &Scenario, details: &Details, evaluations: &mut [&mut Evaluation]) {
     for (expectation, evaluation) in scenario.expect.iter().zip(evaluations) {
-        let is_selected = |operations: &&StalledOperations| {
+        let is_stalled = |operations: &&StalledOperations| {
             expectation.includes(&operations.population)
                 && match &expectation.expected {
                     Expected::Operations { kind, .. } => kind.as_str() == operations.kind,
                     other => matches!(other, Expected::Results { .. }),
                 }
         };
-        let causes: Vec<_> = stalled
+        let is_failed = |operations: &&FailedOperations| {
+            (expectation.population.is_none() || expectation.population == operations.population)
+                && matches!(&expectation.expected, Expected::Operations { kind, .. } if kind.as_str() == operations.kind)
+        };
+        let failed = details
+            .node_effects
+            .failed_operations
             .iter()
-            .filter(is_selected)
-            .take(2)
-            .map(ToString::to_string)
-            .collect();
+            .filter(is_failed);
+        let failed = failed.max_by_key(|it| it.count).map(ToString::to_string);
+        let stalled = details.stalled_operations.iter().filter(is_stalled);
+        let causes = failed.into_iter().chain(stalled.map(ToString::to_string));
+        let causes: Vec<_> = causes.take(2).collect();
         if !causes.is_empty() {
             evaluation.broke = evaluation
                 .broke

@@ -160,13 +160,12 @@ impl<'a> FailedChecks<'a> {
         let is_counted = |topic: &Topic| match (&expectation.expected, topic) {
             (Expected::Latency { .. }, Topic::OverLimit(index)) => *index == requirement.index,
             (
-                Expected::Count { endpoint, .. } | Expected::Retries { endpoint, .. },
+                Expected::Count { endpoint, .. }
+                | Expected::Share { endpoint, .. }
+                | Expected::Retries { endpoint, .. },
                 Topic::Failed(failed, _),
             ) => endpoint.is_none_or(|only| only == *failed),
-            (
-                Expected::Share { endpoint, .. } | Expected::Throughput { endpoint, .. },
-                Topic::Failed(failed, _),
-            ) => endpoint == failed,
+            (Expected::Throughput { endpoint, .. }, Topic::Failed(failed, _)) => endpoint == failed,
             _ => false,
         };
         let counted = self.pool.select(is_counted);

@@ -1,5 +1,8 @@
 //! Measures the expectations and the checks of a scenario.
 
+use std::collections::BTreeMap;
+
+use results::MeasuredValue;
 use results::diagnosis::{FailedExpectation, Measure};
 use results::{Details, Evaluation, Micros, Quantity, RunResult, Verdict, Window};
 
@@ -88,7 +91,13 @@ impl<'a> Requirement<'a> {
     ) -> Vec<Self> {
         let mut requirements = Vec::new();
         for (index, check) in (scenario.expect.len()..).zip(&scenario.checks) {
-            let evaluation = check.evaluate(details.checks.get(&check.name));
+            let mut evaluation = check.evaluate(details.checks.get(&check.name));
+            evaluation.measured = evaluation.figure.map(|value| MeasuredValue {
+                worst_agent: evaluation
+                    .violation()
+                    .and_then(|it| it.agents().first().cloned()),
+                ..MeasuredValue::new(check.name.clone(), value, evaluation.bound)
+            });
             let mut requirement = Self {
                 may_be_empty: check.allow_empty,
                 ..Self::new(index, Subject::Check(check), evaluation)
@@ -165,6 +174,26 @@ impl<'a> Requirement<'a> {
                 population: None,
                 violators: Vec::new(),
             }),
+        }
+    }
+}
+
+/// Numbers the measured values whose names would be equal. Those of expectations without data are
+/// counted too, so that a name means the same in every run of a scenario.
+pub(super) fn make_names_unique(requirements: &mut [Requirement<'_>]) {
+    let mut counts = BTreeMap::<String, u64>::new();
+    for requirement in requirements {
+        let name = match requirement.subject {
+            Subject::Expectation(expectation) => expectation.short_name(),
+            Subject::Check(check) => check.name.clone(),
+        };
+        let count = counts.entry(name).or_default();
+        *count += 1;
+
+        let evaluation = &mut requirement.evaluation;
+        evaluation.measured.take_if(|_| evaluation.figure.is_none());
+        if let (Some(measured), 2..) = (&mut evaluation.measured, *count) {
+            measured.name += &format!(" #{count}");
         }
     }
 }
@@ -252,6 +281,9 @@ impl<'a, 'r> Meter<'a, 'r> {
         }
 
         let is_short = scenario.excuse_slow_tempo(expectation, &self.evidence, &mut evaluation);
+        let reactions = self.details.reactions_of(index);
+        evaluation.measured =
+            reactions.and_then(|it| expectation.measured_reaction(it, &evaluation));
         Some(Requirement {
             exemption: is_short.then_some(Exemption::ShortOfTime),
             ..Requirement::new(index, Subject::Expectation(expectation), evaluation)
@@ -300,6 +332,7 @@ impl<'a, 'r> Meter<'a, 'r> {
         let worst = expectation.find_worst_repetition(evaluate);
         let repetition = worst.map(|(repetition, _)| repetition);
         let measured = repetition.as_ref().unwrap_or(expectation);
+        evaluation.measured = measured.measured_value(&evidence, &evaluation);
         Requirement {
             agents: measured.agent_count(&evidence, &evaluation),
             repetition,

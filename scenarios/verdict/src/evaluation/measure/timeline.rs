@@ -3,8 +3,11 @@
 use std::collections::BTreeMap;
 
 use protocol::endpoint::Endpoint;
+use results::run::CommandRun;
 use results::run::{Step, StepOutcome, StepStatus};
 use results::{Details, Micros, RunResult, Window};
+use scenario::expect::from_start;
+use scenario::timeline::AfterCommand;
 
 use scenario::Scenario;
 use scenario::fault::{Audit, FaultRule};
@@ -36,6 +39,16 @@ pub(crate) enum StepFailure {
     },
     /// Its `once` condition was never met.
     NeverReached,
+    Command(Box<CommandRun>, CommandFailure),
+}
+
+#[derive(Debug)]
+pub(crate) enum CommandFailure {
+    Failed,
+    /// The end of the run stopped it, although a time counts from its end.
+    NeverFinished,
+    /// It ended so late that this time is not within the run.
+    TooLate(AfterCommand),
 }
 
 /// The most likely reason why a fault never triggered.
@@ -45,6 +58,8 @@ pub(crate) enum NoTrigger {
     NeverActive(String),
     /// With the name of the other fault.
     HiddenBy(String),
+    /// It ended before the first request of the run. With the time that a node needs to boot.
+    BeforeBoot(String),
     /// No request went to the only endpoint that it affects.
     UnusedEndpoint(Endpoint),
     Random,
@@ -175,6 +190,17 @@ fn step_failure(
     result: &RunResult,
     audit: &Audit,
 ) -> Option<StepFailure> {
+    if let StepStatus::Done(outcome) = &step.became
+        && let Some(command) = &outcome.command
+    {
+        let failure = command_failure(scenario, command)?;
+        return Some(StepFailure::Command(command.clone(), failure));
+    }
+    // The command's own step says why this one was not reached.
+    if step.became == StepStatus::ToCome && entry.awaited_command().is_some() {
+        return None;
+    }
+
     // Rejected control calls and agents that are not there yet leave part of the fleet untested.
     let is_partial = (result.run.portal.is_some()
         || matches!(entry.action, Action::Crash { .. } | Action::Revoke { .. }))
@@ -197,6 +223,21 @@ fn step_failure(
     })
 }
 
+fn command_failure(scenario: &Scenario, command: &CommandRun) -> Option<CommandFailure> {
+    if command.has_failed() {
+        return Some(CommandFailure::Failed);
+    }
+    let times = scenario.times_after_commands();
+    let latest = times
+        .filter(|it| it.step == command.name)
+        .max_by_key(|it| it.delay)?;
+    match command.end() {
+        None => Some(CommandFailure::NeverFinished),
+        Some(end) => (end + latest.delay >= scenario.duration)
+            .then(|| CommandFailure::TooLate(latest.clone())),
+    }
+}
+
 fn no_trigger_cause(
     scenario: &Scenario,
     rule: &FaultRule,
@@ -207,6 +248,8 @@ fn no_trigger_cause(
         NoTrigger::NeverActive(reason.clone())
     } else if let Some(other) = audit.hidden_by.get(&rule.name) {
         NoTrigger::HiddenBy(other.clone())
+    } else if ends_before_first_request(scenario, rule, result) {
+        NoTrigger::BeforeBoot(scenario.boot_time_text())
     } else if let Some(endpoint) = unused_endpoint(scenario, rule, result) {
         NoTrigger::UnusedEndpoint(endpoint)
     } else if rule.may_never_trigger(scenario.agents()) {
@@ -214,6 +257,16 @@ fn no_trigger_cause(
     } else {
         NoTrigger::NothingToChange
     }
+}
+
+fn ends_before_first_request(scenario: &Scenario, rule: &FaultRule, result: &RunResult) -> bool {
+    let periods = scenario.fault_periods(result).into_iter();
+    let ends = periods
+        .filter(|it| it.name == rule.name)
+        .map(|it| it.window.until);
+    ends.max().is_some_and(|end| {
+        end < result.run.window.until && result.series.started_during(from_start(end)) == 0
+    })
 }
 
 /// The only endpoint that the rule affects, if no request went there while it was active.

@@ -1,8 +1,10 @@
 //! Words a failed requirement for the last lines: what was measured, and then why.
 
+use results::Evaluation;
 use results::diagnosis::Incident;
 use results::traffic::{Origin, Symptom};
 use results::{Micros, grouped};
+use scenario::expect::Expected;
 
 use crate::evaluation::FinishedRun;
 use crate::evaluation::decide::failure::Failure;
@@ -23,6 +25,11 @@ pub(super) fn alternatives(
     let duty = duty.filter(|_| !is_unplanned);
     let title = requirement.expectation().and_then(Expectation::shown_title);
 
+    // No incident or agent is to blame then.
+    if let Some(reason) = impossibility(run, requirement).filter(|_| is_last_line) {
+        return vec![format!("{measured}; it cannot pass, because {reason}")];
+    }
+
     let mut beginnings = Vec::new();
     match (duty, title) {
         (Some(duty), _) => beginnings.push(format!("{duty}; {measured}")),
@@ -31,13 +38,15 @@ pub(super) fn alternatives(
     }
     beginnings.push(measured);
 
+    let worst = worst_clause(&requirement.evaluation);
     let mut with_incident = incident_endings(run, failure);
+    with_incident.iter_mut().for_each(|it| it.push_str(&worst));
     let mut without_incident = detail_endings(requirement);
     if is_unplanned && is_last_line {
         // A CI log may show only this line, so it is better too long than without the incident.
         without_incident.clear();
-    } else if duty.is_some() && failure.cause.is_none() {
-        // The duty says more than a fault that the scenario merely had at the same time.
+    } else if (duty.is_some() || names_failed_step(requirement)) && failure.cause.is_none() {
+        // These say more than a fault that the scenario merely had at the same time.
         with_incident.clear();
     }
 
@@ -54,6 +63,38 @@ pub(super) fn alternatives(
         alternatives.extend(combinations.into_iter().map(|(_, text)| text));
     }
     alternatives
+}
+
+/// Whether the agents themselves have said why their operations did not succeed.
+fn names_failed_step(requirement: &Requirement<'_>) -> bool {
+    let expected = requirement.expectation().map(|it| &it.expected);
+    matches!(expected, Some(Expected::Operations { .. }))
+        && requirement.evaluation.cause().is_some()
+}
+
+/// Why no agent could have met the expectation. An external target may do what no step does.
+fn impossibility(run: FinishedRun<'_>, requirement: &Requirement<'_>) -> Option<String> {
+    let expectation = requirement.expectation()?;
+    match run.result.run.portal {
+        // The cause of a failed `updated` says the same, and which versions the agents run.
+        _ if matches!(expectation.expected, Expected::Updated { .. }) => None,
+        None => run.scenario.impossibility(expectation),
+        Some(_) => run.scenario.unmeetable_deadline(expectation),
+    }
+}
+
+/// Such as `; the slowest took 4 min 40 s (nodes-7)`, or `; worst: nodes-7`. It may be empty.
+fn worst_clause(evaluation: &Evaluation) -> String {
+    let Some(measured) = &evaluation.measured else {
+        return String::new();
+    };
+    let agent = measured.worst_agent.as_ref().map(|it| &it.node);
+    match (&measured.text, agent) {
+        (Some(text), Some(agent)) => format!("; {text} ({agent})"),
+        (Some(text), None) => format!("; {text}"),
+        (None, Some(agent)) => format!("; worst: {agent}"),
+        (None, None) => String::new(),
+    }
 }
 
 /// What was measured, and what was expected.
@@ -110,12 +151,7 @@ fn incident_endings(run: FinishedRun<'_>, failure: Failure<'_>) -> Vec<String> {
         };
     };
     let incident = &incidents[meanwhile.position];
-    let endpoints: Vec<_> = incident.endpoints.iter().map(ToString::to_string).collect();
-    let brief = format!(
-        "; meanwhile: {} on {}",
-        symptom(incident),
-        endpoints.join(" and ")
-    );
+    let brief = format!("; meanwhile: {}", symptom_and_endpoints(incident));
     let whole = format!("{brief}{}{}", affected_agents(incident), origin(incident));
     let mut endings: Vec<_> = causes.iter().map(|it| format!("{it}{whole}")).collect();
     endings.extend([whole, brief]);
@@ -135,13 +171,22 @@ fn detail_endings(requirement: &Requirement<'_>) -> Vec<String> {
     let violation = evaluation.time_and_agents();
     let violation = violation.map(|when| format!(", violated {when}"));
 
+    let worst = worst_clause(evaluation);
+    // A list of all violators makes the name of the worst one redundant, but not its time.
+    let names_all = evaluation.naming_few().violator_count().is_some();
+    let has_time = evaluation
+        .measured
+        .as_ref()
+        .is_some_and(|it| it.text.is_some());
+    let after_violation = if names_all && !has_time { "" } else { &worst };
+
     let mut endings = Vec::new();
     if let (Some(violation), Some(cause)) = (&violation, cause) {
-        endings.push(format!("{violation}; {cause}"));
+        endings.push(format!("{violation}; {cause}{after_violation}"));
     }
-    endings.extend(cause.map(|cause| format!(": {cause}")));
-    endings.extend(violation);
-    endings.push(String::new());
+    endings.extend(cause.map(|cause| format!(": {cause}{worst}")));
+    endings.extend(violation.map(|violation| format!("{violation}{after_violation}")));
+    endings.push(worst.clone());
     endings
 }
 
@@ -155,6 +200,21 @@ fn brief_citation(incident: &Incident) -> String {
             format!(" from {}", second.format_elapsed())
         });
     format!("{}{start}{}", symptom(incident), origin(incident))
+}
+
+/// Such as `HTTP 503 on sync for 1 of 5 agents`.
+pub(crate) fn brief_incident(incident: &Incident) -> String {
+    format!(
+        "{}{}{}",
+        symptom_and_endpoints(incident),
+        affected_agents(incident),
+        origin(incident)
+    )
+}
+
+fn symptom_and_endpoints(incident: &Incident) -> String {
+    let endpoints: Vec<_> = incident.endpoints.iter().map(ToString::to_string).collect();
+    format!("{} on {}", symptom(incident), endpoints.join(" and "))
 }
 
 /// Such as `HTTP 502` or `slow responses`.
@@ -181,10 +241,12 @@ fn affected_agents(incident: &Incident) -> String {
     }
 }
 
-fn origin(incident: &Incident) -> &'static str {
-    match incident.origin {
-        Origin::Target => "",
-        Origin::Injected => " (injected)",
-        Origin::Generator => " (caused by the generator)",
+/// Who caused it, or the command that it met. It starts with a space, unless it is empty.
+fn origin(incident: &Incident) -> String {
+    match (incident.origin, &incident.command) {
+        (Origin::Target, None) => String::new(),
+        (Origin::Target, Some(command)) => format!(" {command}"),
+        (Origin::Injected, _) => " (injected)".to_owned(),
+        (Origin::Generator, _) => " (caused by the generator)".to_owned(),
     }
 }

@@ -1,6 +1,8 @@
 //! Words each problem in its long form, for the reason, and in its short forms, for the last lines.
 
+use crate::evaluation::measure::timeline::CommandFailure;
 use results::invariant::{self, InvariantReport};
+use results::run::CommandRun;
 use results::run::CpuPressure;
 use results::{Wording, grouped, pluralize, summary};
 
@@ -199,6 +201,7 @@ fn describe_step(step: &str, failure: &StepFailure) -> String {
             "the run ended before a timeline step had finished: {step}; move it earlier, or run longer"
         ),
         StepFailure::Rejected(execution) => format!("timeline: {step}: {execution}"),
+        StepFailure::Command(command, failure) => describe_command(command, failure),
         StepFailure::NoTargets => describe_empty_step(step),
         StepFailure::NeverTriggered { cause, .. } => {
             format!("a fault never triggered: {step}: {}", no_trigger(cause))
@@ -209,12 +212,29 @@ fn describe_step(step: &str, failure: &StepFailure) -> String {
     }
 }
 
+fn describe_command(command: &CommandRun, failure: &CommandFailure) -> String {
+    let name = &command.name;
+    match failure {
+        CommandFailure::Failed => command.describe_failure().unwrap_or_default(),
+        CommandFailure::NeverFinished => format!(
+            "command `{name}` never finished, so `{name}.end` was not reached; run longer with --duration"
+        ),
+        CommandFailure::TooLate(time) => format!(
+            "command `{name}` took until {}, so the run ended before `{time}`; run longer with --duration",
+            command.window.until.format_elapsed()
+        ),
+    }
+}
+
 fn no_trigger(cause: &NoTrigger) -> String {
     match cause {
         NoTrigger::NeverActive(reason) => format!("{reason}; start it earlier, or end it later"),
         NoTrigger::HiddenBy(other) => {
             format!("fault `{other}` hides it; separate them by time, node or endpoint")
         }
+        NoTrigger::BeforeBoot(boot_time) => format!(
+            "it ended before the first request; nodes boot for {boot_time}, so make it last longer, or lower `node.boot_time`"
+        ),
         NoTrigger::UnusedEndpoint(endpoint) => {
             format!("no agent sent a request to `{endpoint}` while it was active; change its time")
         }

@@ -63,7 +63,7 @@ fn clause(run: FinishedRun<'_>, qualification: &Qualification<'_>) -> String {
         Qualification::NoDocument => "no agent received a document".to_owned(),
         Qualification::UncheckedContent => "not all content was checked (see the notes)".to_owned(),
 
-        Qualification::Failures(failures, _) => describe_failures(failures),
+        Qualification::Failures(failures, _) => describe_failures(run, failures),
         Qualification::StillFailing { agents } => format!(
             "{} of {} agents were still failing at the end",
             grouped(*agents),
@@ -131,7 +131,13 @@ fn list(invariants: &[Invariant]) -> String {
     names.join(", ")
 }
 
-fn describe_failures(failures: &Failures) -> String {
+fn describe_failures(run: FinishedRun<'_>, failures: &Failures) -> String {
+    // The shares of the expectations leave the warm-up out.
+    let period = if results::requests::has_warm_up(run.result) {
+        ", counting the warm-up"
+    } else {
+        ""
+    };
     match failures {
         Failures::Requests {
             endpoints,
@@ -144,11 +150,14 @@ fn describe_failures(failures: &Failures) -> String {
                 counts.push(format!("{errors} of {requests} {}", row.endpoint));
             }
             format!(
-                "{} requests failed (most often {most_frequent})",
+                "{} requests failed (most often {most_frequent}){period}",
                 counts.join(", ")
             )
         }
-        Failures::Time(share) => format!("agents were failing {:.0} % of the time", 100.0 * share),
+        Failures::Time(share) => format!(
+            "agents were failing {:.0} % of the time{period}",
+            100.0 * share
+        ),
     }
 }
 

@@ -124,6 +124,18 @@ impl Tracker {
         self.agents[index] = self.populations.contains(population).then_some(agent);
     }
 
+    /// Continues with a rule whose times, which are still to come, have moved.
+    pub(super) fn move_times(&mut self, rule: &EachAgent) {
+        if let Trigger::Time(time) = rule.trigger
+            && rule.trigger != self.rule.trigger
+        {
+            for agent in self.agents.iter_mut().flatten() {
+                agent.scheduled = Some(time.into());
+            }
+        }
+        self.rule = rule.clone();
+    }
+
     /// Passes an event to the agent's watches, after any trigger that came before it.
     fn record(&mut self, event: AgentEvent, update: impl Fn(&mut Watch, &EachAgent)) {
         if let Some(Some(agent)) = self.agents.get_mut(event.index) {

@@ -1,5 +1,5 @@
-# Leads an agent's process group, and ends it once standard input has a line (at once) or closes (gracefully). The input also
-# closes if loadgen is killed. $1 is an entry of the agent's environment, which finds processes that left the group.
+# Leads a process group, and ends it once standard input has a line (at once) or closes (gracefully). The input also
+# closes if loadgen is killed. $1 is an entry of the group's environment, which finds processes that left the group.
 trap '' HUP INT TERM
 marker=$1
 marked() { grep -lzxF -e "$marker" /proc/[0-9]*/environ | cut -d/ -f3; }
