@@ -1,5 +1,6 @@
 //! Parses `/etc/hosts` and `/etc/resolv.conf`. As in glibc, an invalid line or word is skipped and
-//! affects nothing else.
+//! affects nothing else. The crate `resolv-conf` is stricter than glibc: it drops a name server
+//! whose interface has a hyphen in its name.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::{fs, io};
@@ -15,10 +16,7 @@ const NDOTS_MAX: usize = 15;
 pub(super) fn read(path: &str) -> io::Result<String> {
     use io::ErrorKind::{IsADirectory, NotADirectory, NotFound, PermissionDenied};
     match fs::read(path) {
-        Ok(bytes) => Ok(encoding_rs::UTF_8
-            .decode_with_bom_removal(&bytes)
-            .0
-            .into_owned()),
+        Ok(bytes) => Ok(String::from_utf8_lossy(&bytes).into_owned()),
         Err(error) => match error.kind() {
             NotFound | PermissionDenied | IsADirectory | NotADirectory => Ok(String::new()),
             kind => Err(io::Error::new(kind, format!("cannot read {path}: {error}"))),
@@ -26,16 +24,27 @@ pub(super) fn read(path: &str) -> io::Result<String> {
     }
 }
 
+/// The first word and the other words of each line, without comments.
+fn entries<'a>(
+    text: &'a str,
+    comment: &'a [char],
+) -> impl Iterator<Item = (&'a str, impl Iterator<Item = &'a str>)> {
+    let lines = text.trim_start_matches('\u{feff}').lines();
+    lines.filter_map(move |line| {
+        let mut words = line.split(comment).next()?.split_ascii_whitespace();
+        Some((words.next()?, words))
+    })
+}
+
 /// The addresses of `name` in a hosts file, IPv4 first.
 pub(super) fn host_addresses(hosts: &str, name: &str) -> Vec<IpAddr> {
     let name = name.trim_end_matches('.');
-    let address_in = |line: &str| {
-        let mut words = line.split('#').next()?.split_ascii_whitespace();
-        let address = words.next()?;
-        let is_listed = words.any(|it| it.trim_end_matches('.').eq_ignore_ascii_case(name));
-        is_listed.then(|| address.parse().ok())?
-    };
-    let mut addresses: Vec<IpAddr> = hosts.lines().filter_map(address_in).collect();
+    let mut addresses: Vec<IpAddr> = entries(hosts, &['#'])
+        .filter_map(|(address, mut names)| {
+            let is_listed = names.any(|it| it.trim_end_matches('.').eq_ignore_ascii_case(name));
+            is_listed.then(|| address.parse().ok())?
+        })
+        .collect();
     addresses.sort_by_key(IpAddr::is_ipv6);
     addresses
 }
@@ -57,30 +66,47 @@ pub(super) struct ResolvConf {
 impl ResolvConf {
     /// The domain of `hostname` is the default search list.
     pub(super) fn parse(text: &str, hostname: &str) -> Self {
-        let (conf, _invalid_lines) = resolv_conf::Config::parse_with_errors(text.as_bytes());
-
-        // The DNS client cannot use the zone of an IPv6 address.
-        let addresses = conf.nameservers.iter().map(IpAddr::from);
-        let mut servers: Vec<_> = addresses.map(|ip| SocketAddr::new(ip, PORT)).collect();
-        if servers.is_empty() {
-            servers.push((Ipv4Addr::LOCALHOST, PORT).into());
-        }
-
-        let search = if conf.get_search().is_some() || conf.get_domain().is_some() {
-            domains(conf.get_last_search_or_domain().map(String::as_str))
-        } else {
-            let domain = hostname.trim().split_once('.').map(|(_, domain)| domain);
-            domains(domain.into_iter())
+        let domain = hostname.trim().split_once('.').map(|(_, domain)| domain);
+        let mut conf = Self {
+            servers: Vec::new(),
+            search: domains(domain.into_iter()),
+            ndots: 1,
+            no_tld_query: false,
+            no_aaaa: false,
+            edns0: false,
+            use_tcp: false,
         };
+        for (keyword, mut words) in entries(text, &['#', ';']) {
+            match keyword {
+                "nameserver" => {
+                    // The DNS client cannot use the zone of an IPv6 address.
+                    let address = words.next().and_then(|it| it.split('%').next());
+                    let address = address.and_then(|it| it.parse().ok());
+                    conf.servers
+                        .extend(address.map(|ip| SocketAddr::new(ip, PORT)));
+                }
+                "domain" => conf.search = domains(words.take(1)),
+                "search" => conf.search = domains(words),
+                "options" => words.for_each(|option| conf.set(option)),
+                _ => {}
+            }
+        }
+        if conf.servers.is_empty() {
+            conf.servers.push((Ipv4Addr::LOCALHOST, PORT).into());
+        }
+        conf
+    }
 
-        Self {
-            servers,
-            search,
-            ndots: (conf.ndots as usize).min(NDOTS_MAX),
-            no_tld_query: conf.no_tld_query,
-            no_aaaa: conf.no_aaaa,
-            edns0: conf.edns0,
-            use_tcp: conf.use_vc,
+    fn set(&mut self, option: &str) {
+        match option {
+            "no-aaaa" => self.no_aaaa = true,
+            "edns0" => self.edns0 = true,
+            "use-vc" => self.use_tcp = true,
+            "no-tld-query" | "no_tld_query" => self.no_tld_query = true,
+            _ => {
+                let ndots = option.strip_prefix("ndots:").and_then(|it| it.parse().ok());
+                self.ndots = ndots.unwrap_or(self.ndots).min(NDOTS_MAX);
+            }
         }
     }
 
