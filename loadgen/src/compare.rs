@@ -63,7 +63,6 @@ pub(crate) struct Options {
 enum Format {
     #[default]
     Text,
-    #[value(alias = "md")]
     Markdown,
 }
 

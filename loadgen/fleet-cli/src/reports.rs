@@ -34,7 +34,6 @@ pub(crate) enum Junit {
 pub enum Format {
     Html,
     Junit,
-    #[value(alias = "md")]
     Markdown,
     Csv,
     Har,

@@ -474,7 +474,6 @@ Examples:
 #[derive(Debug, Subcommand)]
 pub(super) enum FaultCommand {
     /// List the fault rules and their injection counts.
-    #[command(alias = "ls")]
     List {
         #[command(flatten)]
         lab: LabOptions,
@@ -485,7 +484,7 @@ pub(super) enum FaultCommand {
     /// Add a fault rule, replacing any with the same name.
     Add(AddFault),
     /// Remove one fault rule, or all.
-    #[command(aliases = ["remove", "rm", "delete"])]
+    #[command(visible_alias = "remove")]
     Clear {
         /// The rule's name or number [default: all rules].
         // The name becomes part of a URL, so special characters are rejected.
@@ -515,10 +514,15 @@ pub(super) struct AddFault {
     #[arg(long, value_name = "WHEN")]
     pub when: Vec<String>,
     /// Maximum number of injections per agent.
-    #[arg(long, alias = "count", value_name = "N")]
+    #[arg(long, value_name = "N")]
     pub times: Option<u64>,
     /// Duration, such as 30s or 2m, or until_cleared.
-    #[arg(long, aliases = ["duration", "for", "ttl"], value_name = "DURATION", default_value = "10m")]
+    #[arg(
+        long,
+        visible_alias = "duration",
+        value_name = "DURATION",
+        default_value = "10m"
+    )]
     pub lasts: String,
     #[command(flatten)]
     pub lab: LabOptions,

@@ -24,7 +24,7 @@ pub struct ScenarioArgs {
     /// Total number of agents. Populations keep their proportions.
     #[arg(
         long,
-        alias = "vus",
+        visible_alias = "vus",
         value_name = "N",
         allow_negative_numbers = true,
         env = "LOADGEN_AGENTS"

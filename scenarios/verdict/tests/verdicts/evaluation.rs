@@ -447,7 +447,7 @@ const OUTAGE_CASES: &[(&str, &str, &str)] = &[
     (
         r#"recovery = { after = "60s", share = 0.9, within = "9s" }"#,
         r#"recovery = { after = "60s", within = "8s" }"#,
-        "after 60 s, all agents recover within 8 s: 80 % (60 s to 68 s), violated first at 68 s, by n-9 in c, n-8 in c",
+        "after 60 s, all agents recover within 8 s: 80 %; the slowest took over 40 s (60 s to 68 s), violated first at 68 s, by n-9 in c, n-8 in c",
     ),
     (
         "results = { once = 9 }",
