@@ -13,9 +13,11 @@ use super::facts::BootFacts;
 use super::field::{Field, Skipped};
 use super::host_task::{HostState, InspectRequest};
 use super::leases::{LEASES, RESERVATIONS, corrected_leases, leased_names};
-use super::render::{DesiredFiles, RenderError, render_template};
+use super::render::{DesiredFiles, RenderError, Template};
 use super::task::File;
 use super::values::{address, forwarder, ipv4, mac, mask, name};
+
+static TEMPLATE: Template = Template::new("dnsmasq.conf", include_str!("templates/dnsmasq.conf"));
 
 /// The main file, which dnsmasq reads only at startup.
 pub const PATH: &str = "/etc/dnsmasq.conf";
@@ -90,11 +92,8 @@ pub(super) fn desired_files(
     };
     let range = skipped.ok(range(&site)).or_else(|| previous("dhcp-range="));
     let forwarders = site.optional("dnsForwarders");
-    let main = render_template(
-        "dnsmasq.conf",
-        include_str!("templates/dnsmasq.conf"),
-        &json!({"domain": domain, "range": range, "is_isolated": forwarders.is_none()}),
-    )?;
+    let main = TEMPLATE
+        .render(&json!({"domain": domain, "range": range, "is_isolated": forwarders.is_none()}))?;
 
     let gateway = match site.optional("gateway").map(|it| skipped.ok(it.read(ipv4))) {
         Some(Some(address)) => Some(format!("option:router,{address}\n")),

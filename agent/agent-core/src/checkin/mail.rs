@@ -36,9 +36,20 @@ use super::host_task::{HostState, InspectRequest};
 use super::local_settings::LocalSettings;
 pub use super::mail_settings::{MAIN_CF, MailSettings, QUEUE};
 use super::probe::Probe;
-use super::render::{DesiredFiles, RenderError, render_template};
+use super::render::{DesiredFiles, RenderError, Template};
 use super::task::{DirectorySpec, File};
 use super::values::{self, name, pem, plain, printable};
+
+static DOVECOT_TEMPLATE: Template =
+    Template::new("dovecot.conf", include_str!("templates/dovecot.conf"));
+static OPENDKIM_TEMPLATE: Template =
+    Template::new("opendkim.conf", include_str!("templates/opendkim.conf"));
+static POSTFIX_MAIN_TEMPLATE: Template =
+    Template::new("postfix-main.cf", include_str!("templates/postfix-main.cf"));
+static POSTFIX_MASTER_TEMPLATE: Template = Template::new(
+    "postfix-master.cf",
+    include_str!("templates/postfix-master.cf"),
+);
 
 /// One of Postfix's SQL lookup tables.
 struct AccountTable {
@@ -263,11 +274,7 @@ pub(super) fn opendkim(
     }
 
     let context = json!({"socket": facts.mail.opendkim_socket, "folder": directory});
-    let main = render_template(
-        "opendkim.conf",
-        include_str!("templates/opendkim.conf"),
-        &context,
-    )?;
+    let main = OPENDKIM_TEMPLATE.render(&context)?;
     let files = [
         File::world_readable(OPENDKIM_CONF, main),
         File::world_readable(format!("{directory}/opendkim-keytable"), table),
@@ -321,8 +328,7 @@ pub(super) fn dovecot(
         "has_ipv6": host_state.has_ipv6(),
         "queue": QUEUE,
     });
-    let template = include_str!("templates/dovecot.conf");
-    let main = render_template("dovecot.conf", template, &context)?;
+    let main = DOVECOT_TEMPLATE.render(&context)?;
     let main = LocalSettings::Dovecot.merge(main, host_state)?;
     let main = File {
         mode: 0o600,
@@ -377,17 +383,9 @@ pub(super) fn postfix(
         "helper": in_queue(&facts.mail.helper_socket),
         "opendkim": in_queue(&facts.mail.opendkim_socket),
     });
-    let main = render_template(
-        "postfix-main.cf",
-        include_str!("templates/postfix-main.cf"),
-        &context,
-    )?;
+    let main = POSTFIX_MAIN_TEMPLATE.render(&context)?;
     let main = LocalSettings::PostfixMain.merge(main, host_state)?;
-    let master = render_template(
-        "postfix-master.cf",
-        include_str!("templates/postfix-master.cf"),
-        &context,
-    )?;
+    let master = POSTFIX_MASTER_TEMPLATE.render(&context)?;
     let master = LocalSettings::PostfixMaster.merge(master, host_state)?;
 
     let mut domains = receive_domains(mail).collect::<Result<BTreeSet<_>, _>>()?;

@@ -36,10 +36,10 @@ use super::facts::BootFacts;
 use super::host_task::{HostState, InspectRequest};
 use super::local_settings::LocalSettings;
 use super::probe::Probe;
-use super::render::{DesiredFiles, RenderError, render_template};
+use super::render::{DesiredFiles, RenderError, Template};
 use super::task::{DirectorySpec, File};
 
-const TEMPLATE: &str = include_str!("templates/nginx.conf");
+static TEMPLATE: Template = Template::new("nginx.conf", include_str!("templates/nginx.conf"));
 /// nginx's main file.
 pub const PATH: &str = "/etc/nginx/nginx.conf";
 /// The systemd drop-in that raises the limit of open files for a master that needs many sockets to
@@ -175,7 +175,7 @@ fn render(inputs: &Inputs<'_>, loaded: &str) -> Result<(File, Vec<String>), Rend
         .filter(|server| !loaded.contains(&format!("proxy_pass {server}/oauth2/auth;")))
         .collect();
 
-    let rendered = render_template("nginx.conf", TEMPLATE, &inputs.context(&unusable, &mark))?;
+    let rendered = TEMPLATE.render(&inputs.context(&unusable, &mark))?;
     let Merged {
         content,
         is_private,

@@ -1,5 +1,7 @@
 //! Template rendering, and the result and error types that all services' renderers share.
 
+use std::sync::OnceLock;
+
 use minijinja::syntax::SyntaxConfig;
 use minijinja::value::Serde;
 use minijinja::{AutoEscape, Environment, UndefinedBehavior, Value};
@@ -36,25 +38,45 @@ pub enum RenderError {
     Template(&'static str, String),
 }
 
-/// Renders a template. Values are inserted without escaping, so they must have been validated
-/// (SVC-7).
-pub(super) fn render_template(
+/// A built-in template. A process compiles it once, for all of its simulated hosts.
+pub(super) struct Template {
     name: &'static str,
-    template: &str,
-    context: &impl Serialize,
-) -> Result<String, RenderError> {
-    let template_error = |message: String| RenderError::Template(name, message);
-    let syntax = SyntaxConfig::builder()
-        .trim_blocks(true)
-        .lstrip_blocks(true)
-        .keep_trailing_newline(true)
-        .build();
-    let mut environment = Environment::new();
-    environment.set_syntax(syntax.map_err(|error| template_error(error.to_string()))?);
-    environment.set_undefined_behavior(UndefinedBehavior::Strict);
-    environment.set_auto_escape_callback(|_| AutoEscape::None);
-    let template = environment.template_from_named_str(name, template);
-    template
-        .and_then(|template| template.render(Value::from(Serde(context))))
-        .map_err(|error| template_error(error.to_string()))
+    source: &'static str,
+    compiled: OnceLock<Result<Environment<'static>, minijinja::Error>>,
+}
+
+impl Template {
+    pub(super) const fn new(name: &'static str, source: &'static str) -> Self {
+        Self {
+            name,
+            source,
+            compiled: OnceLock::new(),
+        }
+    }
+
+    /// Values are inserted without escaping, so they must have been validated (SVC-7).
+    pub(super) fn render(&self, context: &impl Serialize) -> Result<String, RenderError> {
+        let failure =
+            |error: &minijinja::Error| RenderError::Template(self.name, error.to_string());
+        let compiled = self.compiled.get_or_init(|| self.compile());
+        let environment = compiled.as_ref().map_err(failure)?;
+        environment
+            .get_template(self.name)
+            .and_then(|template| template.render(Value::from(Serde(context))))
+            .map_err(|error| failure(&error))
+    }
+
+    fn compile(&self) -> Result<Environment<'static>, minijinja::Error> {
+        let syntax = SyntaxConfig::builder()
+            .trim_blocks(true)
+            .lstrip_blocks(true)
+            .keep_trailing_newline(true)
+            .build()?;
+        let mut environment = Environment::new();
+        environment.set_syntax(syntax);
+        environment.set_undefined_behavior(UndefinedBehavior::Strict);
+        environment.set_auto_escape_callback(|_| AutoEscape::None);
+        environment.add_template(self.name, self.source)?;
+        Ok(environment)
+    }
 }

@@ -15,8 +15,11 @@ use super::database::SqlTables;
 use crate::checkin::host_task::{HostState, InspectRequest};
 use crate::checkin::mail_settings::MAIN_CF;
 use crate::checkin::probe::{Probe, ProbeCause};
-use crate::checkin::render::{RenderError, render_template};
+use crate::checkin::render::{RenderError, Template};
 use crate::checkin::task::File;
+
+static POSTSRSD_TEMPLATE: Template =
+    Template::new("postsrsd", include_str!("../templates/postsrsd"));
 
 const SRS_FORWARD_PORT: u16 = 10_001;
 const SRS_REVERSE_PORT: u16 = 10_002;
@@ -107,8 +110,7 @@ impl<'a> Forwarding<'a> {
                     .join(",");
                 let context =
                     json!({"domain": domain, "own_domains": own_domains, "ports": SRS_PORTS});
-                let template = include_str!("../templates/postsrsd");
-                let content = render_template("postsrsd", template, &context)?;
+                let content = POSTSRSD_TEMPLATE.render(&context)?;
                 plan.files.push(File::world_readable(POSTSRSD, content));
                 let suspension = host_state.suspension(POSTSRSD_UNIT);
                 plan.srs_domain = suspension.is_none().then_some(domain);
