@@ -6,10 +6,13 @@
 
 pub(crate) mod listener;
 
+use std::future::poll_fn;
 use std::io;
 use std::net::IpAddr;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::task::Poll;
 use std::time::Duration;
 
 use agent_drive::error_chain;
@@ -22,7 +25,7 @@ use rustix::io::Errno;
 use rustls::HandshakeKind;
 use rustls::ServerConfig;
 use rustls::server::Acceptor;
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -197,6 +200,29 @@ fn is_out_of_descriptors(error: &io::Error) -> bool {
     Errno::from_io_error(error).is_some_and(|errno| exhausted.contains(&errno))
 }
 
+/// Runs hyper until the connection ends, or returns `None` once it is between two requests.
+async fn run_until_idle<C>(connection: &mut C, progress: &Progress) -> Option<C::Output>
+where
+    C: Future + Unpin,
+{
+    poll_fn(|context| {
+        loop {
+            let responses = progress.responses();
+            if let Poll::Ready(result) = Pin::new(&mut *connection).poll(context) {
+                return Poll::Ready(Some(result));
+            }
+            if !progress.is_idle() {
+                return Poll::Pending;
+            }
+            // hyper needs another poll after a response to notice a request body that was not read.
+            if progress.responses() == responses {
+                return Poll::Ready(None);
+            }
+        }
+    })
+    .await
+}
+
 struct Connection<S> {
     service: S,
     progress: Arc<Progress>,
@@ -293,24 +319,48 @@ where
         T: AsyncRead + AsyncWrite + Reset + Unpin + Send + 'static,
     {
         let progress = Arc::clone(&self.progress);
-        let io = TokioIo::new(MonitoredStream::new(stream, self.timeouts, progress));
-        let connection = self.http.serve_connection(io, self.service);
-        let mut connection = std::pin::pin!(connection);
-        let result = {
-            let mut shutdown = std::pin::pin!(self.phase.changed());
+        let mut stream = Box::new(MonitoredStream::new(stream, self.timeouts, progress));
+        let mut service = self.service;
+        let mut shutdown = std::pin::pin!(self.phase.changed());
+
+        // hyper's state and buffers are most of a connection's memory, and an agent is idle nearly
+        // all the time. So they exist only from a request's first byte to the end of its response.
+        let result = loop {
+            let io = TokioIo::new(stream);
+            let mut connection = Box::new(self.http.serve_connection(io, service));
             tokio::select! {
                 biased;
-                result = connection.as_mut() => Some(result),
-                _ = shutdown.as_mut() => None,
+                ended = run_until_idle(&mut *connection, &self.progress) => {
+                    if let Some(result) = ended {
+                        break result;
+                    }
+                }
+                _ = shutdown.as_mut() => {
+                    // A scripted hang or endless body would block the shutdown.
+                    if self.progress.is_scripted() {
+                        return;
+                    }
+                    Pin::new(&mut *connection).graceful_shutdown();
+                    break connection.await;
+                }
             }
-        };
-        let result = match result {
-            Some(result) => result,
-            // A scripted hang or endless body would block the shutdown.
-            None if self.progress.is_scripted() => return,
-            None => {
-                connection.as_mut().graceful_shutdown();
-                connection.await
+
+            (stream, service) = {
+                // Moving the box here frees it before the wait.
+                let connection = connection;
+                let parts = connection.into_parts();
+                let mut stream = parts.io.into_inner();
+                stream.suspend(&parts.read_buf);
+                (stream, parts.service)
+            };
+            tokio::select! {
+                biased;
+                () = stream.readable() => {}
+                _ = shutdown.as_mut() => {
+                    // The client may have gone already.
+                    let _ = stream.shutdown().await;
+                    return;
+                }
             }
         };
         if let Err(error) = result

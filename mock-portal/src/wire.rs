@@ -11,15 +11,19 @@
 
 pub(crate) mod player;
 
+use std::future::poll_fn;
 use std::io;
+use std::mem::MaybeUninit;
 use std::net::SocketAddr;
 use std::pin::Pin;
-use std::sync::atomic::{AtomicBool, AtomicU8, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use bytes::{Buf as _, Bytes};
 use http::Response;
+use http::header::CONNECTION;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep};
 
@@ -54,6 +58,11 @@ impl Default for ConnectionTimeouts {
 pub struct Progress {
     phase: AtomicU8,
     content_length_line: AtomicBool,
+    /// Whether hyper has been given the whole of the last response, and nothing reads its request.
+    may_suspend: AtomicBool,
+    /// Whether everything that hyper has written has been sent.
+    is_flushed: AtomicBool,
+    responses: AtomicU32,
     /// The script for the response that hyper writes next.
     script: Mutex<Option<Box<Script>>>,
     peer: Option<SocketAddr>,
@@ -88,6 +97,7 @@ impl Progress {
     /// Pipelined requests can cause a false positive, but agents do not pipeline.
     pub fn request_begins(&self) -> bool {
         self.phase.store(BUSY, Relaxed);
+        self.may_suspend.store(false, Relaxed);
         self.content_length_line.swap(false, Relaxed)
     }
 
@@ -97,9 +107,13 @@ impl Progress {
     }
 
     /// Like [`Self::request_ended`], but plays the [`Script`] in the response's extensions, if any.
-    /// The response body must not be streamed.
+    /// The response body must not be streamed. If another task still reads the request's body, the
+    /// response must have `Connection: close`.
     pub fn response_sent<B>(&self, response: &mut Response<B>) {
         let Some(script) = response.extensions_mut().remove::<Script>() else {
+            let closes = response.headers().contains_key(CONNECTION);
+            self.may_suspend.store(!closes, Relaxed);
+            self.responses.fetch_add(1, Relaxed);
             return self.request_ended();
         };
         *self.script.lock().unwrap_or_else(PoisonError::into_inner) = Some(Box::new(script));
@@ -110,7 +124,22 @@ impl Progress {
     pub(crate) fn is_scripted(&self) -> bool {
         self.phase.load(Relaxed) == SCRIPTED
     }
+
+    /// Returns whether the last response has been sent completely, and no byte has arrived since.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.phase.load(Relaxed) == WAITING
+            && self.may_suspend.load(Relaxed)
+            && self.is_flushed.load(Relaxed)
+    }
+
+    /// The number of responses without a script so far. It wraps around.
+    pub(crate) fn responses(&self) -> u32 {
+        self.responses.load(Relaxed)
+    }
 }
+
+/// Enough for a whole sync, so that it needs no second read.
+const FIRST_READ_BYTES: usize = 8 * 1024;
 
 /// A TCP or TLS stream that enforces timeouts and plays fault scripts.
 #[derive(Debug)]
@@ -122,6 +151,8 @@ pub(crate) struct MonitoredStream<T> {
     /// The phase that `timer` was started for; none if it must be restarted.
     timer_phase: Option<u8>,
     line: LineFinder,
+    /// Bytes that have arrived while hyper was not running.
+    unread: Bytes,
     /// Whether the end of the stream has been hidden from hyper once.
     end_deferred: bool,
     player: Option<Box<ScriptPlayer>>,
@@ -136,6 +167,7 @@ impl<T> MonitoredStream<T> {
             timer: Box::pin(sleep(timeouts.idle)),
             timer_phase: Some(WAITING),
             line: LineFinder::default(),
+            unread: Bytes::new(),
             end_deferred: false,
             player: None,
         }
@@ -188,6 +220,30 @@ impl<T> MonitoredStream<T> {
     }
 }
 
+impl<T: AsyncRead + Unpin> MonitoredStream<T> {
+    /// Takes back the bytes that hyper has read but not parsed when it is suspended.
+    pub(crate) fn suspend(&mut self, unparsed: &[u8]) {
+        self.progress.may_suspend.store(false, Relaxed);
+        self.unread = [unparsed, &self.unread].concat().into();
+    }
+
+    /// Waits until a read has something to report. It holds no buffer meanwhile.
+    pub(crate) async fn readable(&mut self) {
+        if !self.unread.is_empty() {
+            return;
+        }
+        poll_fn(|context| {
+            let mut bytes = [MaybeUninit::uninit(); FIRST_READ_BYTES];
+            let mut buffer = ReadBuf::uninit(&mut bytes);
+            // After an error or a timeout, the next read reports the end of the stream.
+            let _ = ready!(Pin::new(&mut *self).poll_read(context, &mut buffer));
+            self.unread = Bytes::copy_from_slice(buffer.filled());
+            Poll::Ready(())
+        })
+        .await;
+    }
+}
+
 impl<T: AsyncRead + Unpin> AsyncRead for MonitoredStream<T> {
     fn poll_read(
         self: Pin<&mut Self>,
@@ -195,6 +251,13 @@ impl<T: AsyncRead + Unpin> AsyncRead for MonitoredStream<T> {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let this = self.get_mut();
+        if !this.unread.is_empty() {
+            let length = this.unread.len().min(buffer.remaining());
+            buffer.put_slice(&this.unread[..length]);
+            this.unread.advance(length);
+            return Poll::Ready(Ok(()));
+        }
+
         let before = buffer.filled().len();
         let Poll::Ready(result) = Pin::new(&mut this.inner).poll_read(context, buffer) else {
             return this.poll_timeout(context);
@@ -230,6 +293,7 @@ impl<T: AsyncRead + AsyncWrite + Reset + Unpin> AsyncWrite for MonitoredStream<T
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
+        self.progress.is_flushed.store(false, Relaxed);
         if let Some(player) = self.player() {
             player.buffer(bytes);
             return Poll::Ready(Ok(bytes.len()));
@@ -244,7 +308,9 @@ impl<T: AsyncRead + AsyncWrite + Reset + Unpin> AsyncWrite for MonitoredStream<T
             this.player = None;
             this.progress.request_ended();
         }
-        Pin::new(&mut this.inner).poll_flush(context)
+        ready!(Pin::new(&mut this.inner).poll_flush(context))?;
+        this.progress.is_flushed.store(true, Relaxed);
+        Poll::Ready(Ok(()))
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -256,6 +322,7 @@ impl<T: AsyncRead + AsyncWrite + Reset + Unpin> AsyncWrite for MonitoredStream<T
         context: &mut Context<'_>,
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
+        self.progress.is_flushed.store(false, Relaxed);
         if let Some(player) = self.player() {
             slices.iter().for_each(|slice| player.buffer(slice));
             return Poll::Ready(Ok(slices.iter().map(|slice| slice.len()).sum()));

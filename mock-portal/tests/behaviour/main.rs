@@ -15,6 +15,7 @@ mod control_api;
 mod data;
 mod faults;
 mod guesses;
+mod idle_connections;
 mod in_flight;
 mod journal;
 mod metrics;
