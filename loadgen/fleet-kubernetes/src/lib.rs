@@ -9,6 +9,9 @@
 //!    shard 0 sets the start time once all shards are ready. At the end it stores its result in
 //!    further ConfigMaps, which exist from the start so that no quota can reject them.
 //! 3. [`Cluster::follow_run`] watches statuses and pods, and returns the results.
+//!
+//! Each shard performs the timeline's steps for its own clusters. Shard 0 publishes releases and
+//! triggers the `once` steps, so both can happen a few seconds later than in a local run.
 
 mod client;
 mod cluster;

@@ -3,7 +3,17 @@
 //!
 //! It follows `net/http` of Go 1.26: HTTP/2 if ALPN selects it and otherwise HTTP/1.1, transparent
 //! gzip, no TLS resumption, and an idle timeout of its own. Unlike Go, it sends a request again
-//! only if the server reported that it had not processed it.
+//! only if the server reported that it had not processed it. Go also resends after a reset with
+//! PROTOCOL_ERROR, and a `GET` after a reused HTTP/1.1 connection has closed, but the portal could
+//! reject such a copy as a replay. All attempts count as one request, with one response time.
+//!
+//! The other differences from Go:
+//!
+//! - Response headers that HTTP/2 forbids, such as `Upgrade`, give PROTOCOL_ERROR.
+//! - The key exchange is X25519, which is cheaper for the server than Go's X25519MLKEM768.
+//! - A server may issue session tickets, which are discarded. Go requests none.
+//! - The values of `--header` stay out of HTTP/2's compression table.
+//! - An idle HTTP/1.1 connection is closed at the next request, not when its timeout passes.
 //!
 //! HTTP/2, gzip and the socket options are behind [`Extensions`], so that a program that never asks
 //! for this client does not contain their code.

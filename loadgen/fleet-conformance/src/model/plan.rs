@@ -7,6 +7,10 @@
 //! node, a leader with an operation, and four stages of a new cluster. Each ordered pair of actions
 //! has only the steps between them that the second action needs. After a restart, all operations
 //! and reports are read before any agent syncs or sends events, and an earlier request is replayed.
+//!
+//! Each action is also tried while two other servers run operations and rotate keys: one in the
+//! acting node's cluster, and one with that node's name in another cluster. A goal does not count
+//! as reached if a difference or an adapter's error interrupted it.
 
 use std::collections::BTreeSet;
 
