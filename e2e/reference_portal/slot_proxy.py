@@ -1,6 +1,6 @@
 """A proxy that gives a local portal a known capacity: each sync waits for one of a few slots, and holds it for a fixed time.
 
-It prints its URL when it is ready. docs/capacity.md compares the limits that follow from its options with those of a search.
+It prints its URL when it is ready. docs/testing.md compares the limits that follow from its options with those of a search.
 """
 
 import argparse
