@@ -6,6 +6,9 @@
 # 1. The failure was present for more than two of the last 35 minutes. When that is no longer true, the alert ends.
 # 2. The failure has lasted long enough to start the alert,
 # 3. or the alert is firing already. If you rename an alert, change its name in this part too.
+#
+# An agent that is stopped or frozen writes no metrics, so its earlier conditions keep alerting. For PbxAgentDown, pauses add up without
+# the first three minutes of each: two pauses of eight minutes within an hour fire it. No alert suppresses another.
 groups:
   - name: pbx-agent
     rules:

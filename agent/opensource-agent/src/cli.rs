@@ -22,8 +22,16 @@ Environment (from /etc/opensource-agent/environment, or /etc/environment, which 
   STATE_DIRECTORY  [default: /var/lib/opensource-agent]
   LOG_LEVEL        error, warn, info or debug [default: info]
   METRICS_DIR      the directory of node_exporter's textfile collector [default: no metrics]
-  On a mail host also MAIL_POSTFIX_DB_PASSWORD, MAIL_DOVECOT_DB_PASSWORD, MAIL_HELPER_DIR,
-  MAIL_HELPER_SOCKET_DIR, OPENDKIM_SOCKET_DIR, VMAIL_DIR, GC_STATE_FILE, GC_RETENTION_MS
+
+Environment of a mail host:
+  MAIL_POSTFIX_DB_PASSWORD  Postfix's password for a database on another host
+  MAIL_DOVECOT_DB_PASSWORD  Dovecot's password for a database on another host
+  MAIL_HELPER_DIR           the directory of the mail helper
+  MAIL_HELPER_SOCKET_DIR    the directory of its socket
+  OPENDKIM_SOCKET_DIR       the directory of OpenDKIM's socket
+  VMAIL_DIR                 the directory of the mailboxes [default: /var/vmail]
+  GC_STATE_FILE             the record of the accounts that this host has seen
+  GC_RETENTION_MS           how long a deleted account's mailbox stays [default: 30 days]
 
 Your own settings, in /etc/opensource-agent:
   nginx.conf, dovecot.conf, postfix-main.cf, postfix-master.cf

@@ -35,12 +35,24 @@ Exit codes with --wait:
 Without --wait, the exit code is 0 in every state of the agent.";
 
 const SNAPSHOT_LIST: &str = "\
+JSON fields:
+  snapshots  each with name, source, location, size in bytes and taken_at (or null)
+  unusable   files that a restore cannot use, each with location and reason
+  errors     why the list is incomplete
+
 Exit codes:
   0 listed   1 failed, or the list is incomplete   2 wrong usage";
 
 const SNAPSHOT_CHECK: &str = "\
 A snapshot from the bucket, or a compressed one, needs a temporary copy. It has no
 name, is gone when the command ends, and is refused if it would fill the disk.
+The file system of /var/lib/pbx-agent must support O_TMPFILE.
+
+JSON fields:
+  snapshot, source  the copy that was checked
+  result            restorable, rejected or not_checked
+  reason            why it is not restorable
+  running_server    a server to stop before the restore, or null; the check still passes
 
 Exit codes:
   0 it passes   1 it could not be checked   2 wrong usage   3 a restore would fail";
