@@ -6,7 +6,7 @@
 //! previous generation is used and the file is preserved as evidence instead of being overwritten
 //! (FILE-13). Only one agent at a time can lock the directory.
 //!
-//! "Files" in `docs/node-reference.md` lists everything in the state directory of `pbx-agent`.
+//! "Files" in `docs/node-operations.md` lists everything in the state directory of `pbx-agent`.
 
 use std::fmt;
 use std::fs::{self, File};
