@@ -7,7 +7,7 @@ use results::{Evaluation, Verdict};
 
 use super::program::TestDir;
 
-const MANUAL: &str = include_str!("../../../docs/each-agent.md");
+const MANUAL: &str = include_str!("../../../docs/expectations.md");
 
 struct Row {
     expectation: &'static str,

@@ -2,7 +2,7 @@
 
 use super::program::TestDir;
 
-// In 0.2.0, one 404 on events blocked all later operations of a cluster.
+// A 404 on events must not block a cluster's later operations.
 // rule OPS-8
 #[test]
 fn rejected_events_do_not_block_the_next_operation() {

@@ -134,6 +134,8 @@ pub struct Incident {
     pub slow_ms: u64,
     /// For `reconnects`, the successes that needed a new connection.
     pub reconnects: u64,
+    /// `recovered` if enough normal requests followed, `not_recovered` if the symptom lasted until
+    /// the end of the run, or else `unknown`. Only results of 0.5.0 have `partial`.
     pub recovery: Recovery,
     /// After failures, when every affected agent had succeeded again. After other symptoms, their
     /// end.

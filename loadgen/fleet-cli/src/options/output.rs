@@ -25,7 +25,8 @@ pub struct OutputArgs {
     #[arg(long, env = "LOADGEN_REQUESTS", value_parser = yes_or_no())]
     pub requests: bool,
     /// Record what the run tests, such as pool=20 or commit=3fa9c2d. Repeatable. `loadgen report`
-    /// shows several results with a column for each tag that differs.
+    /// shows several results with a column for each tag that differs. Up to 20 tags of 200
+    /// characters each. If a name suggests a secret, its value is not stored.
     #[arg(
         long = "tag",
         value_name = "NAME=VALUE",

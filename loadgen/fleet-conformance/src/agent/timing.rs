@@ -1,4 +1,4 @@
-//! Measures intervals, backoff and jitter for the tests in `statistics`. `docs/agent-checks.md` has
+//! Measures intervals, backoff and jitter for the tests in `statistics`. `docs/own-agent.md` has
 //! their error rates.
 //!
 //! A busy machine lengthens waits, which would look like backoff or jitter. From each wait, a check

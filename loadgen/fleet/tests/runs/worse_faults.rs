@@ -2,7 +2,7 @@
 //! it pass again. No fault shrinks the total that an expectation counts against. `unused_settings`
 //! has the same property for settings.
 //!
-//! docs/run-reference.md lists the exceptions under "A worse portal".
+//! docs/expectations.md lists the exceptions under "Blind spots".
 
 #![expect(
     clippy::unwrap_used,

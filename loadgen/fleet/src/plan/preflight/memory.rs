@@ -1,5 +1,5 @@
 //! Estimates the peak memory of a run's processes, without their code and the kernel's sockets. The
-//! constants are fitted to the measurements in docs/large-run-reference.md.
+//! constants are fitted to the measurements in docs/kubernetes.md.
 //!
 //! Transparent huge pages add over 20 MiB to the main process, and to the workers of a single
 //! shard. `--summary full` shows the same kind of memory as a share of the container's limit, or
