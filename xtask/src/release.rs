@@ -1,6 +1,10 @@
 //! Release builds, with profile-guided optimization (PGO) for the load generator: build an
 //! instrumented binary, run training workloads, then rebuild with the profile. PGO makes a run in
 //! virtual time about 20% shorter.
+//!
+//! In a live run, the published `loadgen` uses 0.80 times the CPU time of a `cargo install` build.
+//! That is the median of five runs, with both builds side by side for 20 s, 1,000 agents at tempo
+//! 0.02, and the mock portal.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,5 +1,9 @@
 //! The mutants and the checks that must detect them. Each name also occurs in the source at the
 //! defect; the `mutants` tier checks that the build contains all of them.
+//!
+//! To add a mutant, write `mutant!("name")` at the line to break, and name the scenario and the
+//! check here. If no check detects it, improve a check. If other correct agents could fail that
+//! check, put it into `own-habits.toml`.
 
 use super::Check::{self, Expectation, FaultsTriggered, Identities, Invariant, RequestCounters};
 use super::Mutant;
