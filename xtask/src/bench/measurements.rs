@@ -1,5 +1,8 @@
 //! The measurements, with their descriptions and limits. The measuring code is in the `benches`
 //! directories of `fleet` and of the agents, and uses the same names.
+//!
+//! CPU times depend on the machine, so they are limited only as ratios. Response times, lateness,
+//! memory and instruction counts also have absolute limits.
 
 /// A benchmark process that prints its figures as a JSON object.
 #[derive(Debug)]
@@ -94,6 +97,10 @@ pub(super) const MEASUREMENTS: &[Measurement] = &[
         title: "Signed syncs at the real pace",
         runs: 1,
         subject: Subject::LoadgenPeersAndPortal,
+        // The embedded portal runs with `--shards 1`, and `--portal` is a `mock-portal serve`. CPU
+        // time includes Lease renewals, checks and progress reports, and memory is the generator's
+        // peak. `--metrics` is read every 15 s. Each peer runs for 60 s. Over HTTP/2, oha opens all
+        // connections at the start, so about a third of its requests are the first on theirs.
         method: "`loadgen run large-fleet` with 12,000 agents. Each syncs every 30 s over its own TLS connection. CPU time is measured \
                  for 70 s after all have enrolled, and includes Lease renewals, checks and progress reports. The first figures are for \
                  the embedded portal, with `--shards 1`. With `--portal`, the target is a separate `mock-portal serve`, and `--metrics` \
@@ -263,6 +270,8 @@ pub(super) const MEASUREMENTS: &[Measurement] = &[
         title: "A suite in virtual time",
         runs: 5,
         subject: Subject::Loadgen,
+        // Both use all cores, and write every result and report. Each is timed twice, in the order
+        // suite, xargs, xargs, suite. The ratio is taken within each run.
         method: "30 copies of `steady`, with 21 to 50 agents. `loadgen sim DIR` runs them as one [suite](suites.md), and `xargs -P` \
                  starts one `loadgen sim FILE` for each, as many at once as there are cores. Both write every result and report. Each \
                  is timed twice, in the order suite, xargs, xargs, suite. The ratio is taken within each run.",
@@ -277,6 +286,16 @@ pub(super) const MEASUREMENTS: &[Measurement] = &[
         title: "Instructions per sync",
         runs: 1,
         subject: Subject::LoadgenAndValgrind,
+        // The two runs of each figure, with the document of `steady`:
+        // - Virtual time: 100 agents for 130 and for 10 minutes.
+        // - A live sync, with its share of Lease renewals and add-on checks: 30 agents for one
+        //   minute, at tempos of 0.02 and 0.1.
+        // - An enrollment, with its TLS handshake, first sync and first document: 80 and 30 agents
+        //   at 0.2, less their later syncs. Its limit is two thirds of its cost in version 0.2.0.
+        // - oha: 6,000 and 1,000 requests over 30 connections, without pauses.
+        //
+        // A stage includes the functions that it calls, unless they belong to another stage.
+        // Inlined code counts for its caller.
         method: "Callgrind 3.27.1 counts the instructions outside the kernel for agents with the document of `steady`. Each figure is \
                  the difference between two runs. Virtual time: 100 agents for 130 and 10 minutes. A live sync, with its share of \
                  Lease renewals and add-on checks: 30 agents for one minute at tempos of 0.02 and 0.1. An enrollment, with its TLS \
