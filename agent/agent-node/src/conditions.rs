@@ -2,6 +2,9 @@
 //!
 //! [`node`] and [`site`] list the kinds. A test generates the alert rules and the manual's tables
 //! from them.
+//!
+//! List a new kind after the conditions that can cause it. The failing test then says how to
+//! regenerate the alert rule and the manual's row.
 
 #[cfg(test)]
 mod generated;

@@ -3,6 +3,12 @@
 //! The listed cases send fixed requests, and those of `model` compare sequences of actions with
 //! `portal-core`. Cases use only identities that they enrolled. A case whose preconditions fail is
 //! untested, which is never a pass.
+//!
+//! To add a check, give its rule a row in `docs/rules.md`, and a test that names the ID. A check of
+//! requests in the mock portal goes into `portal-core::checks`, in the order of SIGN-6. If
+//! `conformance portal` misses a bug, extend `model` so that its search finds the bug; do not add a
+//! fixed case. A rule that an agent must always follow goes into `fleet::process::monitor`, with a
+//! case in `agent` that provokes it and a defect in `e2e/reference_agent` that breaks it.
 
 #[cfg(feature = "portal")]
 mod agent;

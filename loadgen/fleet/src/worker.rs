@@ -11,6 +11,8 @@
 //! cores. With 12,000 agents, one thread for each (`TOKIO_WORKER_THREADS=1`) saves about a fifth of
 //! the CPU time, because fewer threads wake up. But the highest sync rate on two cores does not
 //! rise, and an overload is harder to see: the p99 of lateness is 5 ms instead of about 40 ms.
+//!
+//! To add a command, implement `Command`, and add the type to `ShardCommand` or `PortalCommand`.
 
 use std::fmt::Display;
 use std::io::{self, BufRead as _, Write as _};

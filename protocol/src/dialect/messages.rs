@@ -1,5 +1,8 @@
 //! The fields of every message, as far as a dialect needs to know them. A test compares this table
 //! with the JSON Schemas of the message types.
+//!
+//! Add a new field both to its message in `pbx` or `checkin` and here, so that dialects translate
+//! it.
 
 use self::Kind::{Enum, Hash, Key, List, Object, Optional, Plain, Sealed, Time};
 use crate::endpoint::Endpoint;

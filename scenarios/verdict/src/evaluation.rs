@@ -13,6 +13,9 @@
 //! `rejection` recognize two verdicts that are certain before a run ends.
 //!
 //! The verdict on a single expectation belongs in `scenario::expect`.
+//!
+//! A `Problem` keeps a run from passing, and a `Qualification` does not. An expectation's stored
+//! `text` must not change, because it is a JUnit name; give it a `Caption` instead.
 
 pub(crate) mod certain_overload;
 pub(crate) mod decide;

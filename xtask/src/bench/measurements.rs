@@ -101,17 +101,10 @@ pub(super) const MEASUREMENTS: &[Measurement] = &[
         // time includes Lease renewals, checks and progress reports, and memory is the generator's
         // peak. `--metrics` is read every 15 s. Each peer runs for 60 s. Over HTTP/2, oha opens all
         // connections at the start, so about a third of its requests are the first on theirs.
-        method: "`loadgen run large-fleet` with 12,000 agents. Each syncs every 30 s over its own TLS connection. CPU time is measured \
-                 for 70 s after all have enrolled, and includes Lease renewals, checks and progress reports. The first figures are for \
-                 the embedded portal, with `--shards 1`. With `--portal`, the target is a separate `mock-portal serve`, and `--metrics` \
-                 is read every 15 s. `--requests` writes to the temporary directory. \
-                 `--client go` reaches that portal through nginx, over HTTP/2 and without compression. Memory is \
-                 the generator's peak, fixed costs included. Then each other program posts a report, unsigned, over as many TLS \
-                 connections and at the same rate to a server that returns a fixed response, for 60 s; over HTTP/2 it goes through \
-                 the same nginx. There oha opens all its connections at the start, so about a third of its measured requests are the first \
-                 on their connection; later ones cost about a quarter less. These costs decide how large a fleet fits on a machine. \
-                 Each is measured once, one after another, and can differ by more than half between two runs. So one run does not \
-                 show whether a limit on a ratio is met reliably.",
+        method: "`loadgen run large-fleet` with 12,000 agents, measured for 70 s after all have enrolled. Each syncs every 30 s over its \
+                 own TLS connection. The first figures are for the embedded portal, and HTTP/2 goes through nginx. oha and k6 post the \
+                 report unsigned, with the same connections and rate, to a server with a fixed response. Over HTTP/2, oha's figure \
+                 includes first requests, and later ones cost about a quarter less. Costs can differ by more than half between two runs.",
         metrics: &[
             metric("sync_us", "`loadgen`, per signed sync", "µs"),
             metric("portal_us", "Mock portal, per signed sync", "µs"),
@@ -272,9 +265,8 @@ pub(super) const MEASUREMENTS: &[Measurement] = &[
         subject: Subject::Loadgen,
         // Both use all cores, and write every result and report. Each is timed twice, in the order
         // suite, xargs, xargs, suite. The ratio is taken within each run.
-        method: "30 copies of `steady`, with 21 to 50 agents. `loadgen sim DIR` runs them as one [suite](suites.md), and `xargs -P` \
-                 starts one `loadgen sim FILE` for each, as many at once as there are cores. Both write every result and report. Each \
-                 is timed twice, in the order suite, xargs, xargs, suite. The ratio is taken within each run.",
+        method: "30 copies of `steady`, with 21 to 50 agents, run as one [suite](suites.md), and as one `loadgen sim` each under `xargs \
+                 -P`.",
         metrics: &[
             metric("suite_s", "The suite (wall time)", "s"),
             metric("xargs_s", "`xargs -P` (wall time)", "s"),
@@ -296,14 +288,9 @@ pub(super) const MEASUREMENTS: &[Measurement] = &[
         //
         // A stage includes the functions that it calls, unless they belong to another stage.
         // Inlined code counts for its caller.
-        method: "Callgrind 3.27.1 counts the instructions outside the kernel for agents with the document of `steady`. Each figure is \
-                 the difference between two runs. Virtual time: 100 agents for 130 and 10 minutes. A live sync, with its share of \
-                 Lease renewals and add-on checks: 30 agents for one minute at tempos of 0.02 and 0.1. An enrollment, with its TLS \
-                 handshake, first sync and first document: 80 and 30 agents at 0.2, less their later syncs. oha: 6,000 and 1,000 requests \
-                 over 30 connections, without pauses. A stage includes the functions that it calls, unless they belong to another; \
-                 inlined code counts for its caller. Valgrind's CPU has no SHA or AVX-512 instructions, so hashes count far more \
-                 than on a real CPU. Look here for a regression: other programs hardly change the counts, as long as the agents \
-                 keep their pace. The limit for an enrollment is two thirds of its cost in version 0.2.0.",
+        method: "Callgrind 3.27.1 counts the instructions outside the kernel, as the difference between two runs. Its CPU has no SHA or \
+                 AVX-512 instructions, so hashes count far more than on a real CPU. Look here for a regression, because other programs \
+                 hardly change the counts.",
         metrics: &[
             metric(
                 "virtual_instructions",

@@ -1,4 +1,12 @@
 //! The table of managed services. Each has one entry and its templates (SVC-9).
+//!
+//! To manage another daemon:
+//!
+//! 1. Attach it to an existing `Service`, because the stored state is keyed by that enum. For
+//!    example, `mail::forwarding` manages postsrsd with the mail service.
+//! 2. Add it to `protocol::checkin::report::Daemon`, so that the agent reports it.
+//! 3. Add a `Probe` for each fact that the engine needs from the host.
+//! 4. Validate every template value with `values`, so that no value can inject configuration.
 
 use protocol::checkin::Service;
 use protocol::checkin::snapshot::RawSnapshot;

@@ -1,5 +1,7 @@
 //! A setting either changes the run or prevents a PASS. This is the counterpart of `worse_faults`
 //! for settings.
+//!
+//! Give each new scenario setting an example here.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,16 @@
 //! The operation kinds that this version implements, with their steps, parameters and results.
+//!
+//! To add an operation:
+//!
+//! 1. Add it to `Kind`, `Params` and `OperationResult`, and follow the compiler's errors.
+//!    `Kind::description` states its steps, its secret fields, and whether it needs the API or
+//!    consent.
+//! 2. Add a sample to `kinds` in `protocol/tests/wire/messages.rs`.
+//! 3. Generate it in `fleet-sim::simulation::schedule` and `fleet-conformance::model::values`.
+//! 4. Add an arm to `handle_output` and to `result` in `agent-core::pbx::operations::steps`.
+//! 5. Use only existing `Step` names, because released portals reject others. Use only existing
+//!    `StepData` variants, so that an agent that is rolled back can still read its state.
+//! 6. Give each destructive step a probe, which tells after a crash whether the step has happened.
 
 use serde::Serialize;
 use serde_json::Value;

@@ -1,4 +1,7 @@
 //! The shipped scenarios of this version, as the programs run them.
+//!
+//! To ship a scenario, put its file into `scenarios/`, and add it to `SHIPPED` and to one of the
+//! `GROUPS` in `loadgen/src/list.rs`. Expect only what every correct agent does.
 
 use super::Shipped;
 use crate::format::validation::suggest;

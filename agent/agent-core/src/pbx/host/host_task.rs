@@ -1,5 +1,13 @@
 //! The tasks that an agent asks its host to perform, and their outputs. [`task`](super::task) has
 //! their parameters.
+//!
+//! To add a task:
+//!
+//! 1. Add it at the end of `Task`. Another position would change the digests of existing runs.
+//! 2. Implement it in `agent-node::host::node::tasks` and in `fleet-sim::host`.
+//!    `agent/pbx-agent/tests/node/contract.rs` compares the two.
+//! 3. Put `crash_point!` between its effects. The `real-node` tier kills the agent at each point.
+//! 4. Add a row to `agent/pbx-agent/tests/failures/every_task.rs`.
 
 use std::sync::Arc;
 
