@@ -52,7 +52,7 @@ class ReplicaLag(Variant):
     """Documents, operations and stored reports appear after 3 s, and revocations after 1 s."""
 
     basis = (
-        'portal-checks.md: "A document, operation or report may take 15 s to appear" and "A revocation may take 2 s". '
+        'conformance.md: "A document, operation or report may take 15 s to appear" and "A revocation may take 2 s". '
         'protocol.md: "never an older generation than the agent has received".'
     )
     LAG, REVOCATION_LAG = 3, 1
