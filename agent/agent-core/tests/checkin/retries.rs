@@ -40,7 +40,7 @@ fn waiting_host() -> World {
 }
 
 // rule CHK-6
-// In 0.5.0, one failed start rejected valid content for good.
+// One failed start must not reject valid content for good.
 #[test]
 fn chk_6_next_run_repairs_one_failure() {
     for (service, file, task) in [

@@ -20,7 +20,7 @@ fn run(host: &Host, service: &str) -> String {
 }
 
 // rules CHK-6, SVC-17
-// In 0.5.0, each of these failures rejected the Manager's content for good.
+// None of these failures may reject the Manager's content for good.
 #[test]
 fn dhcp_arrives_after_a_failed_start() {
     let host = Host::new(&IMAGE, "AGENT_SERVICES=dnsmasq\n");

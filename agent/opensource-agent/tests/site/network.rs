@@ -192,7 +192,7 @@ pub(crate) fn begin_request(host: &Host, port: u16) -> TcpStream {
 }
 
 // rules SVC-4, SVC-13
-// In 0.2.0, a DHCP server that the operator had disabled was started again.
+// A DHCP server that the operator has disabled must stay stopped.
 #[test]
 fn operator_decisions_and_open_connections_last() {
     let host = Host::new(&IMAGE, "");

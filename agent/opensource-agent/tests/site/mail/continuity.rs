@@ -9,8 +9,8 @@ use crate::lab::SITE;
 use crate::network::kill;
 
 // rules SVC-4, SVC-13, SVC-14, MAIL-3, MAIL-7
-// In 0.2.0, a locked mail table delayed volumes by 76 s and left blocked sessions.
-// In 0.2.0, a renewed certificate closed all IMAP sessions.
+// A locked mail table must neither delay volumes nor leave blocked sessions.
+// A renewed certificate must not close IMAP sessions.
 #[test]
 fn mail_sessions_and_operator_decisions_last() {
     let host = mail_host();
