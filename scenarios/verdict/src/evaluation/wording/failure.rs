@@ -12,7 +12,7 @@ use crate::evaluation::measure::requirements::{Requirement, Subject};
 use scenario::expect::{Evidence, Expectation};
 
 /// From the most informative wording to the shortest. Each has the measurement. To make room, the
-/// title goes first, then the details, then the duty, and last the incident.
+/// title goes first, then the details, then an injected incident, and last the duty.
 pub(super) fn alternatives(
     run: FinishedRun<'_>,
     failure: Failure<'_>,
@@ -50,19 +50,15 @@ pub(super) fn alternatives(
         with_incident.clear();
     }
 
-    let mut alternatives = Vec::new();
-    for endings in [with_incident, without_incident] {
-        let mut combinations = Vec::new();
-        for ending in &endings {
-            for (position, beginning) in beginnings.iter().enumerate() {
-                let drops_duty = duty.is_some() && position > 0;
-                combinations.push((drops_duty, format!("{beginning}{ending}")));
-            }
+    let mut combinations = Vec::new();
+    for ending in with_incident.iter().chain(&without_incident) {
+        for (position, beginning) in beginnings.iter().enumerate() {
+            let drops_duty = duty.is_some() && position > 0;
+            combinations.push((drops_duty, format!("{beginning}{ending}")));
         }
-        combinations.sort_by_key(|(drops_duty, _)| *drops_duty);
-        alternatives.extend(combinations.into_iter().map(|(_, text)| text));
     }
-    alternatives
+    combinations.sort_by_key(|(drops_duty, _)| *drops_duty);
+    combinations.into_iter().map(|(_, text)| text).collect()
 }
 
 /// Whether the agents themselves have said why their operations did not succeed.
