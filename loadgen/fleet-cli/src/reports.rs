@@ -143,8 +143,8 @@ fn fault_bands(scenario: &Scenario, result: &RunResult) -> Vec<FaultBand> {
     bands.collect()
 }
 
-/// The effect of each rule and command by name. A name that is used for different rules gets all their
-/// descriptions.
+/// The effect of each rule and command by name. A name that is used for different rules gets all
+/// their descriptions.
 fn descriptions(scenario: &Scenario) -> BTreeMap<String, String> {
     let mut texts = BTreeMap::<String, Vec<String>>::new();
     for injection in scenario.fault_rules() {

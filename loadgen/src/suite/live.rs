@@ -1,5 +1,5 @@
-//! `loadgen run` for a suite: the runs go one after another, or with `--jobs` side by side. Progress
-//! lines take the place of the dashboard.
+//! `loadgen run` for a suite: the runs go one after another, or with `--jobs` side by side.
+//! Progress lines take the place of the dashboard.
 //!
 //! Each run has its own threads, portal, tokens and `--metrics` listener, which end with it.
 

@@ -128,7 +128,8 @@ impl Node {
         Duration::from_millis(self.host().boot_delay_ms(self.now()))
     }
 
-    /// Whether a request can reach the portal. The error has the name of the rule, if one is the cause.
+    /// Whether a request can reach the portal. The error has the name of the rule, if one is the
+    /// cause.
     pub(crate) fn route_to_portal(&self, endpoint: Endpoint) -> Result<(), Option<String>> {
         self.host().route_to_portal(endpoint, self.now())
     }

@@ -23,8 +23,8 @@ pub(crate) fn name_prefix(name: &str) -> String {
     }
 }
 
-/// The rule as portals and nodes need it, because they do not know the fleet: with names in place of
-/// a population or labels, and with a `share` that selects an exact number of agents.
+/// The rule as portals and nodes need it, because they do not know the fleet: with names in place
+/// of a population or labels, and with a `share` that selects an exact number of agents.
 pub(crate) fn resolve_for_fleet(injection: &Injection, scenario: &Scenario) -> Injection {
     let named = resolve_names(injection, &scenario.populations);
     let rule = named.rule.clone();

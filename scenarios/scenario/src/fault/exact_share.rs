@@ -1,8 +1,8 @@
 //! Makes a rule's `share` select an exact number of a run's agents.
 //!
 //! A rule selects each agent whose random draw is below its `share`. A run knows all of its agents,
-//! so it moves `share` to just above the last draw that is wanted. Every shard and every portal then
-//! agrees on the selection, without a list of names.
+//! so it moves `share` to just above the last draw that is wanted. Every shard and every portal
+//! then agrees on the selection, without a list of names.
 
 use super::FaultSite;
 use super::rule::{FaultRule, Injection};
