@@ -255,7 +255,7 @@ def test_command_comes_only_from_the_command_line(lab):
     assert "at most 100" in lab.call("run", "steady", "--command=true", exits=2)[1]
 
 
-STALLED = """
+UNANSWERED_SYNC = """
 name = "stalled"
 duration = "14s"
 generator.lateness_p99_at_most = "10s"
@@ -266,7 +266,7 @@ expect = [{ staleness.at_most = "6s" }]
 
 
 def test_failed_run_leaves_what_a_ticket_needs(lab):
-    (lab.directory / "s.toml").write_text(STALLED)
+    (lab.directory / "s.toml").write_text(UNANSWERED_SYNC)
     output, _ = lab.call("run", "s.toml", "--out=out", *lab.pbx_agent("DB_PASSWORD=canary-hunter22"), exits=1)
     assert "sync: still waiting for the response" in output
     assert "timed_out" not in output
