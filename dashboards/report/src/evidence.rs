@@ -59,7 +59,7 @@ fn of_process(process: &ProcessEvidence) -> Value {
         "name": format!("The command, the last output and the requests of {}", process.agent),
         "file": AGENT_REQUESTS_FILE,
         "details": lines.join("\n"),
-        "exchanges": Vec::from_iter(exchanges),
+        "exchanges": exchanges.collect::<Vec<_>>(),
     })
 }
 

@@ -85,7 +85,7 @@ pub fn html_report(
             "omitted_observed": details.observed.omitted_targets,
             "findings": findings::for_html(details),
             "responses": time_charts.by_endpoint(),
-            "commands": Vec::from_iter(CommandRun::all_in(&result.timeline).map(command)),
+            "commands": CommandRun::all_in(&result.timeline).map(command).collect::<Vec<_>>(),
             "histories": histories::by_expectation(result),
             "evidence": evidence::by_check(details),
             "problems": tables::problems(result),

@@ -74,14 +74,15 @@ impl<'a> Ledger<'a> {
                 ),
             }
         }
-        let directories = |is_kept: bool| {
-            let runs = self.runs.iter().zip(&self.outcomes);
-            Vec::from_iter(
-                runs.filter(|(_, outcome)| outcome.is_some() == is_kept)
-                    .map(|(run, _)| run.directory.as_str()),
-            )
-        };
-        set_suite_aside(&self.out, &directories(false), &directories(true));
+        let mut to_run = Vec::new();
+        let mut reused = Vec::new();
+        for (run, outcome) in self.runs.iter().zip(&self.outcomes) {
+            match outcome {
+                Some(_) => reused.push(run.directory.as_str()),
+                None => to_run.push(run.directory.as_str()),
+            }
+        }
+        set_suite_aside(&self.out, &to_run, &reused);
         let written = self.write_files();
         written.map_err(|error| format!("{}: cannot write: {error}", self.out.display()))
     }

@@ -59,13 +59,15 @@ impl MeasuredValue {
     pub fn key(&self) -> String {
         let words = self.name.split(|it: char| !it.is_alphanumeric());
         let words = words.chain([self.value.stored_unit()]);
-        Vec::from_iter(words.filter(|word| !word.is_empty())).join("_")
+        let words: Vec<_> = words.filter(|word| !word.is_empty()).collect();
+        words.join("_")
     }
 
     /// How much of its limit the value uses: above 1 if it exceeds it. It is zero for a value that
     /// equals its limit, because that is usually `all` or `none` and leaves no margin to watch.
     pub fn strain(&self) -> f64 {
-        let (value, limit) = (self.value.number(), self.limit.limit().number());
+        let value = self.value.number();
+        let limit = self.limit.limit().number();
         match self.limit {
             _ if value == limit => 0.0,
             Bound::AtMost(_) => value / limit,

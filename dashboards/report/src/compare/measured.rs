@@ -22,7 +22,8 @@ pub(super) fn changes(baselines: &[&RunResult], candidate: &RunResult) -> Vec<Me
         earlier.sort_by(|one, other| one.value.number().total_cmp(&other.value.number()));
         let baseline = earlier[earlier.len().checked_sub(1)? / 2];
 
-        let (before, after) = (baseline.value.number(), candidate.value.number());
+        let before = baseline.value.number();
+        let after = candidate.value.number();
         let change = if before == after {
             0.0
         } else {

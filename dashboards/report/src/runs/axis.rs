@@ -105,8 +105,10 @@ fn by_number<'a>(table: &'a RunTable, rows: &[&'a Row]) -> Option<Group<'a>> {
             let numbers = numbers(&texts, table.parsers)?;
             let distinct: BTreeSet<_> = numbers.iter().map(|number| number.to_bits()).collect();
             let points = rows.into_iter().zip(numbers).zip(texts);
-            let points = points.map(|((row, at), tick)| Point { row, at, tick });
-            (distinct.len() > 1).then(|| (distinct.len(), column, Vec::from_iter(points)))
+            let points: Vec<_> = points
+                .map(|((row, at), tick)| Point { row, at, tick })
+                .collect();
+            (distinct.len() > 1).then_some((distinct.len(), column, points))
         });
     // Of equal candidates, `max_by_key` returns the last.
     let (_, column, mut points) = candidates.rev().max_by_key(|(distinct, ..)| *distinct)?;

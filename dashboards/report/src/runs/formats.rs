@@ -28,7 +28,7 @@ impl RunTable {
         let mut lines = Vec::new();
         for run in self.runs() {
             let reasons = match run.verdict {
-                Verdict::Pass => Vec::from_iter(run.qualifications()),
+                Verdict::Pass => run.qualifications().collect(),
                 _ => vec![run.reason.as_str()],
             };
             let line = |reason| {

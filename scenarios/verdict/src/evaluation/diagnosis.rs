@@ -57,7 +57,7 @@ pub(super) fn add_findings(
         started_at: is_live.then_some(result.run.started_at),
         causes: &causes,
         side_effects: &side_effects::side_effects(scenario, result),
-        commands: &Vec::from_iter(CommandRun::all_in(&result.timeline)),
+        commands: &CommandRun::all_in(&result.timeline).collect::<Vec<_>>(),
         failed_expectations: &failed,
         changes: &changes,
         has_unknown_faults: has_unknown_faults(scenario, result),

@@ -60,7 +60,8 @@ impl Coordinator {
         let Some(command) = self.options.step_commands.get(name) else {
             return;
         };
-        let (clock, sender) = (self.clock, commands.exit_sender.clone());
+        let clock = self.clock;
+        let sender = commands.exit_sender.clone();
         let on_exit = move |status, output| {
             // An exit after the end of the run changes nothing.
             let _ = sender.send(Exit {
