@@ -26,7 +26,16 @@ pub(super) fn streams_in_use(root: &Root, streams: &[TrackedStream]) -> Vec<u64>
         (udp_connections(root, "udp"), true),
         (udp_connections(root, "udp6"), true),
     ] {
-        for (local, peer) in connections.into_iter().flatten() {
+        let connections = match connections {
+            Ok(connections) => connections,
+            // The kernel has no IPv6.
+            Err(ProcError::NotFound(_)) => continue,
+            Err(error) => {
+                tracing::warn!("cannot check which stream services are in use: {error}");
+                continue;
+            }
+        };
+        for (local, peer) in connections {
             local_ports.insert((local.port(), is_udp));
             peers.insert((peer, is_udp));
         }
