@@ -18,6 +18,12 @@ def pytest_addoption(parser):
     parser.addoption("--builds", type=Path, help="the output of `cargo xtask test-agents`, for shipped_scenarios.py")
 
 
+def findings(output):
+    """The cases that did not pass. The whole output would push them out of the end of a CI log."""
+    cases = json.loads(output or "{}").get("cases", [])
+    return "\n".join(f"{row['id']}: {row['finding']}" for row in cases if row["finding"]) or output
+
+
 class Lab:
     def __init__(self, directory, binaries, lab_agent):
         self.directory = directory
@@ -46,7 +52,7 @@ class Lab:
             process.kill()
         print(log, output)
         assert "panicked at" not in log + output
-        assert process.returncode == exits, output
+        assert process.returncode == exits, findings(output) if "--json" in arguments else output
         return output, log
 
     def check(self, *arguments, exits, tempo=0.05):

@@ -45,6 +45,16 @@ pub(super) fn cargo_test(text: &str) -> Result<Count> {
     })
 }
 
+/// The names in pytest's summary of failures. A CI log may keep only its last lines, so the summary
+/// of the tiers repeats them.
+pub(super) fn failed_tests(text: &str) -> Vec<&str> {
+    text.lines()
+        .filter_map(|line| line.strip_prefix("FAILED ").or(line.strip_prefix("ERROR ")))
+        .filter_map(|line| line.split_once("::"))
+        .map(|(_, test)| test.split_once(" - ").map_or(test, |(name, _)| name))
+        .collect()
+}
+
 /// Reads the closing line `N passed, N failed` of a checker.
 pub(super) fn summary_line(text: &str) -> Option<Count> {
     let line = text
@@ -122,6 +132,15 @@ pub(super) fn number_before(text: &str, word: &str) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn names_the_failed_pytest_tests() {
+        let text = "FAILED a/test_b.py::test_c[d] - AssertionError: x::y - z\n\
+                    assert 1 == 0\n\
+                    ERROR a/test_b.py::test_e\n\
+                    1 failed, 2 passed in 3s";
+        assert_eq!(failed_tests(text), ["test_c[d]", "test_e"]);
+    }
 
     #[test]
     fn cargo_tests_are_counted_by_kind() {

@@ -5,7 +5,7 @@ use std::process::Command;
 
 use anyhow::{Context as _, Result};
 
-use super::count::number_before;
+use super::count::{failed_tests, number_before};
 use super::{MissingTool, Outcome};
 use crate::binaries::Build;
 use crate::dist::tools::Tools;
@@ -399,7 +399,9 @@ pub(super) fn command(project: &Project, environment: &PythonEnvironment) -> Res
 }
 
 pub(super) fn run(project: &Project, tier: &str, pytest: &mut Command) -> Result<Outcome> {
-    let output = project.run(tier, pytest)?.ensure_success("pytest failed")?;
+    let output = project.run(tier, pytest)?;
+    let failure = format!("pytest failed [{}]", failed_tests(&output.text).join(", "));
+    let output = output.ensure_success(&failure)?;
     let passed = number_before(output.text.lines().last().unwrap_or_default(), "passed");
     Ok(Outcome::all_passed(passed, "tests"))
 }
