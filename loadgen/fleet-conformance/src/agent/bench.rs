@@ -417,16 +417,27 @@ impl Bench {
             }
         }
         let deadline = Instant::now() + self.timeout();
+        let stalled_before = self.stalls.total();
         if let Some(exchange) = self.wait_until(deadline, &mut matches).await? {
             return Ok(Some(exchange));
         }
-        // An agent that hardly gets a processor is late, and not silent.
+
+        // An agent that hardly gets a processor is late, and not silent. So is one whose portal
+        // hardly runs, and the portal can stall again during the extension.
         let busy = self
             .agent
             .activity()
             .since(&Activity::default(), Duration::MAX);
-        self.wait_until(deadline + busy.min(START_TIMEOUT), matches)
-            .await
+        loop {
+            let stalled = self.stalls.total() - stalled_before;
+            let extended = deadline + busy.min(START_TIMEOUT) + stalled.min(START_TIMEOUT);
+            if extended <= Instant::now() {
+                return Ok(None);
+            }
+            if let Some(exchange) = self.wait_until(extended, &mut matches).await? {
+                return Ok(Some(exchange));
+            }
+        }
     }
 
     pub(super) async fn wait_until(

@@ -56,6 +56,8 @@ struct Measurements {
     /// When the current timer should fire. After a stall, other tasks may run before the one that
     /// measures it.
     due: Option<Instant>,
+    /// The sum of the ended stalls that exceeded the usual error of a timer.
+    total: Duration,
 }
 
 impl Stalls {
@@ -94,9 +96,18 @@ impl Stalls {
     }
 
     fn add(&self, end: Instant, length: Duration) {
-        let ended = &mut lock(&self.0).ended;
-        ended.retain(|(_, earlier)| *earlier > length);
-        ended.push((end, length));
+        let mut measurements = lock(&self.0);
+        measurements.ended.retain(|(_, earlier)| *earlier > length);
+        measurements.ended.push((end, length));
+        if length > PERIOD {
+            measurements.total += length;
+        }
+    }
+
+    /// The sum of all stalls so far. Many short ones delay a series of requests as much as a long
+    /// one does.
+    pub fn total(&self) -> Duration {
+        lock(&self.0).total
     }
 
     /// How much the machine may have added to an agent's wait. Both the response and the agent's
@@ -155,5 +166,6 @@ mod tests {
             [0, 2, 4, 5].map(|it| stalls.longest_since(at(it)).as_millis()),
             [900, 40, 7, 0]
         );
+        assert_eq!(stalls.total(), Duration::from_millis(940));
     }
 }
