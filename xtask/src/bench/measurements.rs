@@ -73,6 +73,10 @@ const OHA_RATIO: Metric = metric(
     "A signed sync against a request of oha",
     "times",
 );
+const K6_RATIO: Metric = metric("k6_ratio", "A signed sync against a request of k6", "times");
+const OHA_REQUEST: Metric = metric("oha_us", "oha 1.16.0, per unsigned request", "µs");
+const K6_REQUEST: Metric = metric("k6_us", "k6 1.2.3, per unsigned request", "µs");
+const FAILED_REQUESTS: Metric = metric("errors", "Failed requests", "").at_most(0.0);
 const WHOLE_RUN_P99: Metric = metric(
     "whole_run_p99_ms",
     "Sync response, p99 of the whole run (wall time)",
@@ -83,7 +87,7 @@ const LARGER_FLEET: &[Metric] = &[
     metric("generator_cores", "Cores used by the generator", ""),
     metric("portal_cores", "Cores used by the portals", ""),
     metric("requests", "Requests", ""),
-    metric("errors", "Failed requests", "").at_most(0.0),
+    FAILED_REQUESTS,
     ACCOUNT_ERRORS,
     metric("response_p99_ms", "Sync response, p99 (wall time)", "ms").at_most(250.0),
     WHOLE_RUN_P99,
@@ -95,78 +99,51 @@ pub(super) const MEASUREMENTS: &[Measurement] = &[
     Measurement {
         name: "real-pace",
         title: "Signed syncs at the real pace",
-        runs: 1,
+        runs: 3,
         subject: Subject::LoadgenPeersAndPortal,
-        // The embedded portal runs with `--shards 1`, and `--portal` is a `mock-portal serve`. CPU
-        // time includes Lease renewals, checks and progress reports, and memory is the generator's
-        // peak. `--metrics` is read every 15 s. Each peer runs for 60 s. Over HTTP/2, oha opens all
-        // connections at the start, so about a third of its requests are the first on theirs.
-        method: "`loadgen run large-fleet` with 12,000 agents, measured for 70 s after all have enrolled. Each syncs every 30 s over its \
-                 own TLS connection. The first figures are for the embedded portal, and HTTP/2 goes through nginx. oha and k6 post the \
-                 report unsigned, with the same connections and rate, to a server with a fixed response. Over HTTP/2, oha's figure \
-                 includes first requests, and later ones cost about a quarter less. Costs can differ by more than half between two runs.",
+        // CPU time includes Lease renewals, checks and progress reports, and memory is the
+        // generator's peak. `--metrics` is read every 15 s.
+        method: "Three copies of `loadgen run large-fleet --portal`, oha and k6 run at once, and are measured over the same 60 s. Each \
+                 has its own server and 12,000 TLS connections, and sends a request every 30 s on each. oha and k6 post the report \
+                 unsigned, and get a fixed response. Ratios are taken within each run.",
         metrics: &[
-            metric("sync_us", "`loadgen`, per signed sync", "µs"),
-            metric("portal_us", "Mock portal, per signed sync", "µs"),
-            metric("oha_us", "oha 1.16.0, per unsigned request", "µs"),
-            metric("k6_us", "k6 1.2.3, per unsigned request", "µs"),
-            OHA_RATIO,
-            metric("k6_ratio", "A signed sync against a request of k6", "times"),
-            metric("external_sync_us", "With `--portal`, per signed sync", "µs"),
+            metric("plain_sync_us", "`loadgen`, per signed sync", "µs"),
+            metric("plain_portal_us", "Mock portal, per signed sync", "µs"),
+            OHA_REQUEST,
+            K6_REQUEST,
+            OHA_RATIO.at_most(1.1),
+            K6_RATIO.at_most(0.5),
             metric(
-                "external_oha_ratio",
-                "With `--portal`, against oha",
+                "metrics_ratio",
+                "With `--metrics`, against without",
                 "times",
             )
             .at_most(1.1),
-            metric(
-                "external_agent_kib",
-                "With `--portal`, memory per agent",
-                "KiB",
-            ),
-            metric(
-                "metrics_sync_us",
-                "With `--portal` and `--metrics`, per signed sync",
-                "µs",
-            ),
-            metric(
-                "metrics_oha_ratio",
-                "With `--portal` and `--metrics`, against oha",
-                "times",
-            )
-            .at_most(1.1),
-            metric(
-                "request_file_sync_us",
-                "With `--portal` and `--requests`, per signed sync",
-                "µs",
-            ),
             metric(
                 "request_file_ratio",
-                "With `--portal` and `--requests`, against `--portal` alone",
+                "With `--requests`, against without",
                 "times",
             )
             .at_most(1.1),
-            metric("go_sync_us", "`--client go`, per signed sync", "µs"),
-            metric(
-                "oha_http2_us",
-                "oha over HTTP/2, per unsigned request",
-                "µs",
-            ),
-            metric("k6_http2_us", "k6 over HTTP/2, per unsigned request", "µs"),
-            metric(
-                "go_oha_ratio",
-                "`--client go` against oha over HTTP/2",
-                "times",
-            )
-            .at_most(1.3),
-            metric(
-                "go_k6_ratio",
-                "`--client go` against k6 over HTTP/2",
-                "times",
-            ),
-            metric("go_agent_kib", "`--client go`, memory per agent", "KiB").at_most(60.0),
-            metric("errors", "Failed requests", "").at_most(0.0),
-            metric("lateness_p99_ms", "Lateness, p99 (wall time)", "ms").at_most(15.0),
+            metric("plain_agent_kib", "Memory per agent", "KiB"),
+            FAILED_REQUESTS,
+            metric("plain_lateness_p99_ms", "Lateness, p99 (wall time)", "ms").at_most(15.0),
+        ],
+    },
+    Measurement {
+        name: "go-client",
+        title: "Signed syncs over HTTP/2",
+        runs: 3,
+        subject: Subject::LoadgenPeersAndPortal,
+        method: "As at the real pace, with one `loadgen run --client go`. Each program reaches its server through nginx.",
+        metrics: &[
+            metric("go_sync_us", "`loadgen`, per signed sync", "µs"),
+            OHA_REQUEST,
+            K6_REQUEST,
+            OHA_RATIO.at_most(1.3),
+            K6_RATIO,
+            metric("go_agent_kib", "Memory per agent", "KiB").at_most(60.0),
+            FAILED_REQUESTS,
         ],
     },
     Measurement {
@@ -184,8 +161,8 @@ pub(super) const MEASUREMENTS: &[Measurement] = &[
             metric("sync_us", "`loadgen`, per signed sync", "µs"),
             metric("portal_us", "Mock portal, per signed sync", "µs"),
             metric("wrk_us", "wrk 4.2.0, per unsigned request", "µs"),
-            metric("oha_us", "oha 1.16.0, per unsigned request", "µs"),
-            metric("k6_us", "k6 1.2.3, per unsigned request", "µs"),
+            OHA_REQUEST,
+            K6_REQUEST,
             metric("signature_us", "Ed25519 and the body hash alone", "µs"),
             metric("floor_ratio", "The floor against a request of wrk", "times"),
             metric(
@@ -195,7 +172,7 @@ pub(super) const MEASUREMENTS: &[Measurement] = &[
             )
             .at_most(2.2),
             OHA_RATIO,
-            metric("k6_ratio", "A signed sync against a request of k6", "times"),
+            K6_RATIO,
             metric("wrk_kib", "wrk, memory per connection", "KiB"),
             metric("oha_kib", "oha, memory per connection", "KiB"),
             metric("k6_kib", "k6, memory per connection", "KiB"),
@@ -216,7 +193,7 @@ pub(super) const MEASUREMENTS: &[Measurement] = &[
             metric("generator_cores", "Cores used by the generator", ""),
             metric("portal_cores", "Cores used by the portals", ""),
             metric("requests", "Requests", ""),
-            metric("errors", "Failed requests", "").at_most(0.0),
+            FAILED_REQUESTS,
             ACCOUNT_ERRORS,
             metric("response_p99_ms", "Sync response, p99 (wall time)", "ms").at_most(25.0),
             WHOLE_RUN_P99.at_most(25.0),

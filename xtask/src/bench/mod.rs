@@ -34,13 +34,6 @@ pub(crate) struct Options {
     /// Run only these measurements, and keep the other sections of the page.
     #[arg(value_name = "MEASUREMENT", value_parser = names())]
     measurements: Vec<String>,
-    // The remaining options have no effect, and are accepted for older scripts.
-    #[arg(long, hide = true)]
-    again: bool,
-    #[arg(long, hide = true)]
-    renew: bool,
-    #[arg(long, hide = true)]
-    commands: Option<String>,
 }
 
 fn names() -> Vec<&'static str> {

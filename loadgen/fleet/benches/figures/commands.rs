@@ -5,11 +5,12 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use fleet::usage::ThreadGroup;
 use protocol::endpoint::Endpoint;
-use protocol::outcome::Outcome;
 use results::traffic::LatencyKind;
 use results::{Micros, Window};
 
-use crate::loadgen::{finish, modified, only_syncs, run, start, syncs};
+use crate::loadgen::{
+    agent_kib, failed_requests, finish, lateness_p99_ms, modified, only_syncs, run, start, syncs,
+};
 use crate::machine::{ProcessTree, has_thread, uptime_seconds, wait};
 use crate::peers::{self, Peer};
 use crate::{Measurements, named, signature};
@@ -94,15 +95,6 @@ struct UsageSample {
 
 /// A live run of a scenario whose last two minutes are measured.
 pub(crate) fn fleet(loadgen: &str, arguments: &[&str]) -> Result<Measurements> {
-    fleet_with(loadgen, arguments, |_| {})
-}
-
-/// Like [`fleet`], and calls `each_second` with the number of seconds so far.
-pub(crate) fn fleet_with(
-    loadgen: &str,
-    arguments: &[&str],
-    mut each_second: impl FnMut(usize),
-) -> Result<Measurements> {
     let out = tempfile::tempdir()?;
     let mut process = start(loadgen, &[&["run"], arguments].concat(), out.path())?;
     let mut samples = Vec::new();
@@ -123,11 +115,10 @@ pub(crate) fn fleet_with(
             portal_seconds,
             portal_kib,
         });
-        each_second(samples.len());
         wait(Duration::from_secs(1));
     }
     // A FAIL or OVERLOADED run still yields measurements, which then miss their limits.
-    let result = finish(process, out.path(), &[0, 1, 3])?;
+    let result = finish(&mut process, out.path(), &[0, 1, 3])?;
     // The measurement window is the last two minutes, and the report takes less than half a minute.
     let first = &samples[samples.len().saturating_sub(100)];
     let last = &samples[samples.len().saturating_sub(30)];
@@ -137,8 +128,6 @@ pub(crate) fn fleet_with(
     let agents = result.fleet.agents as f64;
     let sync = &result.figures.endpoints[Endpoint::Sync];
     let response = sync.response.context("no sync was measured")?;
-    let rate = sync.successes_per_second.context("no sync was measured")?;
-    let lateness = result.figures.lateness.context("no request was measured")?;
     let latencies = result.series.latencies();
     let p99_ms = |window: Window| {
         let p99 = latencies.quantile(LatencyKind::Response(Some(Endpoint::Sync)), window, 0.99);
@@ -149,27 +138,17 @@ pub(crate) fn fleet_with(
         until: Micros::from_seconds(result.series.len() as u64 * result.series.width_seconds()),
     };
     let worst_second_ms = latencies.steps(whole_run).map(p99_ms).fold(0.0, f64::max);
-    let total = result.account.total();
-    let failures = total
-        .ended
-        .iter()
-        .filter(|(outcome, _)| !outcome.is_success() && *outcome != Outcome::Aborted);
     Ok(named([
-        (
-            "agent_kib",
-            result.generator.rss_bytes_peak as f64 / 1024.0 / agents,
-        ),
+        ("agent_kib", agent_kib(&result)),
         ("portal_kib", last.portal_kib / agents),
         ("generator_cores", generator_cores),
         ("portal_cores", portal_cores),
-        ("sync_us", generator_cores * 1e6 / rate),
-        ("portal_us", portal_cores * 1e6 / rate),
-        ("requests", total.started as f64),
-        ("errors", failures.map(|(_, count)| *count as f64).sum()),
+        ("requests", result.account.total().started as f64),
+        ("errors", failed_requests(&result)),
         ("account_errors", result.counter_errors().len() as f64),
         ("response_p99_ms", response.p99.0 as f64 / 1e3),
         ("whole_run_p99_ms", p99_ms(whole_run)),
         ("worst_second_p99_ms", worst_second_ms),
-        ("lateness_p99_ms", lateness.p99.0 as f64 / 1e3),
+        ("lateness_p99_ms", lateness_p99_ms(&result)?),
     ]))
 }

@@ -121,10 +121,10 @@ fn count(valgrind: &str, command: &[&str]) -> Result<Counts> {
     let out = tempfile::tempdir()?;
     let options = callgrind_options(profiles.path());
     let arguments = [&options.each_ref().map(String::as_str), command].concat();
-    let process = start(valgrind, &arguments, out.path())?;
+    let mut process = start(valgrind, &arguments, out.path())?;
     // Enrollments under Valgrind can make a run OVERLOADED, which does not change the cost of a
     // sync.
-    let result = finish(process, out.path(), &[0, 3])?;
+    let result = finish(&mut process, out.path(), &[0, 3])?;
     read_profiles(profiles.path(), syncs(&result))
 }
 

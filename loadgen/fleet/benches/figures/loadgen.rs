@@ -26,7 +26,7 @@ pub(crate) fn start(loadgen: &str, arguments: &[&str], out: &Path) -> Result<Chi
 }
 
 /// The result of a command, which must end with one of the `accepted` exit codes.
-pub(crate) fn finish(mut process: Child, out: &Path, accepted: &[i32]) -> Result<RunResult> {
+pub(crate) fn finish(process: &mut Child, out: &Path, accepted: &[i32]) -> Result<RunResult> {
     let status = process.wait()?;
     ensure!(
         status.code().is_some_and(|code| accepted.contains(&code)),
@@ -43,11 +43,33 @@ pub(crate) fn run(loadgen: &str, arguments: &[&str]) -> Result<(f64, RunResult)>
     let before = cpu_seconds()?;
     let mut process = start(loadgen, arguments, out.path())?;
     process.wait()?;
-    Ok((cpu_seconds()? - before, finish(process, out.path(), &[0])?))
+    Ok((
+        cpu_seconds()? - before,
+        finish(&mut process, out.path(), &[0])?,
+    ))
 }
 
 pub(crate) fn syncs(result: &RunResult) -> f64 {
     result.account.endpoint(Endpoint::Sync).ended[Outcome::Ok] as f64
+}
+
+pub(crate) fn failed_requests(result: &RunResult) -> f64 {
+    let total = result.account.total();
+    let failures = total
+        .ended
+        .iter()
+        .filter(|(outcome, _)| !outcome.is_success() && *outcome != Outcome::Aborted);
+    failures.map(|(_, count)| *count as f64).sum()
+}
+
+/// The generator's peak memory for each agent.
+pub(crate) fn agent_kib(result: &RunResult) -> f64 {
+    result.generator.rss_bytes_peak as f64 / 1024.0 / result.fleet.agents as f64
+}
+
+pub(crate) fn lateness_p99_ms(result: &RunResult) -> Result<f64> {
+    let lateness = result.figures.lateness.context("no request was measured")?;
+    Ok(lateness.p99.0 as f64 / 1e3)
 }
 
 /// A file with `steady` for this number of agents.

@@ -7,6 +7,7 @@
 mod callgrind;
 mod commands;
 mod example;
+mod external_run;
 mod front_end;
 mod instructions;
 mod loadgen;
@@ -56,8 +57,23 @@ fn run() -> Result<()> {
     let background = BackgroundLoad::start()?;
     let mut measurements = match arguments[..] {
         ["nothing", directory] => return noop_server::run_server(directory.as_ref()),
-        ["real-pace", loadgen, _wrk, oha, k6, mock_portal] => {
-            real_pace::measure(loadgen, mock_portal, [Peer::Oha(oha), Peer::K6(k6)])?
+        [
+            name @ ("real-pace" | "go-client"),
+            loadgen,
+            _wrk,
+            oha,
+            k6,
+            mock_portal,
+        ] => {
+            let programs = real_pace::Programs {
+                loadgen,
+                mock_portal,
+                peers: [Peer::Oha(oha), Peer::K6(k6)],
+            };
+            match name {
+                "real-pace" => real_pace::http1(programs)?,
+                _ => real_pace::http2(programs)?,
+            }
         }
         ["live", loadgen, wrk, oha, k6] => {
             commands::live(loadgen, [Peer::Wrk(wrk), Peer::Oha(oha), Peer::K6(k6)])?

@@ -15,9 +15,12 @@ use anyhow::{Context as _, Result, bail, ensure};
 use fleet::usage::raise_files_limit;
 use protocol::client::HttpVersion;
 use rustix::process::{Pid, Signal, kill_process_group};
+use tempfile::TempDir;
 
+use crate::Measurements;
 use crate::machine::{ProcessTree, wait};
-use crate::noop_server::{NoopServer, REPORT, ServerStats};
+use crate::noop_server::{NoopServer, REPORT};
+use crate::real_pace::{Contestant, Usage};
 
 /// Connection counts. Memory per connection comes from the difference between them, and CPU time
 /// from the larger run.
@@ -30,7 +33,7 @@ const MEASURE: Duration = Duration::from_secs(4);
 /// Clients exit after this time if they are not killed first.
 const CLIENT_SECONDS_MAX: u64 = 240;
 /// The sync interval at the real pace.
-const INTERVAL: Duration = Duration::from_secs(30);
+pub(crate) const INTERVAL: Duration = Duration::from_secs(30);
 
 /// A client to measure, with the path of its binary.
 #[derive(Debug, Clone, Copy)]
@@ -61,119 +64,122 @@ impl Load {
             Self::ClosedLoop(connections) | Self::RealPace(connections, _) => connections,
         }
     }
+}
 
-    /// The requests to wait for once all connections are open. If they open at once, their
-    /// handshakes continue for seconds.
-    fn warm_up_requests(self) -> u64 {
-        match self {
-            Self::ClosedLoop(connections) => 2 * connections,
-            Self::RealPace(..) => 0,
-        }
+/// A client whose connections each send at an agent's real pace.
+pub(crate) struct PacedPeer<'a> {
+    peer: Peer<'a>,
+    connections: u64,
+    client: Client,
+    server: NoopServer,
+    /// The sample from the opening of the window.
+    first: Option<Sample>,
+    _directory: TempDir,
+}
+
+impl<'a> PacedPeer<'a> {
+    pub(crate) fn start(peer: Peer<'a>, connections: u64, version: HttpVersion) -> Result<Self> {
+        let directory = tempfile::tempdir()?;
+        let mut server = match version {
+            HttpVersion::Http1 => NoopServer::start(directory.path())?,
+            HttpVersion::Http2 => NoopServer::start_with_http2(directory.path())?,
+        };
+        let load = Load::RealPace(connections, version);
+        let client = Client::start(peer, directory.path(), &mut server, load)?;
+        Ok(Self {
+            peer,
+            connections,
+            client,
+            server,
+            first: None,
+            _directory: directory,
+        })
+    }
+
+    pub(crate) fn stop(self) -> Result<()> {
+        self.client.stop()?;
+        self.server.stop()
+    }
+
+    fn sample(&mut self) -> Result<Sample> {
+        self.client.sample(&mut self.server, self.connections)
     }
 }
 
-/// A client's CPU time per request, in microseconds, when each of its connections sends at an
-/// agent's real pace.
-pub(crate) fn measure_at_real_pace(
-    peer: Peer<'_>,
-    connections: u64,
-    version: HttpVersion,
-) -> Result<f64> {
-    let directory = tempfile::tempdir()?;
-    let mut server = match version {
-        HttpVersion::Http1 => NoopServer::start(directory.path())?,
-        HttpVersion::Http2 => NoopServer::start_with_http2(directory.path())?,
-    };
-    let load = Load::RealPace(connections, version);
-    let run = run(peer, directory.path(), &mut server, load, 2 * INTERVAL)?;
-    server.stop()?;
-    let due = 2 * connections;
-    ensure!(
-        run.requests().abs_diff(due) <= due / 20,
-        "{} sent {} requests instead of {due}",
-        peer.name(),
-        run.requests()
-    );
-    run.request_us(peer)
+impl Contestant for PacedPeer<'_> {
+    fn open_window(&mut self) -> Result<()> {
+        self.first = Some(self.sample()?);
+        Ok(())
+    }
+
+    fn close_window(&mut self) -> Result<Measurements> {
+        let first = self.first.context("the window is not open")?;
+        let last = self.sample()?;
+        last.check_reconnects(&first, self.peer)?;
+        let name = self.peer.name();
+        let request_us = last.usage.request_us(first.usage, name)?;
+        Ok(Measurements::from([(format!("{name}_us"), request_us)]))
+    }
 }
 
 /// A client's costs in a closed loop.
 pub(crate) fn measure(peer: Peer<'_>) -> Result<Cost> {
     let directory = tempfile::tempdir()?;
     let mut server = NoopServer::start(directory.path())?;
-    let few = run(
-        peer,
-        directory.path(),
-        &mut server,
-        Load::ClosedLoop(FEW_CONNECTIONS),
-        Duration::ZERO,
-    )?;
-    let many = run(
-        peer,
-        directory.path(),
-        &mut server,
-        Load::ClosedLoop(MANY_CONNECTIONS),
-        MEASURE,
-    )?;
+    let mut run = |connections, duration| {
+        run_closed_loop(peer, directory.path(), &mut server, connections, duration)
+    };
+    let [few, _] = run(FEW_CONNECTIONS, Duration::ZERO)?;
+    let [first, last] = run(MANY_CONNECTIONS, MEASURE)?;
     server.stop()?;
-    let memory = many.resident_kib - few.resident_kib;
+
+    last.check_reconnects(&first, peer)?;
+    let requests = last.usage.requests - first.usage.requests;
+    ensure!(requests > 0, "the server received no requests");
+    let cpu_seconds = last.usage.cpu_seconds - first.usage.cpu_seconds;
+    let memory = first.resident_kib - few.resident_kib;
     Ok(Cost {
-        request_us: many.request_us(peer)?,
+        request_us: cpu_seconds * 1e6 / requests as f64,
         connection_kib: memory / (MANY_CONNECTIONS - FEW_CONNECTIONS) as f64,
     })
 }
 
-/// The samples of one client run.
-struct ClientRun {
-    first: ServerStats,
-    last: ServerStats,
-    client_us: f64,
-    /// Sampled after the connections have settled.
+/// A client and its server at one moment.
+#[derive(Clone, Copy)]
+struct Sample {
+    usage: Usage,
+    accepted_connections: u64,
     resident_kib: f64,
 }
 
-impl ClientRun {
-    fn requests(&self) -> u64 {
-        self.last.requests - self.first.requests
-    }
-
-    fn request_us(&self, peer: Peer<'_>) -> Result<f64> {
-        let requests = self.requests();
-        ensure!(requests > 0, "the server received no requests");
-        // A handshake costs as much as several requests.
-        let reconnects = self.last.accepted - self.first.accepted;
+impl Sample {
+    /// A handshake costs as much as several requests.
+    fn check_reconnects(&self, first: &Self, peer: Peer<'_>) -> Result<()> {
+        let requests = self.usage.requests - first.usage.requests;
+        let reconnects = self.accepted_connections - first.accepted_connections;
         ensure!(
             reconnects == 0 || (matches!(peer, Peer::K6(_)) && reconnects <= requests / 100),
             "{} opened {reconnects} connections for {requests} requests",
             peer.name()
         );
-        Ok(self.client_us / requests as f64)
+        Ok(())
     }
 }
 
-fn run(
+/// Returns a sample from when the connections have settled, and one from `duration` later.
+fn run_closed_loop(
     peer: Peer<'_>,
     directory: &Path,
     server: &mut NoopServer,
-    load: Load,
-    measure: Duration,
-) -> Result<ClientRun> {
-    let connections = load.connections();
-    let allowed = raise_files_limit();
-    ensure!(
-        allowed > connections + 100,
-        "{connections} connections need more open files than {allowed}"
-    );
+    connections: u64,
+    duration: Duration,
+) -> Result<[Sample; 2]> {
     let clock = SystemClock::start();
-    let client = Client::start(
-        peer.command(directory, server.stats()?.port, load)?,
-        directory,
-    )?;
+    let client = Client::start(peer, directory, server, Load::ClosedLoop(connections))?;
     let mut stats = server.stats()?;
     let mut requests_when_open = None;
-    while requests_when_open
-        .is_none_or(|requests| stats.requests < requests + load.warm_up_requests())
-    {
+    // The connections open at once, so their handshakes continue for seconds.
+    while requests_when_open.is_none_or(|requests| stats.requests < requests + 2 * connections) {
         ensure!(
             !client.tree()?.processes.is_empty(),
             "the client exited: {}",
@@ -192,27 +198,14 @@ fn run(
         }
     }
     wait(SETTLE);
-    let first = server.stats()?;
-    let before = client.tree()?;
-    wait(measure);
-    let last = server.stats()?;
-    let after = client.tree()?;
-    ensure!(
-        last.open >= connections,
-        "{} of {connections} connections are open at the end: {}",
-        last.open,
-        client.output_tail()
-    );
+    let first = client.sample(server, connections)?;
+    wait(duration);
+    let last = client.sample(server, connections)?;
     client.stop()?;
     while server.stats()?.open > 0 {
         wait(Duration::from_millis(20));
     }
-    Ok(ClientRun {
-        first,
-        last,
-        client_us: (after.cpu_seconds - before.cpu_seconds) * 1e6,
-        resident_kib: before.resident_kib,
-    })
+    Ok([first, last])
 }
 
 /// A client process and its children, in their own process group.
@@ -222,7 +215,19 @@ struct Client {
 }
 
 impl Client {
-    fn start(mut command: Command, directory: &Path) -> Result<Self> {
+    fn start(
+        peer: Peer<'_>,
+        directory: &Path,
+        server: &mut NoopServer,
+        load: Load,
+    ) -> Result<Self> {
+        let connections = load.connections();
+        let allowed = raise_files_limit();
+        ensure!(
+            allowed > connections + 100,
+            "{connections} connections need more open files than {allowed}"
+        );
+        let mut command = peer.command(directory, server.stats()?.port, load)?;
         let output = directory.join("output");
         let file = fs::File::create(&output)?;
         let process = command
@@ -238,6 +243,26 @@ impl Client {
 
     fn tree(&self) -> Result<ProcessTree> {
         ProcessTree::of(self.process.id())
+    }
+
+    /// Fails unless all its `connections` are open.
+    fn sample(&self, server: &mut NoopServer, connections: u64) -> Result<Sample> {
+        let stats = server.stats()?;
+        let tree = self.tree()?;
+        ensure!(
+            stats.open >= connections,
+            "only {} of {connections} connections are open: {}",
+            stats.open,
+            self.output_tail()
+        );
+        Ok(Sample {
+            usage: Usage {
+                cpu_seconds: tree.cpu_seconds,
+                requests: stats.requests,
+            },
+            accepted_connections: stats.accepted,
+            resident_kib: tree.resident_kib,
+        })
     }
 
     /// Returns the last lines of the client's output.

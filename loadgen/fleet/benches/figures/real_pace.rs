@@ -1,172 +1,160 @@
 //! A signed sync at the real pace, against the unsigned requests of other load generators with the
 //! same connections and rate.
+//!
+//! The cost of a request depends on the machine's caches and clock rates, which change from minute
+//! to minute. So all contestants run at once, and are measured over the same window.
 
-use std::fs;
-use std::io::{BufRead as _, BufReader};
-use std::process::{Command, Stdio};
+use std::time::Duration;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Result, ensure};
 use protocol::client::HttpVersion;
-use serde::Deserialize;
 
 use crate::Measurements;
-use crate::commands::{fleet, fleet_with};
-use crate::front_end::FrontEnd;
+use crate::external_run::{ExternalRun, Variant};
 use crate::loadgen::modified;
-use crate::peers::{self, Peer};
-use crate::server::{ServerProcess, free_port, http_get, make_certificate, wait_until_listening};
+use crate::machine::{uptime_seconds, wait};
+use crate::peers::{INTERVAL, PacedPeer, Peer};
 
 const AGENTS: u64 = 12_000;
 
+/// Replaces keys of `large-fleet`. The ramp leaves room for the enrollments of all runs, and the
+/// duration for the window.
+const SCENARIO_KEYS: &str = r#"
+duration = "170s"
+warm_up = "100s"
+population = [{ name = "nodes", count = AGENTS, arrival.ramp.over = "60s" }]
+"#;
+const WARM_UP: Duration = Duration::from_secs(105);
+const WINDOW_INTERVALS: u32 = 2;
+
 /// The default of Prometheus is a minute, but most configurations set this.
-const SCRAPE_INTERVAL_SECONDS: usize = 15;
+const SCRAPE_INTERVAL: Duration = Duration::from_secs(15);
 
-/// A way to run against a portal in another process.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum ExternalRun {
-    Plain,
-    WithMetrics,
-    WithRequestFile,
-    /// Behind nginx, which speaks HTTP/2.
-    GoClient,
+/// What a contestant has used and done since its start.
+#[derive(Clone, Copy)]
+pub(crate) struct Usage {
+    pub(crate) cpu_seconds: f64,
+    /// As counted by its server.
+    pub(crate) requests: u64,
 }
 
-impl ExternalRun {
-    /// The prefix of its measurements.
-    fn name(self) -> &'static str {
-        match self {
-            Self::Plain => "external",
-            Self::WithMetrics => "metrics",
-            Self::WithRequestFile => "request_file",
-            Self::GoClient => "go",
-        }
+impl Usage {
+    /// The CPU time per request since `first`. Fails if the contestant did not keep the pace.
+    pub(crate) fn request_us(self, first: Self, name: &str) -> Result<f64> {
+        let requests = self.requests - first.requests;
+        let due = AGENTS * u64::from(WINDOW_INTERVALS);
+        ensure!(
+            requests.abs_diff(due) <= due / 20,
+            "{name} sent {requests} requests instead of {due}"
+        );
+        Ok((self.cpu_seconds - first.cpu_seconds) * 1e6 / requests as f64)
     }
 }
 
-pub(crate) fn measure(
-    loadgen: &str,
-    mock_portal: &str,
-    peers: [Peer<'_>; 2],
-) -> Result<Measurements> {
-    let keys = format!(
-        r#"
-        duration = "210s"
-        warm_up = "90s"
-        population = [{{ name = "nodes", count = {AGENTS}, arrival.ramp.over = "30s" }}]
-        "#
+/// A load generator with a server of its own.
+pub(crate) trait Contestant {
+    fn open_window(&mut self) -> Result<()>;
+
+    /// Called at each [`SCRAPE_INTERVAL`] of the window.
+    fn scrape(&mut self) -> Result<()> {
+        Ok(())
+    }
+
+    /// Returns the figures of the window.
+    fn close_window(&mut self) -> Result<Measurements>;
+}
+
+/// The programs to measure.
+#[derive(Clone, Copy)]
+pub(crate) struct Programs<'a> {
+    pub(crate) loadgen: &'a str,
+    pub(crate) mock_portal: &'a str,
+    pub(crate) peers: [Peer<'a>; 2],
+}
+
+pub(crate) fn http1(programs: Programs<'_>) -> Result<Measurements> {
+    let variants = [
+        Variant::Plain,
+        Variant::WithMetrics,
+        Variant::WithRequestFile,
+    ];
+    let mut all = measure(programs, &variants, HttpVersion::Http1)?;
+    add_ratio(&mut all, "oha_ratio", "plain_sync_us", "oha_us");
+    add_ratio(&mut all, "k6_ratio", "plain_sync_us", "k6_us");
+    add_ratio(
+        &mut all,
+        "metrics_ratio",
+        "metrics_sync_us",
+        "plain_sync_us",
     );
-    let file = modified("large-fleet", &keys, |_| {})?;
-    let scenario = file.path().to_string_lossy();
-    let mut all = Measurements::new();
-    // The run with the most parts comes first, so that a missing program fails early.
-    let mut errors = 0.0;
-    for run in [
-        ExternalRun::GoClient,
-        ExternalRun::Plain,
-        ExternalRun::WithRequestFile,
-        ExternalRun::WithMetrics,
-    ] {
-        let measured = measure_external(loadgen, mock_portal, &scenario, run)?;
-        errors += measured["errors"];
-        for figure in ["sync_us", "agent_kib"] {
-            all.insert(format!("{}_{figure}", run.name()), measured[figure]);
-        }
-    }
-    let request_file_ratio = all["request_file_sync_us"] / all["external_sync_us"];
-    all.insert("request_file_ratio".to_owned(), request_file_ratio);
-    let embedded = fleet(loadgen, &[&scenario, "--shards=1"])?;
-    errors += embedded["errors"];
-    all.extend(embedded);
-    all.insert("errors".to_owned(), errors);
-    for peer in peers {
-        let name = peer.name();
-        let http1_us = peers::measure_at_real_pace(peer, AGENTS, HttpVersion::Http1)?;
-        let http2_us = peers::measure_at_real_pace(peer, AGENTS, HttpVersion::Http2)?;
-        let compared = [
-            (format!("{name}_us"), http1_us),
-            (format!("{name}_http2_us"), http2_us),
-            (format!("{name}_ratio"), all["sync_us"] / http1_us),
-            (
-                format!("external_{name}_ratio"),
-                all["external_sync_us"] / http1_us,
-            ),
-            (
-                format!("metrics_{name}_ratio"),
-                all["metrics_sync_us"] / http1_us,
-            ),
-            (format!("go_{name}_ratio"), all["go_sync_us"] / http2_us),
-        ];
-        all.extend(compared);
-    }
+    add_ratio(
+        &mut all,
+        "request_file_ratio",
+        "request_file_sync_us",
+        "plain_sync_us",
+    );
     Ok(all)
 }
 
-/// The field of the mock portal's ready line that cannot be chosen beforehand.
-#[derive(Deserialize)]
-struct Ready {
-    lab_url: String,
+pub(crate) fn http2(programs: Programs<'_>) -> Result<Measurements> {
+    let mut all = measure(programs, &[Variant::GoClient], HttpVersion::Http2)?;
+    add_ratio(&mut all, "oha_ratio", "go_sync_us", "oha_us");
+    add_ratio(&mut all, "k6_ratio", "go_sync_us", "k6_us");
+    Ok(all)
 }
 
-fn measure_external(
-    loadgen: &str,
-    mock_portal: &str,
-    scenario: &str,
-    run: ExternalRun,
-) -> Result<Measurements> {
-    let directory = tempfile::tempdir()?;
-    let directory = directory.path();
-    make_certificate(directory)?;
-    let portal_port = free_port()?;
-    let mut portal = ServerProcess::start(
-        Command::new(mock_portal)
-            .args([
-                "serve",
-                "--log=error",
-                "--tls=cert.pem,key.pem",
-                "--lab=127.0.0.1:0",
-            ])
-            .arg(format!("--listen=127.0.0.1:{portal_port}"))
-            .current_dir(directory)
-            .stdout(Stdio::piped()),
-    )?;
-    let mut ready_line = String::new();
-    let output = portal.0.stdout.as_mut().context("its output is piped")?;
-    BufReader::new(output).read_line(&mut ready_line)?;
-    let ready: Ready =
-        serde_json::from_str(&ready_line).context("the mock portal did not start")?;
-    fs::write(directory.join("ready.json"), ready_line)?;
-    wait_until_listening(portal_port)?;
+fn add_ratio(all: &mut Measurements, name: &str, dividend: &str, divisor: &str) {
+    all.insert(name.to_owned(), all[dividend] / all[divisor]);
+}
 
-    let front_end = match run {
-        ExternalRun::GoClient => Some(FrontEnd::start(directory, portal_port)?),
-        ExternalRun::Plain | ExternalRun::WithMetrics | ExternalRun::WithRequestFile => None,
-    };
-    let port = front_end.as_ref().map_or(portal_port, |it| it.port);
-    let metrics_port = free_port()?;
-    let mut arguments = vec![
-        scenario.to_owned(),
-        format!("--portal=https://127.0.0.1:{port}"),
-        format!("--control={}", ready.lab_url),
-        format!("--ca-file={}", directory.join("cert.pem").display()),
-        format!("--release-key={}", directory.join("ready.json").display()),
-    ];
-    match run {
-        ExternalRun::Plain => {}
-        ExternalRun::WithMetrics => arguments.push(format!("--metrics=127.0.0.1:{metrics_port}")),
-        ExternalRun::WithRequestFile => arguments.push("--requests".to_owned()),
-        ExternalRun::GoClient => arguments.push("--client=go".to_owned()),
+fn measure(
+    programs: Programs<'_>,
+    variants: &[Variant],
+    version: HttpVersion,
+) -> Result<Measurements> {
+    let keys = SCENARIO_KEYS.replace("AGENTS", &AGENTS.to_string());
+    let scenario = modified("large-fleet", &keys, |_| {})?;
+    let mut peers = Vec::new();
+    for peer in programs.peers {
+        peers.push(PacedPeer::start(peer, AGENTS, version)?);
     }
-    let arguments: Vec<_> = arguments.iter().map(String::as_str).collect();
-    let mut scrapes = 0;
-    let measured = fleet_with(loadgen, &arguments, |second| {
-        // The endpoint does not exist before and after the run.
-        if run == ExternalRun::WithMetrics && second % SCRAPE_INTERVAL_SECONDS == 0 {
-            scrapes += u32::from(http_get(metrics_port, "/metrics").is_ok());
-        }
-    })?;
-    ensure!(
-        run != ExternalRun::WithMetrics || scrapes > 0,
-        "the metrics could never be read"
-    );
-    Ok(measured)
+    let mut runs = Vec::new();
+    for &variant in variants {
+        runs.push(ExternalRun::start(programs, scenario.path(), variant)?);
+    }
+
+    wait(WARM_UP);
+    let mut contestants: Vec<&mut dyn Contestant> = Vec::new();
+    contestants.extend(peers.iter_mut().map(|it| it as &mut dyn Contestant));
+    contestants.extend(runs.iter_mut().map(|it| it as &mut dyn Contestant));
+    let mut all = measure_window(&mut contestants)?;
+
+    let mut errors = 0.0;
+    for run in runs {
+        let (failed_requests, figures) = run.finish()?;
+        errors += failed_requests;
+        all.extend(figures);
+    }
+    all.insert("errors".to_owned(), errors);
+    peers.into_iter().try_for_each(PacedPeer::stop)?;
+    Ok(all)
+}
+
+fn measure_window(contestants: &mut [&mut dyn Contestant]) -> Result<Measurements> {
+    let opened_at = uptime_seconds();
+    contestants.iter_mut().try_for_each(|it| it.open_window())?;
+
+    let mut due = Duration::ZERO;
+    while due < INTERVAL * WINDOW_INTERVALS {
+        contestants.iter_mut().try_for_each(|it| it.scrape())?;
+        due += SCRAPE_INTERVAL;
+        let elapsed = Duration::from_secs_f64(uptime_seconds() - opened_at);
+        wait(due.saturating_sub(elapsed));
+    }
+
+    let mut all = Measurements::new();
+    for contestant in contestants {
+        all.extend(contestant.close_window()?);
+    }
+    Ok(all)
 }
