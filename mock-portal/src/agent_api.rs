@@ -8,6 +8,7 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -35,7 +36,8 @@ use crate::clock::Clock;
 use crate::journal::flight::{Arrival, Flight, Outcome};
 use crate::journal::{Journal, Node};
 use crate::latency::Latencies;
-use crate::store::{PersistError, Store};
+use crate::serve::Connections;
+use crate::store::{PersistError, Store, commit_delay};
 use crate::strictness;
 use scenario::fault::profile::Profile;
 
@@ -62,6 +64,7 @@ pub struct AgentApi {
     latencies: Arc<Latencies>,
     check_ins: Arc<CheckIns>,
     store: Option<Arc<Store>>,
+    connections: Arc<Connections>,
 }
 
 /// Counts the Manager's responses by status since the start or the last reset. The portal counts
@@ -132,6 +135,8 @@ pub struct Wiring {
     pub check_ins: Arc<CheckIns>,
     /// Persists the portal's changes, if there is a data file.
     pub store: Option<Arc<Store>>,
+    /// The agents' connections, whose number decides how long the store gathers changes.
+    pub connections: Arc<Connections>,
 }
 
 impl AgentApi {
@@ -146,6 +151,7 @@ impl AgentApi {
             latencies,
             check_ins,
             store,
+            connections,
         } = wiring;
         Self {
             portal,
@@ -157,6 +163,7 @@ impl AgentApi {
             latencies,
             check_ins,
             store,
+            connections,
         }
     }
 
@@ -436,10 +443,11 @@ impl AgentApi {
     }
 
     async fn persist(&self, changes: &Changes) -> Result<(), PersistError> {
-        match &self.store {
-            Some(store) => store.persist(&self.portal, changes).await,
-            None => Ok(()),
-        }
+        let Some(store) = &self.store else {
+            return Ok(());
+        };
+        let delay = commit_delay(self.connections.open.load(Relaxed));
+        store.persist_within(&self.portal, changes, delay).await
     }
 
     /// Rejects a request that fails the strict HTTP checks. The connection is closed afterwards,

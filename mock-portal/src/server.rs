@@ -189,6 +189,7 @@ impl Server {
             latencies: Arc::clone(&latencies),
             check_ins: Arc::clone(&check_ins),
             store: store.clone(),
+            connections: Arc::clone(&connections),
         }));
         let gate = Arc::new(ConnectionGate::new(
             Arc::clone(&portal),

@@ -6,6 +6,9 @@
 //! order, with one disk sync per batch. Periodic checkpoints replace the change log, so that
 //! neither the file size nor the startup time grows with the portal's age.
 //!
+//! A commit rewrites about seven pages, however little it changes. So the requests of a large fleet
+//! wait for a few milliseconds to share one: see `commit_delay`.
+//!
 //! After a failed write, the memory is ahead of the file and responses would no longer be durable,
 //! so the portal stops (KEY-4). Each start uses fresh randomness, to avoid reusing ephemeral keys.
 //!
@@ -21,7 +24,8 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Sender, channel};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::thread::JoinHandle;
+use std::thread::{JoinHandle, Thread};
+use std::time::Duration;
 
 use portal_core::{Changes, Portal, Settings};
 use protocol::hash::Sha256Hex;
@@ -32,6 +36,22 @@ use file::{DataFile, Metadata};
 use writer::{WriteCommand, Writer};
 
 const DEFAULT_CHECKPOINT_BYTES: u64 = 32 * 1024 * 1024;
+
+const COMMIT_DELAY_PER_CONNECTION: Duration = Duration::from_micros(2);
+const COMMIT_DELAY_MAX: Duration = Duration::from_millis(15);
+/// No other request is likely to arrive within a shorter delay.
+const COMMIT_DELAY_MIN: Duration = Duration::from_millis(1);
+
+/// How long an agent's request may wait for others to share its commit. A client with few
+/// connections gets no delay, because it may send its next request only after the response.
+pub(crate) fn commit_delay(open_connections: u64) -> Duration {
+    let connections = u32::try_from(open_connections).unwrap_or(u32::MAX);
+    let delay = COMMIT_DELAY_PER_CONNECTION * connections;
+    if delay < COMMIT_DELAY_MIN {
+        return Duration::ZERO;
+    }
+    delay.min(COMMIT_DELAY_MAX)
+}
 
 /// The options of a data file.
 #[derive(Debug, Clone)]
@@ -71,6 +91,8 @@ pub struct Store {
     durable_sequence: Arc<AtomicU64>,
     failure: watch::Receiver<Option<String>>,
     thread: Mutex<Option<JoinHandle<()>>>,
+    /// Unparking it ends a delay.
+    writer: Thread,
 }
 
 /// Changes could not be written, so the response that depends on them must not be sent.
@@ -144,6 +166,7 @@ impl OpenedDataFile {
             commands: Mutex::new(Some(commands)),
             durable_sequence,
             failure,
+            writer: thread.thread().clone(),
             thread: Mutex::new(Some(thread)),
         })
     }
@@ -159,6 +182,16 @@ impl Store {
         portal: &Portal,
         changes: &Changes,
     ) -> impl Future<Output = Result<(), PersistError>> + Send + use<> {
+        self.persist_within(portal, changes, Duration::ZERO)
+    }
+
+    /// Like [`Self::persist`], but the commit may wait for other changes for up to `delay`.
+    pub fn persist_within(
+        &self,
+        portal: &Portal,
+        changes: &Changes,
+        delay: Duration,
+    ) -> impl Future<Output = Result<(), PersistError>> + Send + use<> {
         let (done, committed) = oneshot::channel();
         let command = if changes.changes.is_empty() {
             WriteCommand::Await {
@@ -169,12 +202,16 @@ impl Store {
             WriteCommand::Persist {
                 sequence: changes.sequence,
                 bytes: file::encode(changes),
+                delay,
                 done,
             }
         };
         let is_durable = matches!(&command, WriteCommand::Await { sequence, .. }
             if *sequence <= self.durable_sequence.load(Ordering::Acquire));
         let sent = is_durable || self.send(command);
+        if !is_durable && delay.is_zero() {
+            self.writer.unpark();
+        }
         async move {
             if is_durable {
                 return Ok(());
@@ -208,6 +245,7 @@ impl Store {
     /// Writes the pending changes and closes the file.
     pub async fn close(&self) {
         *self.commands() = None;
+        self.writer.unpark();
         let thread = self
             .thread
             .lock()
@@ -227,5 +265,16 @@ impl Store {
 
     fn commands(&self) -> std::sync::MutexGuard<'_, Option<Sender<WriteCommand>>> {
         self.commands.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_large_fleet_waits_for_a_commit() {
+        let delays = [0, 8, 499, 1_000, 12_000, u64::MAX].map(commit_delay);
+        assert_eq!(delays, [0, 0, 0, 2, 15, 15].map(Duration::from_millis));
     }
 }

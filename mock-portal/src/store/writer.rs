@@ -1,5 +1,5 @@
-//! The writer thread. It uses group commit: everything that arrives during one commit goes into the
-//! next.
+//! The writer thread. It uses group commit: everything that arrives during one commit, or during
+//! the first request's delay, goes into the next.
 //!
 //! Requests submit their changes in any order, and a response may depend on changes that another
 //! request has not submitted yet. The writer therefore commits only the longest gap-free run of
@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::Receiver;
+use std::time::Duration;
 
 use portal_core::Portal;
 use tokio::sync::oneshot;
@@ -24,6 +25,8 @@ pub(super) enum WriteCommand {
         sequence: u64,
         /// The encoded changes.
         bytes: Vec<u8>,
+        /// How long the commit may wait for other changes.
+        delay: Duration,
         /// Notified once they are on disk.
         done: oneshot::Sender<()>,
     },
@@ -59,6 +62,12 @@ impl Writer {
     pub(super) fn run(mut self, commands: &Receiver<WriteCommand>) -> Result<(), DataError> {
         let mut pending = PendingWrites::default();
         while let Ok(first) = commands.recv() {
+            if let WriteCommand::Persist { delay, .. } = first
+                && !delay.is_zero()
+            {
+                // Unlike a wait on the channel, this costs no wake-up for each request.
+                std::thread::park_timeout(delay);
+            }
             pending.add(first);
             commands.try_iter().for_each(|command| pending.add(command));
             let before = self.durable_sequence.load(Ordering::Relaxed);
@@ -106,6 +115,7 @@ impl PendingWrites {
                 sequence,
                 bytes,
                 done,
+                ..
             } => {
                 self.changes.insert(sequence, bytes);
                 (sequence, done)
@@ -162,6 +172,7 @@ mod tests {
         pending.add(WriteCommand::Persist {
             sequence,
             bytes,
+            delay: Duration::ZERO,
             done,
         });
         receiver

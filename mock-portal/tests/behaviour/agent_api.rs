@@ -59,6 +59,7 @@ pub(crate) fn new_harness(profile: Profile) -> Harness {
         latencies: Arc::clone(&latencies),
         check_ins: Arc::default(),
         store: None,
+        connections: Arc::default(),
     });
     Harness {
         api,

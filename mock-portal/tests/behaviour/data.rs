@@ -623,6 +623,35 @@ async fn is_ready(future: &mut (impl Future<Output = Result<(), PersistError>> +
     }
 }
 
+// The delay would outlast the test, so only the other request and the shutdown can end it.
+#[tokio::test]
+async fn delayed_changes_are_committed_with_urgent_ones_and_at_the_end() {
+    let directory = TempDir::new().unwrap();
+    let data = Data::new(directory.path().join("portal.data"));
+    let open = || {
+        let mut settings = Settings::of_seed(7);
+        let opened = store::open(&data, &mut settings).unwrap();
+        let portal = Arc::new(Portal::new(settings));
+        (opened.start(&portal).unwrap(), portal)
+    };
+    let (store, portal) = open();
+    let change = || {
+        let control = portal.control(Clock::start().now());
+        control.set_clock(ClockInput::default()).1
+    };
+    let delay = std::time::Duration::from_hours(1);
+
+    let delayed = store.persist_within(&portal, &change(), delay);
+    store.persist(&portal, &change()).await.unwrap();
+    delayed.await.unwrap();
+
+    let last = store.persist_within(&portal, &change(), delay);
+    store.close().await;
+    last.await.unwrap();
+    let (_, restored) = open();
+    assert_eq!(restored.sequence(), 3);
+}
+
 // A response may reveal a change that another request has not submitted yet, so it must wait for
 // that change too.
 #[tokio::test]
