@@ -255,8 +255,10 @@ fn measure_endpoint(
     let times = distribution::successes(result, Some(endpoint));
     let mut measured = measure(statistic, times, errors, result.run.window.length())?;
     measured.is_burst = matches!(measured.sample, Sample::Times(_)) && is_burst(result, endpoint);
-    measured.can_drift =
-        !result.is_virtual() && matches!(measured.estimate.quantity, Quantity::Micros(_));
+    measured.lateness = statistic
+        .quantile()
+        .filter(|_| !result.is_virtual())
+        .map(|it| result.samples.lateness.quantile(it).unwrap_or_default());
     Some(measured)
 }
 
@@ -281,10 +283,14 @@ fn measure(
     length: Micros,
 ) -> Option<Measured> {
     let (estimate, sample) = match statistic {
-        Statistic::P1 => (percentile(&times, 0.01)?, Sample::FastestTimes(times)),
-        Statistic::P50 => (percentile(&times, 0.5)?, Sample::Times(times)),
-        Statistic::P95 => (percentile(&times, 0.95)?, Sample::Times(times)),
-        Statistic::P99 => (percentile(&times, 0.99)?, Sample::Times(times)),
+        Statistic::P1 => (
+            percentile(&times, statistic.quantile()?)?,
+            Sample::FastestTimes(times),
+        ),
+        Statistic::P50 | Statistic::P95 | Statistic::P99 => (
+            percentile(&times, statistic.quantile()?)?,
+            Sample::Times(times),
+        ),
         Statistic::Throughput if length > Micros::ZERO => {
             let successes = Proportion {
                 hits: errors.total - errors.hits,

@@ -179,26 +179,32 @@ fn slower_portal_fails() {
 #[test]
 fn drift_of_a_fast_live_portal_is_noise_but_a_doubling_is_not() {
     let mut random = Random(1);
-    let mut median_of = |median_ms| {
+    let mut median_of = |(median_ms, lateness_ms)| {
         let portal = Portal {
             median_ms,
             ..HEALTHY
         };
         let (times, errors) = portal.serve(Endpoint::Sync, 2_000, &mut random);
         let mut median = measure(Statistic::P50, times, errors, Micros::from_seconds(60)).unwrap();
-        median.can_drift = true;
+        median.lateness = Some(Micros::from_ms(lateness_ms));
         median
     };
     for (before, after, expected) in [
-        (2.2, 3.0, "within noise"),
-        (0.5, 1.2, "worse"),
-        (6.0, 8.0, "worse"),
+        ((2.2, 1), (3.0, 1), "within noise"),
+        ((0.5, 0), (1.2, 0), "worse"),
+        ((6.0, 1), (8.0, 1), "worse"),
+        // Only a rise of the generator's lateness explains more, and never a doubling.
+        ((6.0, 2), (10.0, 4), "within noise"),
+        ((6.0, 4), (10.0, 4), "worse"),
+        ((6.0, 4), (10.0, 2), "worse"),
+        ((60.0, 2), (100.0, 4), "worse"),
+        ((6.0, 2), (14.0, 10), "worse"),
     ] {
         let [baseline, candidate] = [before, after].map(&mut median_of);
         assert_eq!(
             assess(&baseline, &baseline, &candidate).label(),
             expected,
-            "{before} to {after}"
+            "{before:?} to {after:?}"
         );
     }
 }

@@ -39,6 +39,17 @@ impl Statistic {
             Self::Errors => "errors",
         }
     }
+
+    /// `None` unless it is a percentile of the response times.
+    pub(super) fn quantile(self) -> Option<f64> {
+        match self {
+            Self::P1 => Some(0.01),
+            Self::P50 => Some(0.5),
+            Self::P95 => Some(0.95),
+            Self::P99 => Some(0.99),
+            Self::Throughput | Self::Errors => None,
+        }
+    }
 }
 
 /// How much worse a statistic may get.

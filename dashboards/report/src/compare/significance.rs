@@ -56,6 +56,9 @@ const PROBABLE: [Level; 2] = [
 /// millisecond. A smaller change than this counts only if it reaches [`DRIFT_FACTOR_MAX`].
 const DRIFT_SECONDS_MAX: f64 = 0.0015;
 const DRIFT_FACTOR_MAX: f64 = 2.0;
+/// The generator's lateness shows how much its machine delays a thread. Such a delay hits a request
+/// twice: before it is sent, and before its response is read.
+const DELAYS_PER_REQUEST: f64 = 2.0;
 
 /// With fewer requests, even the loss of all of them is hardly significant.
 const REQUESTS_MIN: u64 = 10;
@@ -117,8 +120,8 @@ pub(super) struct Measured {
     pub(super) sample: Sample,
     /// Whether the sample has the times of requests that were all sent at once.
     pub(super) is_burst: bool,
-    /// Whether it has the times of a live run, which include the machine's drift.
-    pub(super) can_drift: bool,
+    /// For the times of a live run, the same percentile of the generator's lateness.
+    pub(super) lateness: Option<Micros>,
 }
 
 impl Measured {
@@ -127,7 +130,7 @@ impl Measured {
             estimate,
             sample,
             is_burst: false,
-            can_drift: false,
+            lateness: None,
         }
     }
 
@@ -209,9 +212,9 @@ impl Change {
             _ => 1.0,
         };
         let factor = higher.estimate.value / lower.estimate.value;
-        let may_be_drift = higher.can_drift
-            && factor < DRIFT_FACTOR_MAX
-            && higher.estimate.value - lower.estimate.value < DRIFT_SECONDS_MAX;
+        let may_be_drift = factor < DRIFT_FACTOR_MAX
+            && drift_seconds_max(lower, higher)
+                .is_some_and(|it| higher.estimate.value - lower.estimate.value < it);
         Self {
             factor,
             chance: if may_be_drift { 1.0 } else { chance },
@@ -223,6 +226,13 @@ impl Change {
             .iter()
             .any(|level| self.factor >= level.factor_min && self.chance <= level.chance_max)
     }
+}
+
+/// How much of the rise from `lower` to `higher` the machine can explain, if they are the times of
+/// live runs.
+fn drift_seconds_max(lower: &Measured, higher: &Measured) -> Option<f64> {
+    let extra_lateness = higher.lateness?.since(lower.lateness?);
+    Some(DRIFT_SECONDS_MAX + DELAYS_PER_REQUEST * extra_lateness.as_seconds())
 }
 
 fn slower_than(times: &Histogram, limit: Micros) -> Proportion {
