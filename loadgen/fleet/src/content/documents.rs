@@ -11,7 +11,7 @@ use protocol::seal::Sealed;
 use serde_json::{Value, json};
 
 use super::compare::{addition, difference, fingerprint};
-use super::removals::{leftover, secret_options};
+use super::removals::secret_options;
 use super::secrets::{DecryptedDocument, Secrets, foreign_canary, unseal};
 use super::{Findings, Recipient, Template};
 use crate::content::findings::Unchecked;
@@ -345,12 +345,11 @@ impl DocumentHistory {
         };
         let (set, index) = self.set[at];
         let templates = context.templates;
-        let expected = |index: usize| templates[index].for_cluster(&context.name.cluster);
         let mismatch = |index: usize| {
-            let current = expected(index);
+            let current = templates[index].for_cluster(&context.name.cluster);
             difference(&current, content).or_else(|| {
                 let mut earlier = self.set.iter().filter(|(_, earlier)| *earlier < index);
-                earlier.find_map(|(_, earlier)| leftover(&expected(*earlier), &current, content))
+                earlier.find_map(|(_, earlier)| templates[*earlier].leftover(&current, content))
             })
         };
         let Some(change) = mismatch(index) else {

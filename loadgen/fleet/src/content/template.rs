@@ -5,7 +5,7 @@ use scenario::DocumentSpec;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::removals::secret_options;
+use super::removals::{leftover, secret_options};
 
 /// The secrets that differ between clusters, unless the scenario spells them out.
 const CANARIES: [&str; 3] = [
@@ -42,6 +42,12 @@ impl Template {
 
     pub(super) fn has_secret_option(&self, secret: &Value) -> bool {
         secret_options(&self.document).any(|(_, it)| it == secret)
+    }
+
+    /// An add-on or option of this document that `current` has dropped, but `received` still has.
+    /// Add-ons are the same for every cluster.
+    pub(super) fn leftover(&self, current: &Value, received: &Value) -> Option<String> {
+        leftover(&self.document, current, received)
     }
 
     pub(super) fn is_per_cluster(&self) -> bool {

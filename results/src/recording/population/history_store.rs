@@ -28,6 +28,8 @@ const TEXT_BYTES_MAX: usize = 200;
 const SHARED_TEXTS_MAX: usize = 128;
 /// The number of entries in the longest cycle that is collapsed.
 const CYCLE_MAX: usize = 8;
+/// The number of latest entries that a new one can form a repeated cycle with.
+const TAIL_ENTRIES: usize = 2 * CYCLE_MAX - 1;
 /// The number of latest entries that shrinking leaves as they are, if it can.
 const RECENT: usize = 8;
 /// A successful request that takes this long is a problem, and is not counted with the fast ones.
@@ -68,7 +70,7 @@ pub struct Histories {
 #[derive(Debug, Clone, Default)]
 struct History {
     bytes: Box<[u8]>,
-    /// The offset of the last entry.
+    /// The offset of the last [`TAIL_ENTRIES`].
     tail: u16,
     /// The index of the version that the agent last reported, plus one.
     version: u16,
@@ -299,58 +301,45 @@ impl History {
         }
     }
 
+    /// Usually only the tail has to be decoded and encoded again.
     fn append(&mut self, new: Entry<'_>, scratch: &mut Vec<u8>) {
-        let tail = usize::from(self.tail);
-        let last = decode(&self.bytes[tail..]).next();
-        if let Some(last) = last.filter(|last| last.is_like(&new)) {
-            let mut merged = new;
-            merged.absorb(&last);
-            scratch.clear();
-            merged.encode(scratch);
-            if scratch.len() == self.bytes.len() - tail {
-                return self.bytes[tail..].copy_from_slice(scratch);
-            }
-        }
-        if !self.may_end_cycle(&new) {
-            scratch.clear();
-            scratch.extend_from_slice(&self.bytes);
-            new.encode(scratch);
-            if scratch.len() <= BYTES_MAX {
-                self.tail = self.bytes.len() as u16;
-                self.bytes = scratch.as_slice().into();
-                return;
-            }
-        }
         let bytes = std::mem::take(&mut self.bytes);
-        let mut entries: Vec<Entry<'_>> = decode(&bytes).collect();
+        let (older, tail) = bytes.split_at(self.tail.into());
+        let mut entries = Vec::with_capacity(TAIL_ENTRIES + 1);
+        entries.extend(decode(tail));
+        let tail_entries = entries.len();
         entries.push(new);
+        collapse_cycle(&mut entries);
+
+        if entries.len() >= tail_entries {
+            let tail = encode(older, &entries, scratch);
+            if scratch.len() <= BYTES_MAX {
+                return self.replace(scratch, tail);
+            }
+        }
+        let mut entries: Vec<_> = decode(older).chain(entries).collect();
         while collapse_cycle(&mut entries) {}
         self.store(entries, scratch);
     }
 
-    /// Whether [`collapse_cycle`] could merge `new`. If not, the earlier entries need not be
-    /// encoded again.
-    fn may_end_cycle(&self, new: &Entry<'_>) -> bool {
-        if new.kind == HistoryEventKind::State {
-            return false;
-        }
-        let mut has_match = false;
-        for entry in decode(&self.bytes) {
-            has_match = entry.kind != HistoryEventKind::State && (has_match || entry.is_like(new));
-        }
-        has_match
-    }
-
     fn store(&mut self, mut entries: Vec<Entry<'_>>, scratch: &mut Vec<u8>) {
-        let mut tail = encode(&entries, scratch);
+        let mut tail = encode(&[], &entries, scratch);
         if scratch.len() > BYTES_MAX {
             while scratch.len() > BYTES_AFTER_SHRINKING {
-                let dropped = u32::try_from(shrink(&mut entries)).unwrap_or(u32::MAX);
-                self.omitted = self.omitted.saturating_add(dropped);
-                tail = encode(&entries, scratch);
+                // Entries differ in size, so this is an estimate.
+                let kept = entries.len() * BYTES_AFTER_SHRINKING / scratch.len();
+                while entries.len() > kept {
+                    let dropped = u32::try_from(shrink(&mut entries)).unwrap_or(u32::MAX);
+                    self.omitted = self.omitted.saturating_add(dropped);
+                }
+                tail = encode(&[], &entries, scratch);
             }
         }
-        self.bytes = scratch.as_slice().into();
+        self.replace(scratch, tail);
+    }
+
+    fn replace(&mut self, bytes: &[u8], tail: usize) {
+        self.bytes = bytes.into();
         self.tail = tail as u16;
     }
 }
@@ -461,15 +450,16 @@ impl<'a> Entry<'a> {
     }
 }
 
-/// Replaces the content of `out` with the entries, and returns the offset of the last one.
-fn encode(entries: &[Entry<'_>], out: &mut Vec<u8>) -> usize {
+/// Replaces the content of `out` with `older` and the entries. Returns the offset of the last
+/// [`TAIL_ENTRIES`] of them.
+fn encode(older: &[u8], entries: &[Entry<'_>], out: &mut Vec<u8>) -> usize {
     out.clear();
-    let mut tail = 0;
-    for entry in entries {
-        tail = out.len();
-        entry.encode(out);
-    }
-    tail
+    out.extend_from_slice(older);
+    let (head, tail) = entries.split_at(entries.len().saturating_sub(TAIL_ENTRIES));
+    head.iter().for_each(|entry| entry.encode(out));
+    let offset = out.len();
+    tail.iter().for_each(|entry| entry.encode(out));
+    offset
 }
 
 fn decode(mut bytes: &[u8]) -> impl Iterator<Item = Entry<'_>> {
@@ -622,6 +612,21 @@ mod tests {
                 "sync: ok (2 s)",
             ]
         );
+    }
+
+    #[test]
+    fn longest_cycle_collapses_after_many_other_events() {
+        let mut agent = Agent::new();
+        for step in 0..40 {
+            agent.event(Routine, &format!("startup step {step}"));
+        }
+        for step in (0..CYCLE_MAX).cycle().take(5 * CYCLE_MAX) {
+            agent.event(Routine, &format!("cycle step {step}"));
+        }
+        let (events, omitted) = agent.0.events(0).unwrap();
+        let counts: Vec<u64> = events.iter().map(|it| it.count).collect();
+        assert_eq!(counts, [&[1; 40][..], &[5; CYCLE_MAX]].concat());
+        assert_eq!(omitted, 0);
     }
 
     #[test]
