@@ -183,6 +183,14 @@ pub(crate) fn has_huge_pages() -> bool {
         .is_ok_and(|setting| !setting.contains("[never]"))
 }
 
+/// Keeps untouched memory of this process from becoming resident as part of a huge page.
+pub(crate) fn disable_huge_pages() {
+    #[cfg(target_os = "linux")]
+    if let Err(error) = rustix::thread::disable_transparent_huge_pages(true) {
+        tracing::debug!(%error, "cannot disable transparent huge pages");
+    }
+}
+
 /// The cores that this process can use. Unlike the number of CPUs, this does not round the quota of
 /// a cgroup.
 pub(crate) fn cores_available() -> f64 {

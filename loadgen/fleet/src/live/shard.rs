@@ -155,6 +155,10 @@ pub fn serve_as_shard() -> std::io::Result<()> {
 impl Shard {
     fn new(setup: Setup) -> Result<(Self, Vec<Vec<ClusterServers>>), SetupError> {
         usage::raise_files_limit();
+        if setup.scenario.go_populations().next().is_some() {
+            // `h2` reserves 28 KiB of buffers for each connection, and uses only a part of them.
+            usage::disable_huge_pages();
+        }
         let release_keys = Arc::new(setup.portal.release_keys()?);
         let context = Context {
             release_keys: Arc::clone(&release_keys),
