@@ -254,6 +254,36 @@ fn a_version_selector_adds_only_one_cohort_for_each_expectation() {
 }
 
 #[test]
+fn steady_runs_for_hours_and_still_judges_its_addons() {
+    let steady = scenario::shipped::find("steady").unwrap().text;
+    let simulate = |text: &str| {
+        TestDir::with_scenario(text).call(&["sim", "s.toml", "--agents=10", "--duration=3h"])
+    };
+    simulate(steady).assert_verdict(0, "PASS");
+    let failed = simulate(&steady.replace("\"metrics\"", "\"metrix\""));
+    assert!(
+        failed.assert_verdict(1, "FAIL").contains("converged"),
+        "{failed:#?}"
+    );
+}
+
+#[test]
+fn short_failure_of_one_agent_shows_in_a_long_run() {
+    let dir = TestDir::with_scenario(
+        r#"
+        name = "blip"
+        duration = "9h"
+        population = [{ name = "nodes", count = 10 }]
+        timeline = [{ at = "1h", do.inject = { name = "once", fault.problem.code = "internal", when.endpoint = "sync", times = 1 } }]
+        expect = [{ agents = { state = "healthy", at_least = "100%", from = "10m" } }]
+        "#,
+    );
+    let output = dir.call(&["sim", "s.toml"]);
+    let last_line = output.assert_verdict(1, "FAIL");
+    assert!(!last_line.contains("10 of 10"), "{output:#?}");
+}
+
+#[test]
 fn steady_fails_on_a_failed_addon() {
     let steady = scenario::shipped::find("steady").unwrap().text;
     let dir = TestDir::with_scenario(&steady.replace("\"metrics\"", "\"metrix\""));

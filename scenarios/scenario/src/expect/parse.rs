@@ -252,9 +252,11 @@ impl Expected {
                 }
             }
             Raw::Agents(spec) => {
-                check_seconds(location, duration, reader);
                 let during = TimeRange::from_raw(spec.from, spec.to, schedule, reader);
                 let limit = parse_limit(location, min_or_max(spec.at_least, spec.at_most), reader);
+                if !limit.is_some_and(is_all_or_none) {
+                    check_seconds(location, duration, reader);
+                }
                 Expected::Agents {
                     state: spec.state.value()?,
                     limit: limit?,
@@ -315,6 +317,16 @@ fn check_latency(raw: &raw::Latency, reader: &mut Reader) {
             let message = "does not apply: lateness and connect time are not measured per endpoint";
             reader.report_at(&location, message, None);
         }
+    }
+}
+
+/// A long run stores the mean of several seconds, which meets such a limit only if each of them
+/// does.
+fn is_all_or_none(limit: Limit<Share>) -> bool {
+    match limit {
+        Limit::AtLeast(share) => share.get() == 1.0,
+        Limit::AtMost(share) => share.get() == 0.0,
+        Limit::Exactly(_) => false,
     }
 }
 
