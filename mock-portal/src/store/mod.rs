@@ -22,9 +22,9 @@ mod writer;
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::mpsc::{Sender, channel};
+use std::sync::mpsc::{Sender, SyncSender, channel, sync_channel};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::thread::{JoinHandle, Thread};
+use std::thread::JoinHandle;
 use std::time::Duration;
 
 use portal_core::{Changes, Portal, Settings};
@@ -91,8 +91,8 @@ pub struct Store {
     durable_sequence: Arc<AtomicU64>,
     failure: watch::Receiver<Option<String>>,
     thread: Mutex<Option<JoinHandle<()>>>,
-    /// Unparking it ends a delay.
-    writer: Thread,
+    /// A message ends the writer's delay.
+    urgency: SyncSender<()>,
 }
 
 /// Changes could not be written, so the response that depends on them must not be sent.
@@ -145,6 +145,7 @@ impl OpenedDataFile {
         self.file.set_metadata(&self.metadata)?;
         let durable_sequence = Arc::new(AtomicU64::new(portal.sequence()));
         let (commands, receiver) = channel();
+        let (urgency, urgency_receiver) = sync_channel(1);
         let (failure_sender, failure) = watch::channel(None);
         let writer = Writer {
             file: self.file,
@@ -156,7 +157,7 @@ impl OpenedDataFile {
         let thread = std::thread::Builder::new()
             .name("data-file".to_owned())
             .spawn(move || {
-                if let Err(error) = writer.run(&receiver) {
+                if let Err(error) = writer.run(&receiver, &urgency_receiver) {
                     tracing::error!(%error, "the data file cannot be written");
                     failure_sender.send_replace(Some(error.to_string()));
                 }
@@ -166,7 +167,7 @@ impl OpenedDataFile {
             commands: Mutex::new(Some(commands)),
             durable_sequence,
             failure,
-            writer: thread.thread().clone(),
+            urgency,
             thread: Mutex::new(Some(thread)),
         })
     }
@@ -210,7 +211,7 @@ impl Store {
             if *sequence <= self.durable_sequence.load(Ordering::Acquire));
         let sent = is_durable || self.send(command);
         if !is_durable && delay.is_zero() {
-            self.writer.unpark();
+            self.end_delay();
         }
         async move {
             if is_durable {
@@ -245,7 +246,7 @@ impl Store {
     /// Writes the pending changes and closes the file.
     pub async fn close(&self) {
         *self.commands() = None;
-        self.writer.unpark();
+        self.end_delay();
         let thread = self
             .thread
             .lock()
@@ -255,6 +256,11 @@ impl Store {
             // A panic has already been reported by the thread.
             let _ = tokio::task::spawn_blocking(move || thread.join()).await;
         }
+    }
+
+    fn end_delay(&self) {
+        // This fails if a message is already waiting, or the writer has ended.
+        let _ = self.urgency.try_send(());
     }
 
     fn send(&self, command: WriteCommand) -> bool {

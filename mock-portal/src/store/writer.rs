@@ -59,15 +59,19 @@ struct PendingWrites {
 
 impl Writer {
     /// Runs until all senders are dropped. After an error, waiters see their channels close.
-    pub(super) fn run(mut self, commands: &Receiver<WriteCommand>) -> Result<(), DataError> {
+    pub(super) fn run(
+        mut self,
+        commands: &Receiver<WriteCommand>,
+        urgency: &Receiver<()>,
+    ) -> Result<(), DataError> {
         let mut pending = PendingWrites::default();
         while let Ok(first) = commands.recv() {
-            if let WriteCommand::Persist { delay, .. } = first
-                && !delay.is_zero()
-            {
-                // Unlike a wait on the channel, this costs no wake-up for each request.
-                std::thread::park_timeout(delay);
-            }
+            let delay = match first {
+                WriteCommand::Persist { delay, .. } => delay,
+                WriteCommand::Await { .. } => Duration::ZERO,
+            };
+            // Unlike a wait for commands, this costs no wake-up for each request.
+            let _ = urgency.recv_timeout(delay);
             pending.add(first);
             commands.try_iter().for_each(|command| pending.add(command));
             let before = self.durable_sequence.load(Ordering::Relaxed);
