@@ -326,12 +326,8 @@ impl History {
         let mut tail = encode(&[], &entries, scratch);
         if scratch.len() > BYTES_MAX {
             while scratch.len() > BYTES_AFTER_SHRINKING {
-                // Entries differ in size, so this is an estimate.
-                let kept = entries.len() * BYTES_AFTER_SHRINKING / scratch.len();
-                while entries.len() > kept {
-                    let dropped = u32::try_from(shrink(&mut entries)).unwrap_or(u32::MAX);
-                    self.omitted = self.omitted.saturating_add(dropped);
-                }
+                let dropped = u32::try_from(shrink(&mut entries)).unwrap_or(u32::MAX);
+                self.omitted = self.omitted.saturating_add(dropped);
                 tail = encode(&[], &entries, scratch);
             }
         }
