@@ -104,7 +104,7 @@ pub(super) const MEASUREMENTS: &[Measurement] = &[
         // CPU time includes Lease renewals, checks and progress reports, and memory is the
         // generator's peak. `--metrics` is read every 15 s.
         method: "Three copies of `loadgen run large-fleet --portal`, oha and k6 run at once, and are measured over the same 60 s. Each \
-                 has its own server and 12,000 TLS connections, and sends a request every 30 s on each. oha and k6 post the report \
+                 has its own server and 6,000 TLS connections, and sends a request every 30 s on each. oha and k6 post the report \
                  unsigned, and get a fixed response. Ratios are taken within each run.",
         metrics: &[
             metric("plain_sync_us", "`loadgen`, per signed sync", "µs"),

@@ -19,7 +19,7 @@ use tempfile::TempDir;
 
 use crate::Measurements;
 use crate::machine::{ProcessTree, wait};
-use crate::noop_server::{NoopServer, REPORT};
+use crate::noop_server::{NoopServer, REPORT, ServerStats};
 use crate::real_pace::{Contestant, Usage};
 
 /// Connection counts. Memory per connection comes from the difference between them, and CPU time
@@ -31,7 +31,7 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(150);
 const SETTLE: Duration = Duration::from_secs(1);
 const MEASURE: Duration = Duration::from_secs(4);
 /// Clients exit after this time if they are not killed first.
-const CLIENT_SECONDS_MAX: u64 = 240;
+const CLIENT_SECONDS_MAX: u64 = 480;
 /// The sync interval at the real pace.
 pub(crate) const INTERVAL: Duration = Duration::from_secs(30);
 
@@ -94,6 +94,12 @@ impl<'a> PacedPeer<'a> {
             first: None,
             _directory: directory,
         })
+    }
+
+    pub(crate) fn wait_until_open(&mut self) -> Result<()> {
+        self.client
+            .wait_until(&mut self.server, |stats| stats.open >= self.connections)
+            .map(drop)
     }
 
     pub(crate) fn stop(self) -> Result<()> {
@@ -174,29 +180,11 @@ fn run_closed_loop(
     connections: u64,
     duration: Duration,
 ) -> Result<[Sample; 2]> {
-    let clock = SystemClock::start();
     let client = Client::start(peer, directory, server, Load::ClosedLoop(connections))?;
-    let mut stats = server.stats()?;
-    let mut requests_when_open = None;
+    let opened = client.wait_until(server, |stats| stats.open >= connections)?;
     // The connections open at once, so their handshakes continue for seconds.
-    while requests_when_open.is_none_or(|requests| stats.requests < requests + 2 * connections) {
-        ensure!(
-            !client.tree()?.processes.is_empty(),
-            "the client exited: {}",
-            client.output_tail()
-        );
-        ensure!(
-            clock.now().monotonic.as_ms() < OPEN_TIMEOUT.as_millis() as u64,
-            "{} of {connections} connections are open: {}",
-            stats.open,
-            client.output_tail()
-        );
-        wait(Duration::from_millis(20));
-        stats = server.stats()?;
-        if stats.open >= connections {
-            requests_when_open.get_or_insert(stats.requests);
-        }
-    }
+    let warm_at = opened.requests + 2 * connections;
+    client.wait_until(server, |stats| stats.requests >= warm_at)?;
     wait(SETTLE);
     let first = client.sample(server, connections)?;
     wait(duration);
@@ -243,6 +231,32 @@ impl Client {
 
     fn tree(&self) -> Result<ProcessTree> {
         ProcessTree::of(self.process.id())
+    }
+
+    fn wait_until(
+        &self,
+        server: &mut NoopServer,
+        is_ready: impl Fn(&ServerStats) -> bool,
+    ) -> Result<ServerStats> {
+        let clock = SystemClock::start();
+        loop {
+            let stats = server.stats()?;
+            if is_ready(&stats) {
+                return Ok(stats);
+            }
+            ensure!(
+                !self.tree()?.processes.is_empty(),
+                "the client exited: {}",
+                self.output_tail()
+            );
+            ensure!(
+                clock.now().monotonic.as_ms() < OPEN_TIMEOUT.as_millis() as u64,
+                "the client is not ready, with {} open connections: {}",
+                stats.open,
+                self.output_tail()
+            );
+            wait(Duration::from_millis(100));
+        }
     }
 
     /// Fails unless all its `connections` are open.

@@ -15,16 +15,17 @@ use crate::loadgen::modified;
 use crate::machine::{uptime_seconds, wait};
 use crate::peers::{INTERVAL, PacedPeer, Peer};
 
-const AGENTS: u64 = 12_000;
+/// With twice as many, the contestants together would overload two cores.
+const AGENTS: u64 = 6_000;
 
 /// Replaces keys of `large-fleet`. The ramp leaves room for the enrollments of all runs, and the
 /// duration for the window.
 const SCENARIO_KEYS: &str = r#"
-duration = "170s"
-warm_up = "100s"
+duration = "160s"
+warm_up = "90s"
 population = [{ name = "nodes", count = AGENTS, arrival.ramp.over = "60s" }]
 "#;
-const WARM_UP: Duration = Duration::from_secs(105);
+const WARM_UP: Duration = Duration::from_secs(95);
 const WINDOW_INTERVALS: u32 = 2;
 
 /// The default of Prometheus is a minute, but most configurations set this.
@@ -118,6 +119,8 @@ fn measure(
     for peer in programs.peers {
         peers.push(PacedPeer::start(peer, AGENTS, version)?);
     }
+    // k6 needs both cores for its start, and so do the enrollments.
+    peers.iter_mut().try_for_each(PacedPeer::wait_until_open)?;
     let mut runs = Vec::new();
     for &variant in variants {
         runs.push(ExternalRun::start(programs, scenario.path(), variant)?);
