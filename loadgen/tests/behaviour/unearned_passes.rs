@@ -268,7 +268,7 @@ fn steady_runs_for_hours_and_still_judges_its_addons() {
 }
 
 #[test]
-fn short_failure_of_one_agent_shows_in_a_long_run() {
+fn short_failure_shows_in_a_long_run() {
     let dir = TestDir::with_scenario(
         r#"
         name = "blip"
