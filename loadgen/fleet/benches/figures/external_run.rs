@@ -4,6 +4,7 @@ use std::fs;
 use std::io::{BufRead as _, BufReader};
 use std::path::Path;
 use std::process::{Command, Stdio};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use serde::Deserialize;
@@ -12,7 +13,7 @@ use tempfile::TempDir;
 use crate::Measurements;
 use crate::front_end::FrontEnd;
 use crate::loadgen::{agent_kib, failed_requests, finish, lateness_p99_ms, start};
-use crate::machine::ProcessTree;
+use crate::machine::{ProcessTree, wait};
 use crate::real_pace::{Contestant, Programs, Usage};
 use crate::server::{ServerProcess, free_port, http_get, make_certificate};
 
@@ -101,6 +102,16 @@ impl ExternalRun {
             first: None,
             directory,
         })
+    }
+
+    /// The run's setup, which creates its tokens and documents, takes longer on a busy machine.
+    pub(crate) fn wait_for_first_sync(&mut self) -> Result<()> {
+        while self.usage()?[0].requests == 0 {
+            let status = self.loadgen.0.try_wait()?;
+            ensure!(status.is_none(), "loadgen ended before its first sync");
+            wait(Duration::from_millis(500));
+        }
+        Ok(())
     }
 
     /// Waits for the end of the run. Returns its failed requests and its other figures.

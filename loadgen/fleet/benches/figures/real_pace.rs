@@ -21,11 +21,12 @@ const AGENTS: u64 = 6_000;
 /// Replaces keys of `large-fleet`. The ramp leaves room for the enrollments of all runs, and the
 /// duration for the window.
 const SCENARIO_KEYS: &str = r#"
-duration = "160s"
-warm_up = "90s"
+duration = "190s"
+warm_up = "100s"
 population = [{ name = "nodes", count = AGENTS, arrival.ramp.over = "60s" }]
 "#;
-const WARM_UP: Duration = Duration::from_secs(95);
+/// Counted from the first sync of the last run to start.
+const WARM_UP: Duration = Duration::from_secs(100);
 const WINDOW_INTERVALS: u32 = 2;
 
 /// The default of Prometheus is a minute, but most configurations set this.
@@ -126,6 +127,8 @@ fn measure(
         runs.push(ExternalRun::start(programs, scenario.path(), variant)?);
     }
 
+    runs.iter_mut()
+        .try_for_each(ExternalRun::wait_for_first_sync)?;
     wait(WARM_UP);
     let mut contestants: Vec<&mut dyn Contestant> = Vec::new();
     contestants.extend(peers.iter_mut().map(|it| it as &mut dyn Contestant));
