@@ -58,6 +58,10 @@ def test_checksums_list_every_file(files: Path) -> None:
     assert len(listed) == 8
 
 
+def test_pbx_agent_has_at_most_18_5_mb(files: Path, version: str) -> None:
+    assert (files / f"pbx-agent-{version}-linux-amd64").stat().st_size <= 18_500_000
+
+
 @pytest.mark.parametrize("scenario", ["steady", "storm-426"])
 def test_scenario_passes_for_an_ordinary_user(files: Path, scenario: str) -> None:
     install = "tar -xzf /release/pbx-lab-*.tar.gz --strip-components=1 -C /usr/local/bin"
