@@ -281,6 +281,7 @@ fn short_failure_shows_in_a_long_run() {
     let output = dir.call(&["sim", "s.toml"]);
     let last_line = output.assert_verdict(1, "FAIL");
     assert!(!last_line.contains("10 of 10"), "{output:#?}");
+    assert!(last_line.contains("or even fewer"), "{output:#?}");
 }
 
 #[test]
