@@ -43,7 +43,7 @@ enum Command {
     Test(test::Options),
     /// Run the benchmarks and write docs/benchmarks.md.
     Bench(bench::Options),
-    /// Run the extended tests in resumable parts and update their table in docs/testing.md.
+    /// Run the extended tests in resumable parts.
     Prove(extended_tests::Options),
     /// Build the release files: binaries, Debian packages and tarballs of both agents, and an
     /// archive of the tools.

@@ -1,5 +1,5 @@
-//! Shared parts of the generated documentation pages: provenance (commit, date and machine) and
-//! number formatting.
+//! What the benchmarks and the extended tests both report: provenance (commit, date and machine)
+//! and formatted numbers.
 
 use std::fmt;
 use std::fs;
@@ -62,11 +62,6 @@ impl Provenance {
         })
     }
 
-    /// The abbreviated commit.
-    pub(crate) fn short_commit(&self) -> &str {
-        self.commit.get(..7).unwrap_or(&self.commit)
-    }
-
     #[cfg(test)]
     pub(crate) fn example(commit: &str) -> Self {
         Self {
@@ -92,7 +87,7 @@ impl fmt::Display for Provenance {
         write!(
             f,
             "commit `{}` on {date}, with {machine}, {system} and {compiler}",
-            self.short_commit()
+            self.commit.get(..7).unwrap_or(&self.commit)
         )
     }
 }

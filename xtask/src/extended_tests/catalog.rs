@@ -8,7 +8,7 @@ use crate::test::PRODUCT_PATHS;
 pub(super) struct ExtendedTest {
     /// Its name on the command line.
     pub(super) name: &'static str,
-    /// The property that the test demonstrates, for the page and `--list`.
+    /// The property that the test demonstrates, for `--list`.
     pub(super) description: &'static str,
     pub(super) workload: Workload,
     /// The paths under test. A commit that changes them invalidates cached results.

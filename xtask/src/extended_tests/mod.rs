@@ -1,16 +1,13 @@
-//! `cargo xtask prove`: runs the tests that are too slow for `cargo xtask test`, and generates
-//! `docs/testing.md`.
+//! `cargo xtask prove`: runs the tests that are too slow for `cargo xtask test`.
 //!
 //! Most extended tests are workspace tests with more seeds or cases, or the full mutant matrix.
 //! They are split into parts of under nine minutes, which run in parallel, one per CPU. Live fleets
 //! are the exception: they run in real time, for up to an hour. Parts that passed at this commit
-//! are cached, so an interrupted run can resume. A test's row on the page, with its commit, is
-//! updated as soon as the test passes.
+//! are cached, so an interrupted run can resume.
 //!
 //! A test reports its coverage by printing a line `proved {"what": …, "counts": {…}}`.
 
 mod catalog;
-mod report;
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -27,23 +24,22 @@ use crate::binaries::{Build, executable_path};
 use crate::fuzz::{Fuzzer, TARGETS};
 use crate::mutants::{MUTANTS, MutantRunner, explore};
 use crate::project::{Project, Stopwatch, parallel_map};
-use crate::report::Provenance;
+use crate::report::{Provenance, group_digits};
 use catalog::{CargoTest, CaseRange, EXTENDED_TESTS, ExtendedTest, HERDS, Part, Profile, Workload};
 
-const PAGE: &str = "docs/testing.md";
 /// The `timeout` for one part.
 const PART_SECONDS_MAX: &str = "540";
 
 /// Options of `cargo xtask prove`.
 #[derive(Debug, Args)]
 pub(crate) struct Options {
-    /// Run only these extended tests, and keep the other rows of docs/testing.md.
+    /// Run only these extended tests.
     #[arg(value_name = "TEST", value_parser = names())]
     tests: Vec<String>,
     /// Rerun parts that already passed at this commit.
     #[arg(long)]
     again: bool,
-    /// Run only the first N parts of each test. Its row states the smaller size.
+    /// Run only the first N parts of each test.
     #[arg(long, value_name = "N")]
     parts: Option<NonZeroUsize>,
     /// List the extended tests with their number of parts and their purpose, without running them.
@@ -61,7 +57,7 @@ fn names() -> Vec<&'static str> {
 /// Counts of the items tested, such as seeds, by name.
 type Counts = BTreeMap<String, u64>;
 
-/// Runs the parts that have not passed yet, and updates the page after each test that passes.
+/// Runs the parts that have not passed yet, and prints what each test has covered.
 pub(crate) fn run(project: &Project, options: &Options, out: &mut dyn Write) -> Result<()> {
     if options.list {
         for extended_test in EXTENDED_TESTS {
@@ -86,13 +82,10 @@ pub(crate) fn run(project: &Project, options: &Options, out: &mut dyn Write) -> 
 
     for prepared in &prepared_tests {
         let sums = run_parts(project, prepared, options)?;
-        writeln!(
-            out,
-            "{}: {}",
-            prepared.extended_test.name,
-            report::format_counts(&sums)
-        )?;
-        update_page(project, prepared, sums)?;
+        writeln!(out, "{} passed", prepared.extended_test.name)?;
+        for (name, count) in &sums {
+            writeln!(out, "  {name}: {}", group_digits(&count.to_string()))?;
+        }
     }
     Ok(())
 }
@@ -123,21 +116,6 @@ fn run_parts(project: &Project, prepared: &PreparedTest<'_>, options: &Options) 
     Ok(sums)
 }
 
-fn update_page(project: &Project, prepared: &PreparedTest<'_>, mut sums: Counts) -> Result<()> {
-    if matches!(prepared.extended_test.workload, Workload::Mutants) {
-        sums.insert("mutants in all".to_owned(), MUTANTS.len() as u64);
-    }
-
-    let path = project.root.join(PAGE);
-    let page = fs::read_to_string(&path).with_context(|| format!("read {PAGE}"))?;
-    let row = report::row(prepared.extended_test, &prepared.provenance, &sums);
-    let page = report::with_row(&page, prepared.extended_test, &row)
-        .with_context(|| format!("{PAGE} has no table of extended tests"))?;
-    fs::write(&path, page).with_context(|| format!("write {PAGE}"))?;
-    eprintln!("xtask: updated {PAGE}");
-    Ok(())
-}
-
 /// Builds a test executable and returns its path.
 fn build(project: &Project, test: &CargoTest) -> Result<PathBuf> {
     let mut cargo = match test.profile {
@@ -158,7 +136,6 @@ fn build(project: &Project, test: &CargoTest) -> Result<PathBuf> {
 /// during the run.
 struct PreparedTest<'a> {
     extended_test: &'static ExtendedTest,
-    provenance: Provenance,
     /// The directory for the copied binaries and the results of passed parts.
     cache_dir: PathBuf,
     executor: Executor<'a>,
@@ -202,7 +179,6 @@ impl<'a> PreparedTest<'a> {
         };
         Ok(Self {
             extended_test,
-            provenance,
             cache_dir,
             executor,
         })
