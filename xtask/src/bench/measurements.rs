@@ -84,6 +84,8 @@ const WHOLE_RUN_P99: Metric = metric(
 );
 
 const LARGER_FLEET: &[Metric] = &[
+    metric("agent_kib", "Generator memory per agent", "KiB"),
+    metric("portal_kib", "Portal memory per agent", "KiB"),
     metric("generator_cores", "Cores used by the generator", ""),
     metric("portal_cores", "Cores used by the portals", ""),
     metric("requests", "Requests", ""),

@@ -64,7 +64,7 @@ pub(crate) fn run(project: &Project, options: &Options, out: &mut dyn Write) -> 
         let runs = (0..measurement.runs).map(|_| run_once(&mut command, measurement));
         let runs: Vec<Run> = runs.collect::<Result<_>>()?;
         let section = report::section(measurement, &provenance, &runs);
-        write!(out, "{section}")?;
+        write!(out, "{section}{}", report::stage_table(&runs))?;
         let page = fs::read_to_string(&path).unwrap_or_default();
         fs::write(&path, report::with_section(&page, measurement, &section))
             .with_context(|| format!("write {}", path.display()))?;

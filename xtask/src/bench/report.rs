@@ -91,7 +91,6 @@ pub(super) fn section(measurement: &Measurement, provenance: &Provenance, runs: 
         });
         let _ = writeln!(text, "| {} | {median} |{range} {limit} |", metric.label);
     }
-    text += &stage_table(runs);
 
     let _ = write!(
         text,
@@ -109,8 +108,8 @@ pub(super) fn section(measurement: &Measurement, provenance: &Provenance, runs: 
 }
 
 /// A table of the figures named `COLUMN/STAGE`, in thousands, with the largest stage first. It is
-/// empty if there are none.
-fn stage_table(runs: &[Run]) -> String {
+/// empty if there are none. It serves profiling, so it is printed but is not part of the page.
+pub(super) fn stage_table(runs: &[Run]) -> String {
     let names = runs.iter().flat_map(Run::keys);
     let (columns, stages): (BTreeSet<_>, BTreeSet<_>) =
         names.filter_map(|it| it.split_once('/')).unzip();
