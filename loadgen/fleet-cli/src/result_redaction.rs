@@ -36,7 +36,7 @@ struct Occurrence {
 /// format itself, such as a field name, can fit none, and it reveals nothing.
 pub(crate) fn without_credentials(text: String) -> String {
     let scrubbed = scrub(&text);
-    if scrubbed == text || RunResult::read(scrubbed.as_bytes()).is_ok() {
+    if scrubbed == text || RunResult::is_readable(scrubbed.as_bytes()) {
         return scrubbed;
     }
 
@@ -79,7 +79,7 @@ fn substitute(text: &str, occurrences: &mut [Occurrence], indices: &[usize]) -> 
             let it = &mut occurrences[*index];
             it.replacement = Some(substitute(&it.scrubbed, &text[it.range.clone()]));
         }
-        if RunResult::read(with_replacements(text, occurrences).as_bytes()).is_ok() {
+        if RunResult::is_readable(with_replacements(text, occurrences).as_bytes()) {
             return true;
         }
     }

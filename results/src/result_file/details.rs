@@ -31,7 +31,8 @@ use crate::recording::traffic::sent::Origin;
 use crate::recording::traffic::sent::SentRequests;
 use crate::recording::traffic::whole_responses::WholeResponses;
 
-/// Further measurements. Each is omitted if it is empty.
+/// Optional parts, such as `findings`, `incidents`, `parameters` and `tags`. Each is omitted if it
+/// is empty, and older results may lack it.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Details {

@@ -80,32 +80,34 @@ pub struct RunResult {
     pub run: RunInfo,
     /// The agents in this result.
     pub populations: Vec<PopulationPart>,
-    /// The evaluated expectations.
+    /// The result of each expectation. `measured` has its value, its limit and the worst agent.
     pub expectations: Vec<Evaluation>,
-    /// The checked invariants.
+    /// The result of each invariant.
     // A "referee" is the checker of one invariant.
     pub referees: Vec<InvariantReport>,
-    /// Summary statistics.
+    /// Response time percentiles, request rates and the time to apply documents, all without the
+    /// warm-up.
     // "Figures" are numbers that are computed from the raw data, such as percentiles.
     pub figures: Statistics,
-    /// Fleet-wide counters.
+    /// Agents, operations, fault counts (`struck`) and error examples (`responses`).
     pub fleet: Fleet,
-    /// Request counters.
+    /// The generator's request counters, for the whole run.
     // An "account" as in bookkeeping: every planned request must appear under exactly one outcome.
     pub account: RequestCounters,
     /// The embedded portal's counters; null for an external target.
     pub portal: Option<PortalCounters>,
     /// The generator's resource usage.
     pub generator: Generator,
-    /// Durations, inside the window.
+    /// Histograms of the durations, without the warm-up.
     pub samples: Samples,
     /// Metrics for each time window that an expectation names.
     // An "excerpt" is a part of the run's time.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub excerpts: Vec<WindowMetrics>,
-    /// Per-second time series.
+    /// Values over time. Counts are per second, or coarser in runs above two hours. Latencies have
+    /// at most 512 intervals, and are accurate to 6.25 %.
     pub series: Series,
-    /// The timeline's steps and their outcomes, in order.
+    /// The timeline's steps in order, each with its status in `became`.
     #[serde(default)]
     pub timeline: Vec<Step>,
     /// Capabilities that the external target lacked, each with the remedy.
@@ -407,11 +409,21 @@ impl RunResult {
         if schema != u64::from(SCHEMA) {
             return Err(ReadError::Schema { found: schema });
         }
-        let mut result: RunResult = parse(text)?;
+        parse::<Self>(text)?.validated()
+    }
+
+    /// Whether [`Self::read`] accepts the file. This does not locate an error, because the code for
+    /// that would add 0.5 MB to `pbx-agent`.
+    pub fn is_readable(text: &[u8]) -> bool {
+        serde_json::from_slice::<Self>(text)
+            .is_ok_and(|result| result.schema == SCHEMA && result.validated().is_ok())
+    }
+
+    fn validated(mut self) -> Result<Self, ReadError> {
         // Version 0.2.0 recorded unchecked content only in the notes.
-        result.unchecked_content |= result.notes.iter().any(|it| it.contains(UNCHECKED));
-        match contradictions(&result) {
-            errors if errors.is_empty() => Ok(result),
+        self.unchecked_content |= self.notes.iter().any(|it| it.contains(UNCHECKED));
+        match contradictions(&self) {
+            errors if errors.is_empty() => Ok(self),
             errors => Err(ReadError::Contradictory(errors)),
         }
     }
@@ -847,6 +859,8 @@ pub(crate) mod tests {
             error,
             "result file of schema 2, this version reads 1: use the version that wrote it"
         );
+        assert!(RunResult::is_readable(text.as_bytes()));
+        assert!(!RunResult::is_readable(newer.as_bytes()));
         let unknown_field = text.replacen("\"notes\":", "\"moods\":[1],\"notes\":", 1);
         assert!(RunResult::read(unknown_field.as_bytes()).is_ok());
         let endpoint = text.replacen("\"account\":{", "\"account\":{\"teleport\":{}", 1);
@@ -866,6 +880,7 @@ pub(crate) mod tests {
         assert!(RunResult::read(format!("{text}}}").as_bytes()).is_err());
         for broken in ["", "[]", "{}", "{\"schema\":1}", "\u{feff}{}"] {
             assert!(RunResult::read(broken.as_bytes()).is_err(), "{broken}");
+            assert!(!RunResult::is_readable(broken.as_bytes()), "{broken}");
         }
     }
 

@@ -2,7 +2,7 @@
 
 mod document_changes;
 mod each_agent;
-mod invariants_page;
+mod generated_tables;
 mod parameters;
 mod parsing;
 mod populations;
