@@ -34,6 +34,7 @@
 //! | [`document_changes`] | the step `change_document` |
 //! | [`host_changes`] | a site that does not change, and one that nginx rejects |
 //! | [`stored_agents`] | expectations about enrollment, in a run with stored `--identities` |
+//! | [`released_fleets`] | the `--identities` and the portal's `--data` that each release stored |
 //! | [`outcome_classes`] | classes and statuses as an `outcome` |
 //! | [`advice`] | the remedies that `NO_DATA` names |
 //! | [`obstacles`] | runs that cannot pass, or that did not test what they say |
@@ -106,6 +107,7 @@ mod placeholders;
 mod plain_scenarios;
 mod portal;
 mod program;
+mod released_fleets;
 mod request_file;
 mod screen;
 mod shards;

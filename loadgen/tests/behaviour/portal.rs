@@ -3,11 +3,13 @@
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, channel};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use mock_portal::store::Data;
 use mock_portal::tls::Certificate;
 use mock_portal::{Config, RunningServer, Server};
 use results::traffic::PortalCounters;
@@ -23,15 +25,20 @@ pub(crate) struct Portal {
 impl Portal {
     /// Starts a portal on loopback without TLS.
     pub(crate) fn plain() -> Self {
-        Self::start(None)
+        Self::start(None, None)
     }
 
     /// Starts a portal with a certificate from its own private CA.
     pub(crate) fn tls() -> Self {
-        Self::start(Some(Certificate::self_signed(None).unwrap()))
+        Self::start(Some(Certificate::self_signed(None).unwrap()), None)
     }
 
-    fn start(certificate: Option<Certificate>) -> Self {
+    /// Starts a portal with the state in this file.
+    pub(crate) fn with_data(file: &Path) -> Self {
+        Self::start(None, Some(Data::new(file)))
+    }
+
+    fn start(certificate: Option<Certificate>, data: Option<Data>) -> Self {
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(1)
             .enable_all()
@@ -39,6 +46,7 @@ impl Portal {
             .unwrap();
         let config = Config {
             certificate,
+            data,
             ..Config::new(portal_core::Settings::of_seed(7))
         };
         let running = runtime.block_on(Server::start(config)).unwrap();

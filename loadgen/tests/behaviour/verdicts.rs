@@ -179,6 +179,8 @@ fn released_results_round_trip() {
         include_str!("../fixtures/result-aff4621.json"),
         include_str!("../fixtures/result-542f69a.json"),
         include_str!("../fixtures/result-8a8ea4d9.json"),
+        include_str!("../fixtures/result-0.8.0.json"),
+        include_str!("../fixtures/result-0.9.0.json"),
     ] {
         let result = RunResult::read(with_details.as_bytes()).unwrap();
         assert_eq!(result.to_text(), with_details.trim_end());

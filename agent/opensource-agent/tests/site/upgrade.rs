@@ -35,6 +35,18 @@ fn state_of_release_8a8ea4d9_opens() {
     assert_opens(include_str!("../fixtures/state-8a8ea4d9/state.json"));
 }
 
+// rule CHK-4: the same host after runs of 0.8.0.
+#[test]
+fn state_of_release_0_8_0_opens() {
+    assert_opens(include_str!("../fixtures/state-0.8.0/state.json"));
+}
+
+// rule CHK-4: the same host after runs of 0.9.0.
+#[test]
+fn state_of_release_0_9_0_opens() {
+    assert_opens(include_str!("../fixtures/state-0.9.0/state.json"));
+}
+
 fn assert_opens(stored: &str) {
     let lab = Lab::new();
     lab.install_mail();

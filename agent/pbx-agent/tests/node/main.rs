@@ -334,6 +334,16 @@ fn state_written_by_8a8ea4d9_loads() {
     assert_state_loads("8a8ea4d9");
 }
 
+#[test]
+fn state_written_by_0_8_0_loads() {
+    assert_state_loads("0.8.0");
+}
+
+#[test]
+fn state_written_by_0_9_0_loads() {
+    assert_state_loads("0.9.0");
+}
+
 fn assert_state_loads(release: &str) {
     let lab = Lab::new();
     let fixture = std::path::Path::new(env!("CARGO_MANIFEST_DIR"))
