@@ -1,5 +1,5 @@
 //! Measures each test on synthetic series of legal and of defective waits. With `SERIES=100000`, it
-//! prints the table of `docs/own-agent.md`.
+//! prints the figures behind `docs/own-agent.md`.
 
 use fastrand::Rng;
 use fleet::process::monitor::backoff::least_total;
