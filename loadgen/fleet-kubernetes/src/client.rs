@@ -8,8 +8,8 @@ use http::Uri;
 use hyper_util::client::legacy::connect::proxy::{SocksV5, Tunnel};
 use hyper_util::client::legacy::connect::{Connect, HttpConnector};
 use hyper_util::rt::TokioExecutor;
-use kube::client::{Body, ConfigExt as _};
-use kube::config::{KubeConfigOptions, Kubeconfig};
+use kube::client::{AuthError, Body, ConfigExt as _};
+use kube::config::{KubeConfigOptions, Kubeconfig, KubeconfigError};
 use kube::{Client, Config};
 use percent_encoding::percent_decode_str;
 use tower::{BoxError, ServiceBuilder};
@@ -18,8 +18,22 @@ use crate::proxy;
 
 /// The innermost cause, which is the one that names the problem.
 pub(crate) fn root_cause(error: &(dyn Error + 'static)) -> String {
-    let causes = std::iter::successors(Some(error), |it| (*it).source());
-    causes.last().unwrap_or(error).to_string()
+    let mut cause = error;
+    while let Some(source) = cause.source() {
+        if let Some(AuthError::AuthExecParse(error)) = cause.downcast_ref() {
+            return invalid("the output of its `exec` command", error);
+        }
+        cause = source;
+    }
+    cause.to_string()
+}
+
+/// Replaces the parser's message, which quotes the lines around the mistake with their credentials.
+fn invalid(subject: &str, error: &serde_saphyr::Error) -> String {
+    match error.location() {
+        Some(location) => format!("{subject} is invalid at line {}", location.line()),
+        None => format!("{subject} is invalid"),
+    }
 }
 
 /// No client can be built from the configuration.
@@ -44,7 +58,10 @@ pub(crate) async fn read_config(context: Option<String>) -> Result<Config, Confi
 }
 
 async fn read_kubeconfig(context: Option<String>) -> Result<Config, BoxError> {
-    let file = Kubeconfig::read()?;
+    let file = Kubeconfig::read().map_err(|error| match error {
+        KubeconfigError::Parse(error) => BoxError::from(invalid("the file", &error)),
+        error => error.into(),
+    })?;
     let configured = || {
         let name = context.as_ref().or(file.current_context.as_ref())?;
         let context = file

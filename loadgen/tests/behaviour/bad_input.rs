@@ -245,3 +245,31 @@ fn check_reports_result_as_text_and_json() {
         (1, "")
     );
 }
+
+#[test]
+fn error_about_a_kubeconfig_quotes_no_credential() {
+    let with_user = |user: &str| {
+        format!(
+            "current-context: c\n\
+             contexts: [{{name: c, context: {{cluster: c, user: u}}}}]\n\
+             clusters: [{{name: c, cluster: {{server: 'http://127.0.0.1:1'}}}}]\n\
+             users: [{{name: u, user: {user}}}]\n"
+        )
+    };
+    let exec = "{exec: {apiVersion: client.authentication.k8s.io/v1, command: echo, \
+                args: ['{\"status\": {\"token\": \"canary\"']}}";
+    for (user, message) in [
+        ("{token: canary", "the file is invalid at line 4"),
+        ("canary", "the file is invalid at line 4"),
+        (exec, "the output of its `exec` command is invalid"),
+    ] {
+        let dir = TestDir::new();
+        dir.write("kubeconfig", with_user(user));
+        for context in [&[][..], &["--context=c"]] {
+            let mut command = dir.loadgen(&[&["kubernetes", "collect", "run"], context].concat());
+            let output = command.env("KUBECONFIG", "kubeconfig").output().unwrap();
+            let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+            assert!(text.contains(message) && !text.contains("canary"), "{text}");
+        }
+    }
+}

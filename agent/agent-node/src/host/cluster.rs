@@ -15,6 +15,7 @@ mod health;
 mod helm;
 mod helm_errors;
 mod helm_jobs;
+pub(super) mod kubeconfig;
 mod leases;
 mod managed;
 mod nodes;
@@ -294,7 +295,7 @@ impl Cluster {
     }
 
     fn read_kubeconfig(&self) -> Result<Kubeconfig> {
-        Kubeconfig::read_from(&self.kubeconfig).map_err(|error| self.kubeconfig_error(error))
+        kubeconfig::read(&self.kubeconfig).map_err(|error| self.kubeconfig_error(error))
     }
 
     async fn client(&self) -> Result<Client> {

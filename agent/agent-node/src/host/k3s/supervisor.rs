@@ -10,7 +10,6 @@ use agent_drive::tls::{Trust, client_config, provider};
 use agent_drive::unmeasured::client_builder;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use kube::config::Kubeconfig;
 use protocol::hash::Sha256Hex;
 use protocol::id::NodeName;
 use protocol::text::mask_url;
@@ -24,7 +23,7 @@ use super::compatibility::Passwords;
 use super::encryption::Keys;
 use super::etcd::{Etcd, Member};
 use super::files::{K3sFiles, Token};
-use crate::host::cluster::KUBECONFIG;
+use crate::host::cluster::{KUBECONFIG, kubeconfig};
 use crate::host::download::retry::Failure;
 use crate::host::download::{DownloadError, check_status, get_once};
 
@@ -100,7 +99,7 @@ impl Supervisor {
     /// This node's k3s, with the address and the CA in its kubeconfig.
     pub(in crate::host) fn local(k3s: &K3sFiles) -> Result<Self> {
         let missing = |part: &str| SupervisorError::Unavailable(format!("cannot find {part}"));
-        let kubeconfig = Kubeconfig::read_from(k3s.root().path(KUBECONFIG)).map_err(unavailable)?;
+        let kubeconfig = kubeconfig::read(&k3s.root().path(KUBECONFIG)).map_err(unavailable)?;
         let cluster = kubeconfig.clusters.into_iter().find_map(|it| it.cluster);
         let (url, ca) = cluster
             .and_then(|it| it.server.zip(it.certificate_authority_data))
