@@ -21,7 +21,7 @@ const AGENTS: u64 = 6_000;
 /// Replaces keys of `large-fleet`. The ramp leaves room for the enrollments of all runs, and the
 /// duration for the window.
 const SCENARIO_KEYS: &str = r#"
-duration = "190s"
+duration = "205s"
 warm_up = "100s"
 population = [{ name = "nodes", count = AGENTS, arrival.ramp.over = "60s" }]
 "#;
@@ -43,6 +43,10 @@ pub(crate) struct Usage {
 impl Usage {
     /// The CPU time per request since `first`. Fails if the contestant did not keep the pace.
     pub(crate) fn request_us(self, first: Self, name: &str) -> Result<f64> {
+        ensure!(
+            self.cpu_seconds > first.cpu_seconds,
+            "{name} ended before the window closed; repeat the run on an idle machine"
+        );
         let requests = self.requests - first.requests;
         let due = AGENTS * u64::from(WINDOW_INTERVALS);
         ensure!(
