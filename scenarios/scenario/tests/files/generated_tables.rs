@@ -38,8 +38,12 @@ fn invariants() -> String {
 fn result_fields() -> String {
     let mut text = "\n| Field | Content |\n|---|---|\n".to_owned();
     let schema = RunResult::schema();
-    for (name, field) in schema.get("properties").unwrap().as_object().unwrap() {
-        let description = field["description"].as_str().unwrap().replace('\n', " ");
+    let fields = schema.as_value()["properties"].as_object();
+    for (name, field) in fields.expect("a result is an object") {
+        let description = field["description"].as_str();
+        let description = description
+            .expect("each field has a comment")
+            .replace('\n', " ");
         text += &format!("| `{name}` | {description} |\n");
     }
     text
