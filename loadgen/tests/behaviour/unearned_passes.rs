@@ -279,8 +279,9 @@ fn short_failure_shows_in_a_long_run() {
         "#,
     );
     let output = dir.call(&["sim", "s.toml"]);
-    let last_line = output.assert_verdict(1, "FAIL");
-    assert!(!last_line.contains("10 of 10"), "{output:#?}");
+    let reason = output.assert_verdict(1, "FAIL");
+    assert!(!reason.contains("10 of 10"), "{output:#?}");
+    let last_line = output.stdout.lines().last().unwrap();
     assert!(last_line.contains("or even fewer"), "{output:#?}");
 }
 
