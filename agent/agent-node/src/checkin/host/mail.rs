@@ -11,6 +11,8 @@ use agent_core::checkin::mail::MAIN_CF;
 use agent_core::checkin::mail::forwarding::{POSTSRSD_UNIT as POSTSRSD, SRS_PORTS, uses_postsrsd};
 use agent_core::checkin::probe::{Probe, ProbeFailure};
 use agent_core::checkin::{HostState, Suspension, TaskOutput};
+use agent_core::port::Clock as _;
+use agent_drive::NodeClock;
 use protocol::pbx::sync::UnitState;
 use rustix::process::geteuid;
 use tokio::net::TcpStream;
@@ -18,6 +20,7 @@ use tokio::time::{sleep, timeout};
 
 use super::health::HealthError;
 use super::probes::DEADLINE;
+use super::start_failure::with_reason;
 use super::{Host, Owners, POLL_INTERVAL, POLLS_MAX, TaskError};
 use crate::child;
 use crate::host::systemd::JobKind;
@@ -154,6 +157,8 @@ impl Host<'_> {
     }
 
     async fn start_postsrsd(&self, job: JobKind) -> Result<(), TaskError> {
+        let previous = self.invocation(POSTSRSD).await;
+        let began_at = NodeClock::start().now().wall.unix_ms();
         let start = async {
             let output = self.switch_on(job, POSTSRSD).await?;
             if output != TaskOutput::Plain || !self.0.root.is_system_root() {
@@ -166,7 +171,8 @@ impl Host<'_> {
             return Ok(());
         }
         let message = format!("{POSTSRSD} did not start; see `journalctl -u {POSTSRSD}`");
-        Err(TaskError(self.with_exit_reason(POSTSRSD, message).await))
+        let reason = self.job_failure(POSTSRSD, began_at, previous).await;
+        Err(TaskError(with_reason(reason, message)))
     }
 
     /// Returns whether it listens and keeps running. systemd reports success as soon as the process

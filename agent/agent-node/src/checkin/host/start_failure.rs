@@ -36,11 +36,22 @@ struct Entry {
     /// In microseconds. Lines of stdout and stderr have none.
     #[serde(rename = "_SOURCE_REALTIME_TIMESTAMP")]
     sent_at: Option<String>,
+    /// When journald read the entry, in microseconds.
+    #[serde(rename = "__REALTIME_TIMESTAMP")]
+    read_at: Option<String>,
 }
 
 impl Entry {
     fn sent_at(&self) -> Option<u64> {
         self.sent_at.as_ref()?.parse().ok()
+    }
+
+    fn read_at(&self) -> Option<u64> {
+        self.read_at.as_ref()?.parse().ok()
+    }
+
+    fn is_about(&self, invocation: &str) -> bool {
+        self.about_invocation.as_deref() == Some(invocation)
     }
 
     fn is_of_systemd(&self) -> bool {
@@ -85,16 +96,17 @@ impl Host<'_> {
         self.redacted_reason(entries)
     }
 
-    /// Adds the reason to the message for a unit that ended after systemd had reported its start.
+    /// Adds the reason to the message for a unit that has ended, at a time that is not known.
     pub(super) async fn with_exit_reason(&self, unit: &str, message: String) -> String {
         let reason = async {
             let id = self.invocation(unit).await?;
-            let matches = [
-                format!("_SYSTEMD_INVOCATION_ID={id}"),
-                "+".to_owned(),
-                format!("INVOCATION_ID={id}"),
+            let selection = [
+                format!("--unit={unit}"),
+                format!("--lines={}", child::LINES_MAX),
             ];
-            self.redacted_reason(self.journal(&matches).await?)
+            let mut entries = self.journal(&selection).await?;
+            keep_latest_invocation(&mut entries, &id);
+            self.redacted_reason(entries)
         };
         with_reason(reason.await, message)
     }
@@ -150,7 +162,7 @@ pub(super) fn with_reason(reason: Option<String>, message: String) -> String {
 fn remove_daemon_messages(entries: &mut Vec<Entry>, invocation: &str) {
     let ended_at = entries
         .iter()
-        .filter(|entry| entry.about_invocation.as_deref() == Some(invocation))
+        .filter(|entry| entry.is_about(invocation))
         .filter_map(Entry::sent_at)
         .max();
 
@@ -159,6 +171,27 @@ fn remove_daemon_messages(entries: &mut Vec<Entry>, invocation: &str) {
         let times = entry.sent_at().zip(ended_at);
         let is_earlier = times.is_some_and(|(sent_at, ended_at)| sent_at < ended_at);
         entry.is_of_systemd() || !(has_its_id || is_earlier)
+    });
+}
+
+/// Removes the entries of a unit's earlier invocations.
+///
+/// What journald reads after the unit has ended has no invocation ID.
+fn keep_latest_invocation(entries: &mut Vec<Entry>, invocation: &str) {
+    let began_at = entries
+        .iter()
+        .filter(|entry| entry.is_about(invocation))
+        .filter_map(Entry::sent_at)
+        .min();
+
+    entries.retain(|entry| {
+        if entry.is_of_systemd() {
+            return entry.is_about(invocation);
+        }
+        match &entry.invocation {
+            Some(id) => id == invocation,
+            None => began_at.is_some() && entry.read_at() >= began_at,
+        }
     });
 }
 
@@ -244,6 +277,47 @@ mod tests {
             of_systemd("Failed", "new", "102"),
         ]);
         assert_eq!(remaining(start), ["no port", "Failed"]);
+    }
+
+    // rule SVC-17
+    #[test]
+    fn latest_invocation_keeps_its_lines_without_an_id() {
+        let of_daemon = |message, invocation: Option<&str>, read_at| {
+            json!({
+                "MESSAGE": message,
+                "_PID": "9",
+                "_SYSTEMD_INVOCATION_ID": invocation,
+                "__REALTIME_TIMESTAMP": read_at,
+            })
+        };
+        let of_systemd = |message, invocation, sent_at| {
+            json!({
+                "MESSAGE": message,
+                "_PID": "1",
+                "INVOCATION_ID": invocation,
+                "_SOURCE_REALTIME_TIMESTAMP": sent_at,
+            })
+        };
+        let journal = json!([
+            of_daemon("old", Some("old"), "90"),
+            of_systemd("old failed", "old", "91"),
+            of_daemon("old, without an ID", None, "92"),
+            of_daemon("new", Some("new"), "99"),
+            of_systemd("new started", "new", "100"),
+            of_systemd("new failed", "new", "101"),
+            of_daemon("new, without an ID", None, "102"),
+        ]);
+        let kept = |invocation| {
+            let mut entries: Vec<Entry> = serde_json::from_value(journal.clone()).unwrap();
+            keep_latest_invocation(&mut entries, invocation);
+            entries.into_iter().map(|it| it.message).collect::<Vec<_>>()
+        };
+
+        assert_eq!(
+            kept("new"),
+            ["new", "new started", "new failed", "new, without an ID"]
+        );
+        assert_eq!(kept("not in the journal"), [""; 0]);
     }
 
     // rule SVC-17

@@ -36,6 +36,33 @@ pub(super) fn assert_works(host: &Host) {
     assert_eq!(submit(host), "250", "{}", host.container.journal());
 }
 
+/// Runs `test` while journald reads what `unit` logs only after the unit has failed, as on a busy
+/// host. The line with `cause` then has no invocation ID.
+pub(super) fn with_late_journal(host: &Host, unit: &str, cause: &str, test: impl FnOnce()) {
+    host.write(
+        "/etc/systemd/system/resume-journal.service",
+        "[Unit]\nStartLimitIntervalSec=0\n\
+         [Service]\nExecStart=systemctl kill --signal=CONT systemd-journald\n",
+    );
+    host.write(
+        "/srv/late-journal.conf",
+        "[Unit]\nOnFailure=resume-journal.service\n\
+         [Service]\nRestart=no\nExecStartPre=+systemctl kill --signal=STOP systemd-journald\n",
+    );
+    host.sh(&format!(
+        "systemctl edit --stdin {unit} < /srv/late-journal.conf"
+    ));
+    test();
+    host.sh(&format!("systemctl revert {unit}"));
+
+    let journal = host.sh(&format!("journalctl --unit={unit} --output=json"));
+    let line = journal.lines().rfind(|it| it.contains(cause));
+    assert!(
+        line.is_some_and(|it| !it.contains("INVOCATION_ID")),
+        "{journal}"
+    );
+}
+
 fn sql(host: &Host, statement: &str) {
     host.sh(&format!("{PSQL} <<'END'\n{statement}\nEND"));
 }
@@ -62,7 +89,9 @@ fn mail_faults_are_reported_with_their_cause() {
     host.sh(&format!(
         "echo 'import missing' > {HELPER}/helper.py; systemctl restart opensource-mail-helper"
     ));
-    assert_fails(&host, "opensource-mail-helper", "No module named 'missing'");
+    let (unit, cause) = ("opensource-mail-helper", "No module named 'missing'");
+    assert_fails(&host, unit, cause);
+    with_late_journal(&host, unit, cause, || assert_fails(&host, unit, cause));
 }
 
 fn database_access_is_probed(host: &Host) {
