@@ -282,7 +282,10 @@ fn short_failure_shows_in_a_long_run() {
     let reason = output.assert_verdict(1, "FAIL");
     assert!(!reason.contains("10 of 10"), "{output:#?}");
     let last_line = output.stdout.lines().last().unwrap();
-    assert!(last_line.contains("or even fewer"), "{output:#?}");
+    assert!(
+        last_line.contains("on average in the worst 8 s"),
+        "{output:#?}"
+    );
 }
 
 #[test]

@@ -12,7 +12,7 @@ use results::{Bound, Evaluation, Micros, Quantity, pluralize};
 
 use super::concern::is_too_low;
 use super::expectation::{Expectation, Expected, Outcomes};
-use super::{AgentCount, Evidence, Limit, PeakLimit, Time};
+use super::{AgentCount, Evidence, PeakLimit, Time};
 use crate::checks::response_checks::ResponseCheck;
 
 impl Expectation {
@@ -34,14 +34,11 @@ impl Expectation {
             text += " or had given up";
         }
         match (&self.expected, self.each.len()) {
-            (Expected::Agents { limit, .. }, _) => {
-                // A long run stores the mean of several seconds, which the worst one can exceed.
-                text += match (evidence.series.width_seconds(), limit) {
-                    (1, _) => " at one time",
-                    (_, Limit::AtMost(_)) => " at one time, or even more",
-                    _ => " at one time, or even fewer",
-                };
-            }
+            (Expected::Agents { .. }, _) => match evidence.series.width_seconds() {
+                1 => text += " at one time",
+                // A long run stores only the mean of several seconds.
+                width => text += &format!(" on average in the worst {width} s"),
+            },
             (_, 0) => {}
             (_, count) => text += &format!(" in the worst of {count} repetitions"),
         }
