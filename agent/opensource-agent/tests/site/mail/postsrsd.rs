@@ -1,6 +1,6 @@
 //! Mail flows without sender rewriting while postsrsd cannot start.
 
-use super::faults::{assert_fails, assert_works, with_late_journal};
+use super::faults::{assert_works, with_late_journal};
 use super::{edit_mail, mail_host, message_count, send};
 use crate::containers::Host;
 use crate::lab::{SITE, site};
@@ -55,11 +55,15 @@ fn mail_7_mail_flows_while_postsrsd_cannot_start() {
     // A new host, on which postsrsd runs until the agent restarts it.
     host.sh("systemctl is-active postsrsd && mv /etc/postsrsd.secret /srv/");
     assert_mail_flows_without_postsrsd(&host);
-    let report = host.reported_status("postfix");
     let cause = "/etc/postsrsd.secret";
-    assert!(report.contains(cause), "{report}");
+    let assert_names_cause = || {
+        let report = host.reported_status("postfix");
+        assert!(report.contains(cause), "{report}");
+    };
+    assert_names_cause();
     with_late_journal(&host, "postsrsd", cause, || {
-        assert_fails(&host, "postfix", cause);
+        host.run();
+        assert_names_cause();
     });
     host.sh("mv /srv/postsrsd.secret /etc/");
     assert_recovers(&host);
