@@ -36,6 +36,8 @@ pub(crate) struct State {
     pub(crate) database_bytes: u64,
     /// All keys other than that of the bootstrap data.
     pub(crate) values: BTreeMap<String, String>,
+    /// Whether no write has followed the latest removal of a member. A crash of etcd undoes it then.
+    pub(crate) has_volatile_removal: bool,
 }
 
 #[derive(prost::Message)]
@@ -106,6 +108,7 @@ impl K3sServer {
                 stored_token: token.to_owned(),
                 database_bytes: 1 << 20,
                 values: BTreeMap::new(),
+                has_volatile_removal: false,
             })),
         };
         server.add_member(2, "n-2-0a", || true);
@@ -241,9 +244,11 @@ impl K3sServer {
             "/etcdserverpb.KV/Put" => {
                 let PutRequest { key, value } = PutRequest::decode(request).unwrap();
                 state.values.insert(key, value);
+                state.has_volatile_removal = false;
             }
             "/etcdserverpb.KV/DeleteRange" => {
                 state.values.remove(&String::decode(request).unwrap());
+                state.has_volatile_removal = false;
             }
             "/etcdserverpb.Cluster/MemberRemove" => {
                 let id = u64::decode(request).unwrap();
@@ -255,6 +260,7 @@ impl K3sServer {
                     state.members.push(member);
                     return Err("etcdserver: unhealthy cluster");
                 }
+                state.has_volatile_removal = true;
             }
             _ => return Err("unknown method"),
         }

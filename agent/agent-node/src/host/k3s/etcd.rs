@@ -245,6 +245,13 @@ impl Etcd {
         self.call(&url, "Cluster/MemberRemove", member.id).await
     }
 
+    /// Makes a write that changes no data. etcd records that a removal is committed only with the
+    /// next write. A member that crashes before then needs the removed member's vote again, so the
+    /// last one of two never regains its quorum.
+    pub(in crate::host) async fn persist_removals(&self, url: &str) -> Result<()> {
+        self.delete(url, "/pbx-agent/no-such-key").await
+    }
+
     /// Whether the cluster's bootstrap data is encrypted with this server token.
     pub(in crate::host) async fn accepts_token(&self, url: &str, token: &str) -> Result<bool> {
         self.has_key(url, format!("/bootstrap/{}", token_hash(token)))

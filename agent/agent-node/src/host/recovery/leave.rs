@@ -105,7 +105,7 @@ pub(super) async fn remove_old_member(
     )))
 }
 
-/// Succeeds only if a quorum of the others no longer lists the member.
+/// Succeeds only if a quorum of the others no longer lists the member, even after a crash.
 async fn remove(etcd: &Etcd, own: &Member, known: &[Member]) -> Result<(), TaskError> {
     let is_own = |member: &Member| match member.name.as_str() {
         "" => member
@@ -116,18 +116,18 @@ async fn remove(etcd: &Etcd, own: &Member, known: &[Member]) -> Result<(), TaskE
     };
     let mut others = known.to_vec();
     others.retain(|it| !is_own(it));
-    let quorum = etcd.quorum(&others).await?;
-    let Some(member) = quorum.members.iter().find(|it| is_own(it)) else {
-        return Ok(());
-    };
-    // The list decides, because the request can fail although etcd acts on it.
-    let requested = etcd.remove(member, &quorum.members).await;
-    crash_point!("etcd.member_removed");
-    if etcd.quorum(&others).await?.members.iter().any(is_own) {
-        requested?;
-        return Err(task_error("etcd still lists the member"));
+    let mut quorum = etcd.quorum(&others).await?;
+    if let Some(member) = quorum.members.iter().find(|it| is_own(it)) {
+        // The list decides, because the request can fail although etcd acts on it.
+        let requested = etcd.remove(member, &quorum.members).await;
+        crash_point!("etcd.member_removed");
+        quorum = etcd.quorum(&others).await?;
+        if quorum.members.iter().any(is_own) {
+            requested?;
+            return Err(task_error("etcd still lists the member"));
+        }
     }
-    Ok(())
+    Ok(etcd.persist_removals(&quorum.url).await?)
 }
 
 async fn repeat<F>(attempt: impl Fn() -> F) -> Result<(), TaskError>

@@ -59,6 +59,31 @@ async fn voter_leaves_before_it_gets_its_data_back() {
 
 // rule OP-14
 #[tokio::test]
+async fn removal_of_a_member_survives_a_crash_of_the_other_server() {
+    let assert_removed = |other: &K3sServer| {
+        assert_eq!(names(other), ["n-2-0a"]);
+        let state = other.state();
+        assert!(!state.has_volatile_removal && state.values.is_empty());
+    };
+
+    let (server, other) = pair().await;
+    server.rejoin(&other, TOKEN).await.unwrap();
+    assert_removed(&other);
+
+    let (server, other) = failed_joiner().await;
+    server.undo().await;
+    assert_removed(&other);
+
+    // An earlier attempt has removed the member, and was interrupted.
+    let (server, other) = failed_joiner().await;
+    other.state().members.truncate(1);
+    other.state().has_volatile_removal = true;
+    server.undo().await;
+    assert_removed(&other);
+}
+
+// rule OP-14
+#[tokio::test]
 async fn voter_leaves_after_a_failed_request_to_start_etcd() {
     for was_running in [false, true] {
         let server = Server::new().await;
