@@ -36,7 +36,7 @@ pub(crate) struct State {
     pub(crate) database_bytes: u64,
     /// All keys other than that of the bootstrap data.
     pub(crate) values: BTreeMap<String, String>,
-    /// Whether no write has followed the latest removal of a member. A crash of etcd undoes it then.
+    /// Whether no write has followed the latest removal of a member, so that a crash undoes it.
     pub(crate) has_volatile_removal: bool,
 }
 
