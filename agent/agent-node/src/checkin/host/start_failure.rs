@@ -155,16 +155,20 @@ pub(super) fn with_reason(reason: Option<String>, message: String) -> String {
     }
 }
 
+/// When systemd sent each of its messages about an invocation.
+fn times_about(entries: &[Entry], invocation: &str) -> impl Iterator<Item = u64> {
+    entries
+        .iter()
+        .filter(|entry| entry.is_about(invocation))
+        .filter_map(Entry::sent_at)
+}
+
 /// Removes what the daemon logged in an invocation that has ended.
 ///
 /// If journald is late, it gives these entries the next invocation's ID, or none. They were still
 /// sent before systemd's last message about their own invocation.
 fn remove_daemon_messages(entries: &mut Vec<Entry>, invocation: &str) {
-    let ended_at = entries
-        .iter()
-        .filter(|entry| entry.is_about(invocation))
-        .filter_map(Entry::sent_at)
-        .max();
+    let ended_at = times_about(entries, invocation).max();
 
     entries.retain(|entry| {
         let has_its_id = entry.invocation.as_deref() == Some(invocation);
@@ -178,11 +182,7 @@ fn remove_daemon_messages(entries: &mut Vec<Entry>, invocation: &str) {
 ///
 /// What journald reads after the unit has ended has no invocation ID.
 fn keep_latest_invocation(entries: &mut Vec<Entry>, invocation: &str) {
-    let began_at = entries
-        .iter()
-        .filter(|entry| entry.is_about(invocation))
-        .filter_map(Entry::sent_at)
-        .min();
+    let began_at = times_about(entries, invocation).min();
 
     entries.retain(|entry| {
         if entry.is_of_systemd() {
