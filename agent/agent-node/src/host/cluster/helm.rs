@@ -12,12 +12,13 @@ use k8s_openapi::api::batch::v1::{Job, JobCondition};
 use k8s_openapi::api::core::v1::Secret;
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use kube::ResourceExt as _;
-use kube::api::DynamicObject;
+use kube::api::{Api, ApiResource, DynamicObject};
 
 use super::addons::condition;
 use super::helm_jobs::{Attempts, paused_at};
 use super::managed::applied_at;
 use super::{Cluster, Result};
+use crate::host::support::items;
 
 /// By then helm-controller has seen a change, so a Job that it did not replace is still current.
 const SETTLED_AFTER: SignedDuration = SignedDuration::from_secs(60);
@@ -89,25 +90,16 @@ impl Cluster {
 
     /// Whether helm-controller supports the failure policy `retry`.
     pub(super) async fn offers_retry(&self) -> Result<bool> {
-        let crd = self
-            .find::<CustomResourceDefinition>(&self.all().await?, "helmcharts.helm.cattle.io")
-            .await?;
-        let policies = crd
-            .unwrap_or_default()
-            .spec
-            .versions
-            .into_iter()
-            .filter_map(|version| {
-                version
-                    .schema?
-                    .open_api_v3_schema?
-                    .properties?
-                    .remove("spec")?
-                    .properties?
-                    .remove("failurePolicy")?
-                    .enum_
-            });
-        Ok(policies.flatten().any(|policy| policy.0 == "retry"))
+        let resource = ApiResource::erase::<CustomResourceDefinition>(&());
+        let api = Api::<DynamicObject>::all_with(self.client().await?, &resource);
+        let Some(crd) = self.find(&api, "helmcharts.helm.cattle.io").await? else {
+            return Ok(false);
+        };
+        let mut policies = items(&crd.data["spec"]["versions"]).flat_map(|version| {
+            let spec = &version["schema"]["openAPIV3Schema"]["properties"]["spec"];
+            items(&spec["properties"]["failurePolicy"]["enum"])
+        });
+        Ok(policies.any(|policy| policy == "retry"))
     }
 
     /// The names of running Helm Jobs.
