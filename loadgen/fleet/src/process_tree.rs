@@ -15,6 +15,7 @@ pub(crate) static WRITING: RwLock<()> = RwLock::new(());
 
 /// Dropping it sends SIGTERM, and blocks for up to two seconds before it sends SIGKILL.
 pub(crate) struct ProcessTree {
+    #[cfg_attr(not(feature = "portal"), expect(dead_code, reason = "only dropped"))]
     watchdog: Watchdog,
     shell: tokio::process::Child,
 }
