@@ -42,6 +42,7 @@ use command_line::LogFormat;
 use fleet::worker::Program;
 use fleet_cli::{Usage, output, worker};
 use results::Exit;
+use tracing_subscriber::prelude::*;
 
 use cli::{AnyCommand, Cli, Command, TerminalOptions};
 
@@ -126,15 +127,15 @@ fn init_logging(filter: &str, format: LogFormat, colors: bool) -> Result<(), Usa
             "invalid --log {filter:?}: {error}; use a level (info) or target=level,… (agent_drive=debug)"
         ))
     })?;
-    let subscriber = tracing_subscriber::fmt()
+    let subscriber = tracing_subscriber::registry().with(filter);
+    let lines = tracing_subscriber::fmt::layer()
         // Logging an internal error would panic if stderr is closed.
         .log_internal_errors(false)
-        .with_env_filter(filter)
         .with_writer(|| output::LogWriter)
         .with_ansi(colors && io::stderr().is_terminal());
     match format {
-        LogFormat::Text => subscriber.init(),
-        LogFormat::Json => subscriber.json().init(),
+        LogFormat::Text => subscriber.with(lines).init(),
+        LogFormat::Json => subscriber.with(lines.json()).init(),
     }
     Ok(())
 }

@@ -5,15 +5,12 @@
 //! `PBX_RELEASE_KEYS` sets the release keys that pbx-agent trusts (UPD-4). `PBX_AGENT_VERSION`
 //! overrides its version.
 //!
-//! The agents have no unwind tables. The linker script `xtask/rustc/static.ld`, which works with
-//! LLD and GNU ld, also keeps the code of `simulate` apart, so that `pbx-agent run` maps less of
-//! its binary. A native build with glibc 2.36 or later packs the relocations, which saves
-//! `pbx-agent` 0.6 MB of size and about 0.5 MiB of memory. Quick builds reuse the libraries of
-//! `cargo test`, so another version or key recompiles only the final crate. `cargo run --bin NAME`
-//! and `cargo test --workspace` share their dependencies because `xtask/test-features` gives both
-//! the same features, and the compiler wrapper in `.cargo/wrapper.toml` leaves most test binaries
-//! unoptimized.
+//! Quick builds reuse the libraries of `cargo test`, so another version or key recompiles only the
+//! final crate. `cargo run --bin NAME` and `cargo test --workspace` share their dependencies
+//! because `xtask/test-features` gives both the same features, and the compiler wrapper in
+//! `.cargo/wrapper.toml` leaves most test binaries unoptimized.
 
+mod rustflags;
 pub(crate) mod tools;
 
 use std::fs::{self, Permissions};
@@ -201,35 +198,20 @@ pub(crate) fn static_binary(project: &Project, agent: &Agent) -> Result<PathBuf>
 /// dependencies.
 fn build_agent(project: &Project, name: &str, target: &str) -> Result<PathBuf> {
     eprintln!("xtask: building a static {name} for {target} …");
-    // The linker runs in the workspace's root.
-    let mut flags = "-C target-feature=+crt-static -C symbol-mangling-version=v0 \
-                     -C link-arg=-Txtask/rustc/static.ld"
-        .to_owned();
     let mut failure = format!("{name} does not build");
     if let Some(cpu) = cross_cpu(target) {
-        flags.push_str(&format!(" -C linker={cpu}-linux-gnu-gcc"));
         failure.push_str(&format!(
             "; a cross build needs {cpu}-linux-gnu-gcc and `rustup target add {target}`"
         ));
-    } else {
-        let glibc = project.run("glibc", Command::new("getconf").arg("GNU_LIBC_VERSION"))?;
-        // An agent reads all its relocations at start. Unpacked, they take 0.6 MB of its size and
-        // memory.
-        if supports_packed_relocations(&glibc.text) {
-            flags.push_str(" -C link-arg=-Wl,-z,pack-relative-relocs");
-        }
-        // Merging identical functions saves `pbx-agent` 0.2 MB. GNU ld does not have the option.
-        if links_with_lld(project)? {
-            flags.push_str(" -C link-arg=-Wl,--icf=all");
-        }
     }
+    let flags = rustflags::of_agents(project, target)?;
     let names = [PBX_AGENT.name, OPENSOURCE_AGENT.name];
     let mut build = Command::new("cargo");
     build
         .args(["build", "--locked", "--profile", "dist", "--target", target])
         .args(names.map(|name| format!("--package={name}")))
-        .args(["--bin", name])
-        .env("RUSTFLAGS", flags);
+        .args(["--features=pbx-agent/no-trace", "--bin", name])
+        .env("CARGO_ENCODED_RUSTFLAGS", flags.join("\x1f"));
     project
         .optimizing()
         .run("static agents", &mut build)?
@@ -253,26 +235,6 @@ fn ensure_static(project: &Project, binary: &Path) -> Result<()> {
         binary.display()
     );
     Ok(())
-}
-
-/// Whether a native build uses the toolchain's own LLD. It is the default only on amd64, and some
-/// distributions omit it.
-fn links_with_lld(project: &Project) -> Result<bool> {
-    let sysroot = project
-        .run(
-            "sysroot",
-            Command::new("rustc").args(["--print", "sysroot"]),
-        )?
-        .ensure_success("cannot run rustc")?;
-    let lld = Path::new(sysroot.text.trim()).join(format!("lib/rustlib/{AMD64}/bin/gcc-ld/ld.lld"));
-    Ok(TARGET == AMD64 && lld.is_file())
-}
-
-/// Whether this C library, such as `glibc 2.36`, can start a static binary with packed relocations.
-fn supports_packed_relocations(library: &str) -> bool {
-    let minor = library.trim().strip_prefix("glibc 2.");
-    let minor = minor.and_then(|it| it.split('.').next()?.parse::<u32>().ok());
-    minor.is_some_and(|minor| minor >= 36)
 }
 
 /// A directory for the content of an archive, which is removed on drop.
@@ -589,21 +551,6 @@ fn files(path: &Path) -> Result<Vec<PathBuf>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn relocations_are_packed_only_with_recent_glibc() {
-        let libraries = [
-            "glibc 2.36\n",
-            "glibc 2.41.9000",
-            "glibc 2.35",
-            "glibc 2.4",
-            "",
-        ];
-        assert_eq!(
-            libraries.map(supports_packed_relocations),
-            [true, true, false, false, false]
-        );
-    }
 
     #[test]
     fn pre_release_sorts_before_release() {

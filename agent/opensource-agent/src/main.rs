@@ -458,11 +458,11 @@ fn print(bytes: &[u8]) -> anyhow::Result<()> {
 
 /// Sets up logging to stderr. Timestamps are added only on a terminal, because the systemd journal
 /// adds its own.
-fn init_logging(level: &str) {
+fn init_logging(level: tracing::Level) {
     let builder = tracing_subscriber::fmt()
         // Reporting an internal error would panic if stderr is not writable.
         .log_internal_errors(false)
-        .with_env_filter(level)
+        .with_max_level(level)
         .with_writer(io::stderr)
         .with_target(false);
     if io::stderr().is_terminal() {

@@ -26,6 +26,7 @@ use clap::CommandFactory as _;
 use command_line::LogFormat;
 use protocol::dialect::Dialect;
 use protocol::text::{escape_controls_in_lines, mask_urls};
+use tracing_subscriber::prelude::*;
 
 use cli::{AgentCommand, Cli, Command};
 
@@ -283,16 +284,18 @@ fn init_logging(filter: &str, format: LogFormat) -> Result<(), Failure> {
         let message = format!("invalid --log {filter:?}: {error}; use a level such as info");
         Failure::Usage(anyhow!(message))
     })?;
-    let subscriber = tracing_subscriber::fmt()
+    let subscriber = tracing_subscriber::registry().with(filter);
+    let lines = tracing_subscriber::fmt::layer()
         // Reporting an internal error would panic if stderr is closed.
         .log_internal_errors(false)
-        .with_env_filter(filter)
         .with_writer(io::stderr)
         .with_target(false);
     match (format, io::stderr().is_terminal()) {
-        (LogFormat::Json, _) => subscriber.json().init(),
-        (LogFormat::Text, true) => subscriber.init(),
-        (LogFormat::Text, false) => subscriber.without_time().with_ansi(false).init(),
+        (LogFormat::Json, _) => subscriber.with(lines.json()).init(),
+        (LogFormat::Text, true) => subscriber.with(lines).init(),
+        (LogFormat::Text, false) => subscriber
+            .with(lines.without_time().with_ansi(false))
+            .init(),
     }
     Ok(())
 }

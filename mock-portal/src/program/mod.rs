@@ -25,6 +25,7 @@ use mock_portal::strictness;
 use portal_core::manager::ManagerSettings;
 use protocol::dialect::Dialect;
 use scenario::fault::profile;
+use tracing_subscriber::prelude::*;
 
 use cli::{Cli, Command};
 
@@ -104,15 +105,15 @@ fn init_logging(filter: &str, format: LogFormat) -> Result<(), Failure> {
             "invalid --log {filter:?}: {error}; use a level (info) or target=level,… (mock_portal=debug)"
         ))
     })?;
-    let subscriber = tracing_subscriber::fmt()
+    let subscriber = tracing_subscriber::registry().with(filter);
+    let lines = tracing_subscriber::fmt::layer()
         // Logging an internal error would panic if stderr is closed.
         .log_internal_errors(false)
-        .with_env_filter(filter)
         .with_ansi(std::io::stderr().is_terminal())
         .with_writer(std::io::stderr);
     match format {
-        LogFormat::Text => subscriber.init(),
-        LogFormat::Json => subscriber.json().init(),
+        LogFormat::Text => subscriber.with(lines).init(),
+        LogFormat::Json => subscriber.with(lines.json()).init(),
     }
     Ok(())
 }

@@ -18,7 +18,7 @@ use clap_complete::Shell;
 use clap_mangen::Man;
 use protocol::text::{mask_url, mask_urls};
 use roff::{Roff, roman};
-use tracing_subscriber::EnvFilter;
+use tracing_subscriber::filter::{LevelFilter, Targets};
 
 /// The exit code that `clap` uses for usage errors.
 const USAGE: u8 = 2;
@@ -132,19 +132,20 @@ impl LogFormat {
 
 /// Parses a comma-separated log filter of levels and `target=level` entries. Other bare words are
 /// rejected, because the logging library would treat them as target names and then log nothing.
-pub fn log_filter(filter: &str) -> Result<EnvFilter, String> {
-    const LEVELS: &[&str] = &["off", "error", "warn", "info", "debug", "trace"];
-    let unknown = filter.split(',').map(str::trim).find(|entry| {
-        !entry.is_empty()
-            && !entry.contains(['=', '[', ']', '{', '}'])
-            && !LEVELS.contains(&entry.to_ascii_lowercase().as_str())
-    });
-    if let Some(entry) = unknown {
-        let levels = LEVELS.join(", ");
-        return Err(format!("`{entry}` is not a log level ({levels})"));
+pub fn log_filter(filter: &str) -> Result<Targets, String> {
+    let parse_level = |text: &str| {
+        let error =
+            |_| format!("`{text}` is not a log level (off, error, warn, info, debug, trace)");
+        text.parse::<LevelFilter>().map_err(error)
+    };
+    let mut targets = Targets::new();
+    for entry in filter.split(',').map(str::trim).filter(|it| !it.is_empty()) {
+        targets = match entry.split_once('=') {
+            Some((target, level)) => targets.with_target(target, parse_level(level)?),
+            None => targets.with_default(parse_level(entry)?),
+        };
     }
-    let result = EnvFilter::builder().parse(filter);
-    result.map_err(|error| error.to_string())
+    Ok(targets)
 }
 
 /// Prints help to standard output or a usage error to standard error, and returns the exit code.
@@ -393,18 +394,38 @@ Nothing else.";
 
     #[test]
     fn log_filter_accepts_only_levels_and_targets_with_levels() {
-        for valid in [
-            "info",
-            "WARN",
-            "",
-            "info,hyper=off",
-            "a[b{c=1}]=debug, error",
-        ] {
+        for valid in ["info", "WARN", "", "info,hyper=off", "a::b=debug, error"] {
             assert!(log_filter(valid).is_ok(), "{valid}");
         }
-        for invalid in ["verbose", "info,loud", "hyper"] {
+        for invalid in [
+            "verbose",
+            "info,loud",
+            "hyper",
+            "hyper=loud",
+            "a[b{c=1}]=debug",
+        ] {
             assert!(log_filter(invalid).is_err(), "{invalid}");
         }
+    }
+
+    #[test]
+    fn longest_target_and_last_entry_of_a_log_filter_apply() {
+        let filter =
+            log_filter("kube=off, warn, fleet=info, fleet::live=debug, kube=error").unwrap();
+        let highest = |target| {
+            let mut levels = [
+                LevelFilter::DEBUG,
+                LevelFilter::INFO,
+                LevelFilter::WARN,
+                LevelFilter::ERROR,
+            ]
+            .into_iter();
+            levels.find(|it| filter.would_enable(target, &it.into_level().unwrap()))
+        };
+        assert_eq!(highest("other"), Some(LevelFilter::WARN));
+        assert_eq!(highest("fleet::plan"), Some(LevelFilter::INFO));
+        assert_eq!(highest("fleet::live::agent"), Some(LevelFilter::DEBUG));
+        assert_eq!(highest("kube"), Some(LevelFilter::ERROR));
     }
 
     #[test]

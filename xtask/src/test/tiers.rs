@@ -74,14 +74,17 @@ pub(super) fn lint(project: &Project) -> Result<Outcome> {
     // The workspace enables features of `fleet` that the released pbx-agent is built without.
     let mut agent = project.checking_cargo();
     agent.args([
-        "check",
+        "clippy",
         "--quiet",
         "--package=pbx-agent",
+        "--features=no-trace",
         "--message-format=json",
+        "--",
+        "--deny=warnings",
     ]);
     ensure_compiled(
         project.run("lint pbx-agent", &mut agent)?,
-        "pbx-agent does not build on its own",
+        "clippy reports warnings in pbx-agent on its own",
     )?;
     Ok(artifacts(project, &output, "", "targets"))
 }

@@ -14,6 +14,7 @@ use agent_drive::files::Root;
 use protocol::checkin::snapshot::PlaintextSecret;
 use protocol::checkin::{Group, SiteId};
 use protocol::seal::Secret;
+use tracing::Level;
 
 /// The services that are managed by default.
 const DEFAULT_GROUPS: &str = "nginx,dnsmasq";
@@ -28,7 +29,7 @@ pub struct Settings {
     pub api_key: Option<Secret>,
     pub state: PathBuf,
     /// The log level.
-    pub level: &'static str,
+    pub level: Level,
 }
 
 /// The variables in the host's `/etc/environment` (pam_env(8)). systemd passes them to the agent,
@@ -98,7 +99,7 @@ impl Settings {
             report(CA_FILE_VARIABLE, &reason);
         }
 
-        let level = log_level(&non_empty("LOG_LEVEL").unwrap_or_default()).unwrap_or("info");
+        let level = log_level(&non_empty("LOG_LEVEL").unwrap_or_default()).unwrap_or(Level::INFO);
 
         let has_mail = groups.as_ref().is_ok_and(|it| it.contains(&Group::Mail));
         let mail = mail(&non_empty, &mut |name, reason| {
@@ -131,12 +132,12 @@ impl Settings {
 
 /// The level that `LOG_LEVEL` names. Other programs use the variable too, so an unknown value is
 /// not an error.
-pub fn log_level(text: &str) -> Option<&'static str> {
+pub fn log_level(text: &str) -> Option<Level> {
     Some(match text.trim().to_ascii_lowercase().as_str() {
-        "error" | "fatal" | "critical" => "error",
-        "warn" | "warning" => "warn",
-        "" | "info" | "notice" => "info",
-        "debug" | "trace" | "verbose" => "debug",
+        "error" | "fatal" | "critical" => Level::ERROR,
+        "warn" | "warning" => Level::WARN,
+        "" | "info" | "notice" => Level::INFO,
+        "debug" | "trace" | "verbose" => Level::DEBUG,
         _ => return None,
     })
 }
@@ -260,7 +261,7 @@ mod tests {
         assert_eq!(settings.facts.groups, [Group::Nginx, Group::Dnsmasq]);
         assert_eq!(settings.state, PathBuf::from("/var/lib/opensource-agent"));
         assert!(settings.api_key.is_none());
-        assert_eq!(settings.level, "info");
+        assert_eq!(settings.level, Level::INFO);
     }
 
     // rule ENV-1
