@@ -250,14 +250,25 @@ impl Units {
 
     /// Writes a unit file to `directory` and reloads systemd.
     pub async fn install(&self, directory: &Path, unit: &str, text: &str) -> Result<(), UnitError> {
-        let path = directory.join(unit);
-        let written = fs::create_dir_all(directory)
-            .and_then(|()| replace(&path, 0o644, text.as_bytes(), Durability::PowerLoss))
-            // The agent's umask makes the file private, and systemd would warn about that on every
-            // load.
-            .and_then(|()| fs::set_permissions(&path, Permissions::from_mode(0o644)));
-        written.map_err(|error| UnitError::File { path, error })?;
-        crash_point!("unit.written");
+        self.install_all(directory, &[(unit, text)]).await
+    }
+
+    /// Like `install`, for several names and texts. A reload can take seconds, so they share one.
+    pub(crate) async fn install_all(
+        &self,
+        directory: &Path,
+        units: &[(&str, &str)],
+    ) -> Result<(), UnitError> {
+        for (unit, text) in units {
+            let path = directory.join(unit);
+            let written = fs::create_dir_all(directory)
+                .and_then(|()| replace(&path, 0o644, text.as_bytes(), Durability::PowerLoss))
+                // The agent's umask makes the file private, and systemd would warn about that on
+                // every load.
+                .and_then(|()| fs::set_permissions(&path, Permissions::from_mode(0o644)));
+            written.map_err(|error| UnitError::File { path, error })?;
+            crash_point!("unit.written");
+        }
         self.reload().await
     }
 

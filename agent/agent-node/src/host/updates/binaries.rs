@@ -194,12 +194,13 @@ impl AgentBinaries {
         // After a reboot, this timer still has the deadline of an earlier attempt.
         units.stop(BOOT_TIMER).await?;
         let service = rollback_unit(&previous);
-        units.install(&self.units, ROLLBACK_UNIT, &service).await?;
-        units
-            .install(&self.units, BOOT_TIMER, &boot_timer(seconds))
-            .await?;
         let timer = rollback_timer(units.since_startup().await?.as_secs() + seconds);
-        units.install(&self.units, ROLLBACK_TIMER, &timer).await?;
+        let files = [
+            (ROLLBACK_UNIT, service.as_str()),
+            (BOOT_TIMER, &boot_timer(seconds)),
+            (ROLLBACK_TIMER, &timer),
+        ];
+        units.install_all(&self.units, &files).await?;
         units.enable(ROLLBACK_TIMER).await?;
         units.restart(ROLLBACK_TIMER).await?;
         crash_point!("update.arm.armed");

@@ -435,9 +435,8 @@ impl Slots {
         let agent = self.root.path(BIN_DIR).join("pbx-agent");
         let service = fallback::return_service(&agent, &self.variables, entry);
         let timer = fallback::return_timer(seconds);
-        for (unit, text) in [(RETURN_UNIT, &service), (RETURN_TIMER, &timer)] {
-            units.install(&self.root.path(UNITS), unit, text).await?;
-        }
+        let files = [(RETURN_UNIT, service.as_str()), (RETURN_TIMER, &timer)];
+        units.install_all(&self.root.path(UNITS), &files).await?;
         units.enable(RETURN_TIMER).await?;
         esp_timer::install(&self.root, units, entry, &timer, &service).await
     }
