@@ -123,5 +123,8 @@ def server(lab):
 def show_logs(lab):
     yield
     for server in lab.servers:
-        k3s = [it for it in server.k3s_log().splitlines() if re.search("level.{1,3}fatal|Shutdown request|^panic|exited", it)]
-        print(server.root, *(it[:500] for it in server.agent_log().splitlines()[-20:] + k3s[-8:]), sep="\n")
+        lines = server.k3s_log().splitlines()
+        ends = [index for index, it in enumerate(lines) if re.search("level.{1,3}fatal|Shutdown request|^panic|exited", it)]
+        # The reason for an exit is in the lines before it.
+        k3s = [it for end in ends[-8:] for it in lines[max(end - 3, 0) : end + 1]]
+        print(server.root, *(it[:500] for it in server.agent_log().splitlines()[-20:] + k3s), sep="\n")
