@@ -140,6 +140,9 @@ pub fn log_filter(filter: &str) -> Result<Targets, String> {
     };
     let mut targets = Targets::new();
     for entry in filter.split(',').map(str::trim).filter(|it| !it.is_empty()) {
+        if entry.contains('[') {
+            return Err(format!("`{entry}` selects a span, which is not supported"));
+        }
         targets = match entry.split_once('=') {
             Some((target, level)) => targets.with_target(target, parse_level(level)?),
             None => targets.with_default(parse_level(entry)?),
@@ -402,6 +405,7 @@ Nothing else.";
             "info,loud",
             "hyper",
             "hyper=loud",
+            "[agent]=debug",
             "a[b{c=1}]=debug",
         ] {
             assert!(log_filter(invalid).is_err(), "{invalid}");
