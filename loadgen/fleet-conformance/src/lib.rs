@@ -90,6 +90,9 @@ pub enum Finding {
     Untested {
         /// The cause.
         reason: String,
+        /// Whether the cause is a failed step of the case's preparation.
+        #[serde(skip)]
+        preparation_failed: bool,
     },
 }
 
@@ -147,6 +150,7 @@ fn failed(expected: impl ToString, received: impl ToString) -> Finding {
 fn untested(reason: impl ToString) -> Finding {
     Finding::Untested {
         reason: reason.to_string(),
+        preparation_failed: false,
     }
 }
 
@@ -174,7 +178,10 @@ fn ensure_none(expected: &str, violation: Option<String>) -> Check {
 /// Marks a step as preparation: its failure is the subject of another case.
 fn precondition<T>(step: &str, outcome: Check<T>) -> Check<T> {
     outcome.map_err(|finding| match finding {
-        Finding::Failed { received, .. } => untested(format!("{step} failed: {received}")),
+        Finding::Failed { received, .. } => Finding::Untested {
+            reason: format!("{step} failed: {received}"),
+            preparation_failed: true,
+        },
         untested => untested,
     })
 }

@@ -104,7 +104,7 @@ impl Probe {
                             self.mask.message(&received)
                         )),
                     ),
-                    Err(Finding::Untested { reason }) => {
+                    Err(Finding::Untested { reason, .. }) => {
                         (Status::Untested, Some(self.mask.message(&reason)))
                     }
                 };

@@ -384,8 +384,9 @@ impl Session {
 
     fn outcome(&self, check: Check, log: &ExchangeLog) -> CaseOutcome {
         let mut outcome = CaseOutcome::from(check);
-        if let Err(Finding::Failed { received: text, .. } | Finding::Untested { reason: text }) =
-            &mut outcome.check
+        if let Err(
+            Finding::Failed { received: text, .. } | Finding::Untested { reason: text, .. },
+        ) = &mut outcome.check
         {
             *text = self.redact(text);
         }

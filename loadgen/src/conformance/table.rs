@@ -403,7 +403,7 @@ impl Entry {
                      remove the declaration"
                 )];
             }
-            Err(Finding::Untested { reason }) => return vec![reason.clone()],
+            Err(Finding::Untested { reason, .. }) => return vec![reason.clone()],
             Err(Finding::Failed { expected, received }) => (expected, received),
         };
 

@@ -250,6 +250,13 @@ impl Delays {
         } else {
             None
         };
+        let is_delayed = self.timer.max(self.processor).max(self.disk) > significant_delay(tempo);
+        let step_failed = match finding {
+            Finding::Failed { .. } => true,
+            Finding::Untested {
+                preparation_failed, ..
+            } => preparation_failed,
+        };
         match (overload, &finding, undecided) {
             (Some(overload), ..) => {
                 let reason = format!(
@@ -258,13 +265,8 @@ impl Delays {
                 );
                 (untested(reason), true)
             }
-            (None, Finding::Failed { .. }, _) => {
-                let is_delayed =
-                    self.timer.max(self.processor).max(self.disk) > significant_delay(tempo);
-                (finding, is_delayed)
-            }
             (None, Finding::Untested { .. }, Some(undecided)) => (undecided, true),
-            (None, Finding::Untested { .. }, None) => (finding, false),
+            (None, ..) => (finding, step_failed && is_delayed),
         }
     }
 }
@@ -274,7 +276,7 @@ fn describe(finding: &Finding) -> String {
         Finding::Failed { expected, received } => {
             format!("expected {expected}; received {received}")
         }
-        Finding::Untested { reason } => reason.clone(),
+        Finding::Untested { reason, .. } => reason.clone(),
     }
 }
 
@@ -287,7 +289,7 @@ fn discard(mut bench: Bench) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::failed;
+    use crate::{failed, precondition};
 
     /// Whether a failure stands after delays of the timers, the processor and the disk, and whether
     /// its case is repeated.
@@ -312,6 +314,22 @@ mod tests {
         for delays in [[600, 0, 0], [0, 600, 0], [0, 0, 600]] {
             assert_eq!(attribute(delays, 0.05), (true, true));
         }
+    }
+
+    #[test]
+    fn a_short_delay_repeats_an_untested_case_only_if_its_preparation_failed() {
+        let repeats = |finding, disk_ms| {
+            let delays = Delays {
+                disk: Duration::from_millis(disk_ms),
+                ..Delays::default()
+            };
+            delays.attribute(finding, None, 0.05).1
+        };
+        let step: Check = Err(failed("`applied`", "a timeout"));
+        let unprepared = precondition("applying a document", step).unwrap_err();
+        assert!(repeats(unprepared.clone(), 600));
+        assert!(!repeats(unprepared, 100));
+        assert!(!repeats(untested("it needs --update"), 600));
     }
 
     #[test]

@@ -348,7 +348,7 @@ impl<'a> Trial<'a> {
                 }
                 self.record([difference]).err().unwrap_or(Stop::Skipped)
             }
-            Finding::Untested { reason } => Stop::Untested(reason),
+            Finding::Untested { reason, .. } => Stop::Untested(reason),
         }
     }
 
